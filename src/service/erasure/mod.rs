@@ -28,6 +28,7 @@ use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
 use crate::types::error::Invalid;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::{BasinName, ContainerName, StreamName};
+use crate::types::query::Query;
 use crate::types::time::Deadline;
 
 /// Time after which the sweeper continues an erasure that its client has left.
@@ -60,9 +61,8 @@ impl<'a> Erasures<'a> {
         request: &Erase,
     ) -> Result<Erased> {
         if request.is_dry_run {
-            return Ok(Box::pin(self.preview(container, name, request))
-                .await?
-                .erased);
+            let preview = Box::pin(self.preview(container, name, request)).await?;
+            return Ok(preview.erased);
         }
         request
             .check()
@@ -121,41 +121,45 @@ impl<'a> Erasures<'a> {
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
     pub async fn delete_and_erase(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
         let container = basin.into();
-        let request = Erase::everything();
         self.check_no_restore(&container).await?;
         let deleted = Box::pin(self.streams.delete_stream(basin, name)).await;
-        let (has_deleted, refusal) = match deleted {
-            Err(Error::StreamNotFound(_)) => (false, None),
-            Err(error) if error.is_protected() => (false, Some(error)),
+        let refusal = match deleted {
+            Ok(()) => {
+                let erased = self.erase_deleted(&container, name, None).await;
+                return erased.map_err(interrupted);
+            }
+            Err(Error::StreamNotFound(_)) => None,
+            Err(error) if error.is_protected() => Some(error),
             Err(error) => return Err(error),
-            Ok(()) => (true, None),
         };
-        let erase = async {
-            let (stream, version) = self.open(&container, name, &request).await?;
-            let version = version.map_or_else(
-                || self.stand_in(&stream.identity),
-                |found| found.doc.clone(),
-            );
-            if let Some(refusal) = refusal.filter(|_| version.header.is_live()) {
-                return Err(refusal);
-            }
-            let mut erasure = self.plan(&container, &stream, &version, &request.selector);
-            // A stream that was created since keeps its records.
-            let end = if version.header.is_live() {
-                0
-            } else {
-                u64::MAX
-            };
-            (erasure.origin.tail, erasure.origin.last_timestamp) = (end, end);
-            Box::pin(self.run(erasure)).await
+        self.erase_deleted(&container, name, refusal).await
+    }
+
+    /// Erases the copies of the records of a deleted stream. `refusal` is the error of a protection
+    /// that has refused the deletion. It counts only if the stream is still live.
+    async fn erase_deleted(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        refusal: Option<Error>,
+    ) -> Result<Erased> {
+        let request = Erase::everything();
+        let (stream, version) = self.open(container, name, &request).await?;
+        let manifest = match version {
+            Some(version) => version.doc.clone(),
+            None => self.stand_in(&stream.identity),
         };
-        erase.await.map_err(|error| {
-            if has_deleted {
-                interrupted(error)
-            } else {
-                error
-            }
-        })
+        let is_live = manifest.header.is_live();
+        if is_live && let Some(refusal) = refusal {
+            return Err(refusal);
+        }
+
+        let mut erasure = self.plan(container, &stream, &manifest, &request.selector);
+        // A stream that was created since the deletion keeps its records.
+        let end = if is_live { 0 } else { u64::MAX };
+        erasure.origin.tail = end;
+        erasure.origin.last_timestamp = end;
+        Box::pin(self.run(erasure)).await
     }
 
     /// Fails during a restore, which applies only the erasures that the store had when it began.
@@ -177,7 +181,8 @@ impl<'a> Erasures<'a> {
         Err(Error::unfinished(message))
     }
 
-    /// A tombstone for a name without one. A restored store has no trace of deleted streams, apart from their copies.
+    /// A tombstone for a name without a manifest. A restored store has no trace of deleted streams,
+    /// apart from the copies of their records.
     fn stand_in(self, identity: &Identity) -> Manifest {
         let mut entry = CatalogEntry::unknown(
             identity.name.clone(),
@@ -213,7 +218,7 @@ impl<'a> Erasures<'a> {
         Ok((stream, version))
     }
 
-    /// The erasure of what a version has, still without fingerprints.
+    /// Plans the erasure of the selected records of a manifest. The plan has no fingerprints yet.
     fn plan(
         self,
         container: &ContainerName,
@@ -235,12 +240,8 @@ impl<'a> Erasures<'a> {
         } else {
             None
         };
-        let mut erasure = Erasure::new(
-            container,
-            origin,
-            Part::new(&stream.identity, version),
-            query,
-        );
+        let own = Part::new(&stream.identity, version);
+        let mut erasure = Erasure::new(container, origin, own, query);
         if let Selector::Positions(positions) = selector {
             erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
         }
@@ -265,29 +266,24 @@ impl<'a> Erasures<'a> {
                 .await
                 .map_err(interrupted)?;
             let progress = earlier.doc.progress();
-            if !progress.is_complete
-                || !self
-                    .selects_more(&erasure, &earlier.doc)
-                    .await
-                    .map_err(interrupted)?
-            {
+            if !progress.is_complete {
+                return Ok(progress);
+            }
+            let selects_more = self.selects_more(&erasure, &earlier.doc).await;
+            if !selects_more.map_err(interrupted)? {
                 return Ok(progress);
             }
         }
+
         self.add_fingerprints(&mut erasure).await?;
         Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
-        let mut stored = StoredErasure::new(
-            format!("{}{}", erasure.key_prefix(), ObjectId::fresh()),
-            erasure,
-        );
-        // The marker and the record come before any change (I-38).
+        let stored_key = format!("{}{}", erasure.key_prefix(), ObjectId::fresh());
+        let mut stored = StoredErasure::new(stored_key, erasure);
+
+        // The due marker and the stored erasure come before any change of a stream (I-38).
         let step = Stopwatch::start(self.context.engine.clock());
-        stored
-            .schedule(
-                store,
-                key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS),
-            )
-            .await?;
+        let due_ms = key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS);
+        stored.schedule(store, due_ms).await?;
         if step.is_overdue() {
             return Err(storage::Error::Expired { key: stored.key }.into());
         }
@@ -304,7 +300,7 @@ impl<'a> Erasures<'a> {
 
     /// Whether a repeated request may select records that were appended after its first erasure had begun.
     async fn selects_more(self, repeated: &Erasure, first: &Erasure) -> Result<bool> {
-        // The tails of two histories cannot be compared.
+        // A repair may have renumbered the records, so the two tails cannot be compared.
         if first.repaired.is_some() {
             return Ok(true);
         }
@@ -312,14 +308,11 @@ impl<'a> Erasures<'a> {
             return Ok(false);
         }
         let mut newer = repeated.own().clone();
-        (newer.next, newer.end) = (first.origin.tail, repeated.origin.tail);
-        self.read(
-            repeated,
-            Task::CountSelected,
-            &mut newer,
-            Deadline::after(READ_TIME_MAX),
-        )
-        .await?;
+        newer.next = first.origin.tail;
+        newer.end = repeated.origin.tail;
+        let deadline = Deadline::after(READ_TIME_MAX);
+        self.read(repeated, Task::CountSelected, &mut newer, deadline)
+            .await?;
         Ok(newer.erased > 0 || newer.next < newer.end)
     }
 
@@ -330,24 +323,22 @@ impl<'a> Erasures<'a> {
         }
         let mut own = erasure.own().clone();
         let mut found = Fingerprints::default();
-        self.read(
-            erasure,
-            Task::Fingerprint(&mut found),
-            &mut own,
-            Deadline::after(READ_TIME_MAX),
-        )
-        .await?;
+        let deadline = Deadline::after(READ_TIME_MAX);
+        self.read(erasure, Task::Fingerprint(&mut found), &mut own, deadline)
+            .await?;
         erasure.positions.extend(found.by_position);
         erasure.placeholders = found.placeholders;
-        match found.command {
-            Some(position) => Err(Error::Invalid(format!(
+        if let Some(position) = found.command {
+            return Err(Error::Invalid(format!(
                 "the record at position {position} is a command, which cannot be erased: leave it out"
-            ))),
-            None if own.next < own.end => Err(Error::RateLimited(
-                "reading these records takes too long: send fewer positions".to_owned(),
-            )),
-            None => Ok(()),
+            )));
         }
+        if own.next < own.end {
+            return Err(Error::RateLimited(
+                "reading these records takes too long: send fewer positions".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// Runs a task that changes nothing on the stream of an erasure.
@@ -367,34 +358,43 @@ impl<'a> Erasures<'a> {
 
 /// Fails unless a request can be applied to this stream.
 fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) -> Result<()> {
-    let tail = version.log.next_seq_num;
-    let why = match (selector, Form::of(version)) {
-        (_, Form::Plain) if version.log.durable.is_some() => format!(
+    let form = Form::of(version);
+    if matches!(form, Form::Plain) && version.log.durable.is_some() {
+        return Err(Error::invalid(format!(
             "`{name}` is a Durable Stream, whose messages may be cached for good: delete it, and erase its copies in the feed"
-        ),
-        (Selector::Positions(positions), _) => match positions.range(tail..).next() {
-            Some(position) => {
-                format!("stream `{name}` has no position {position}: its next record gets {tail}")
+        )));
+    }
+    match selector {
+        Selector::Positions(positions) => {
+            let tail = version.log.next_seq_num;
+            match positions.range(tail..).next() {
+                Some(position) => Err(Error::invalid(format!(
+                    "stream `{name}` has no position {position}: its next record gets {tail}"
+                ))),
+                None => Ok(()),
             }
-            None => return Ok(()),
-        },
-        (Selector::Query(_), Form::Encrypted) => {
-            format!(
-                "stream `{name}` is encrypted, which hides its types and tags from a query: erase by `positions`"
-            )
         }
-        (Selector::Query(query), Form::Plain) if query.names_stream() => {
+        Selector::Query(query) => check_query(query, name, form),
+    }
+}
+
+/// Fails unless a query can select records of this form.
+fn check_query(query: &Query, name: &StreamName, form: Form) -> Result<()> {
+    let has_types_or_tags = query
+        .items()
+        .iter()
+        .any(|item| !item.types.is_empty() || !item.tags.is_empty());
+    let why = match form {
+        Form::Encrypted => format!(
+            "stream `{name}` is encrypted, which hides its types and tags from a query: erase by `positions`"
+        ),
+        Form::Plain if query.names_stream() => {
             "only a query for a feed can name a `stream`: leave it out".to_owned()
         }
-        (Selector::Query(query), Form::Messages)
-            if query
-                .items()
-                .iter()
-                .any(|item| !item.types.is_empty() || !item.tags.is_empty()) =>
-        {
+        Form::Messages if has_types_or_tags => {
             "the events of a bucket have no types and tags: select them by `stream`".to_owned()
         }
-        (Selector::Query(_), _) => return Ok(()),
+        _ => return Ok(()),
     };
     Err(Error::invalid(why))
 }

@@ -36,8 +36,11 @@ pub(crate) struct Stages<'a> {
 }
 
 impl Stages<'_> {
-    /// Notes where the feed ends when an erasure begins. Earlier streams with its name have all their copies before that (I-27).
-    /// A later one keeps its copies, also if it is deleted before the erasure has ended.
+    /// Notes where the feed ends when an erasure begins.
+    ///
+    /// Earlier streams with the name of the origin have all their copies before that position
+    /// (I-27). A later stream of that name keeps its copies, even if it is deleted before the
+    /// erasure has ended.
     pub(super) async fn note_end_of_feed(self, erasure: &mut Erasure) -> Result<()> {
         if erasure.origin.has_copies {
             return Ok(());
@@ -48,12 +51,13 @@ impl Stages<'_> {
                 ..erasure.own().identity()
             };
             match self.add_copies(erasure, &feed).await {
-                // The erasure must be stored, so that the repair of the feed finishes it.
+                // The feed is damaged. The erasure must still be stored, so that the repair of the
+                // feed finishes it.
                 Err(Error::Storage { .. }) => {}
                 added => added?,
             }
         }
-        // Its search must wait for the stage of the feeds.
+        // The feed must not be searched before `Stage::Feeds`, so its part gets an empty range.
         for part in erasure.parts.iter_mut().skip(1) {
             part.end = part.start;
         }
@@ -62,7 +66,8 @@ impl Stages<'_> {
 
     async fn feed_name(self, container: &ContainerName) -> Result<Option<StreamName>> {
         let header = self.feeds.load_header(container).await?;
-        Ok(header.and_then(|header| Some(header.feed_link()?.config.name.clone())))
+        let link = header.as_ref().and_then(|header| header.feed_link());
+        Ok(link.map(|link| link.config.name.clone()))
     }
 
     /// Advances an erasure and saves its progress, also after an error.
@@ -75,10 +80,13 @@ impl Stages<'_> {
         if advanced.is_ok() {
             advanced = Box::pin(self.advance(&mut stored.doc, deadline)).await;
         }
-        advanced.and(stored.save(self.context.store()).await.map_err(Error::from))
+        let saved = stored.save(self.context.store()).await;
+        advanced?;
+        Ok(saved?)
     }
 
-    /// Finds the records that are older than the request again, if a repair has changed what the positions of the origin mean.
+    /// Finds out again which records are older than the request, if a repair has changed what the
+    /// positions of the origin mean. The origin is the stream that the request has named.
     async fn follow_repair(self, erasure: &mut Erasure) -> Result<()> {
         if matches!(erasure.stage(), Stage::Waiting | Stage::Clean) {
             return Ok(());
@@ -89,11 +97,10 @@ impl Stages<'_> {
             return Ok(());
         };
         let stream = self.context.engine.stream(&origin);
-        let tail = Eraser::first_arrived_after(&stream, &repaired.doc, erasure.started_ms).await;
-        erasure.follow(
-            &repaired.doc,
-            tail.map_err(|error| stream_error(&origin.name, error))?,
-        );
+        let tail = Eraser::first_arrived_after(&stream, &repaired.doc, erasure.started_ms)
+            .await
+            .map_err(|error| stream_error(&origin.name, error))?;
+        erasure.follow(&repaired.doc, tail);
         Ok(())
     }
 
@@ -108,17 +115,21 @@ impl Stages<'_> {
             }
             let next = match erasure.stage() {
                 Stage::Records if !erasure.origin.is_copied() => Stage::Parked,
-                Stage::Records => Box::pin(self.add_feeds(erasure))
-                    .await
-                    .map(|()| Stage::Feeds)?,
-                Stage::Feeds => Box::pin(self.add_parked(erasure))
-                    .await
-                    .map(|()| Stage::Parked)?,
-                Stage::Parked if erasure.is_cleaning => Box::pin(self.extend_parts(erasure))
-                    .await
-                    .map(|()| Stage::Chunks)?,
+                Stage::Records => {
+                    Box::pin(self.add_feeds(erasure)).await?;
+                    Stage::Feeds
+                }
+                Stage::Feeds => {
+                    Box::pin(self.add_parked(erasure)).await?;
+                    Stage::Parked
+                }
+                Stage::Parked if erasure.is_cleaning => {
+                    Box::pin(self.extend_parts(erasure)).await?;
+                    Stage::Chunks
+                }
                 Stage::Parked => {
-                    (erasure.finished_ms, erasure.journals) = (Some(self.context.now_ms()), None);
+                    erasure.finished_ms = Some(self.context.now_ms());
+                    erasure.journals = None;
                     Stage::Waiting
                 }
                 Stage::Chunks => Stage::Objects,
@@ -128,33 +139,40 @@ impl Stages<'_> {
         }
     }
 
+    /// Searches the stream of one part, until its end or the deadline.
     async fn advance_part(
         self,
         erasure: &mut Erasure,
         index: usize,
         deadline: Deadline,
     ) -> Result<()> {
-        let rule = Rule::new(
-            erasure,
-            erasure.parts.get(index).filter(|_| index > 0).cloned(),
-        );
-        let task = match (self.mode, erasure.stage()) {
-            (Mode::Count, _) => Task::Count,
-            (Mode::Erase, Stage::Chunks) => Task::DropRefused,
-            (Mode::Erase, _) => Task::Erase,
+        // The first part is that of the origin. All others are those of streams with copies.
+        let copies = if index == 0 {
+            None
+        } else {
+            erasure.parts.get(index).cloned()
+        };
+        let rule = Rule::new(erasure, copies);
+        let task = match self.mode {
+            Mode::Count => Task::Count,
+            Mode::Erase if erasure.stage() == Stage::Chunks => Task::DropRefused,
+            Mode::Erase => Task::Erase,
         };
         let Some(part) = erasure.parts.get_mut(index) else {
             return Ok(());
         };
         let stream = self.context.engine.stream(&part.identity());
-        let before = part.erased;
+        let erased_before = part.erased;
         let done = Eraser::new(&stream, &rule, task, part).run(deadline).await;
-        // The objects that had these records need their time to go.
-        erasure.is_cleaning &= part.erased == before;
+        if part.erased != erased_before {
+            // The objects that had these records cannot be removed yet, so the cleanup must wait again.
+            erasure.is_cleaning = false;
+        }
         done.map_err(|error| stream_error(&stream.identity.name, error))
     }
 
-    /// Adds the feed and the former feeds. A collection comes first, so that a collector with older records loses its race.
+    /// Adds parts for the feed and the former feeds. The feed first collects the origin, so that a
+    /// collector that has read the records before their erasure cannot append them any more.
     async fn add_feeds(self, erasure: &mut Erasure) -> Result<()> {
         let origin = erasure.own().identity();
         let container = erasure.container();
@@ -176,34 +194,38 @@ impl Stages<'_> {
             names.extend(self.feed_name(&container).await?);
         }
         for name in names {
-            self.add_copies(
-                erasure,
-                &Identity {
-                    name,
-                    ..origin.clone()
-                },
-            )
-            .await?;
+            let feed = Identity {
+                name,
+                ..origin.clone()
+            };
+            self.add_copies(erasure, &feed).await?;
         }
         Ok(())
     }
 
-    /// Adds the stream with parked events. It gets another fencing token first, so that no event that was read earlier is parked.
+    /// Adds a part for the stream with parked events. That stream first gets another fencing token,
+    /// so that no event that was read before its erasure can still be parked.
     async fn add_parked(self, erasure: &mut Erasure) -> Result<()> {
         let parked = Identity {
             name: parked_name(),
             ..erasure.own().identity()
         };
         let fence = |now: &Manifest| {
-            let mut next =
-                (self.mode == Mode::Erase && Form::of(now).has_copies()).then(|| now.next())?;
+            if self.mode != Mode::Erase || !Form::of(now).has_copies() {
+                return None;
+            }
+            let mut next = now.next();
             next.log.fencing_token =
                 FencingToken::new(ObjectId::fresh().to_string()).expect("an id is short enough");
             Some(next)
         };
         match self.context.engine.stream(&parked).update(fence).await {
             Ok(_) => self.add_copies(erasure, &parked).await,
-            Err(engine::Error::NoStream) => load_unless_lost(self.context, &parked).await.map(drop),
+            Err(engine::Error::NoStream) => {
+                // No event is parked, unless the stream has only lost its manifest.
+                load_unless_lost(self.context, &parked).await?;
+                Ok(())
+            }
             Err(error) => Err(stream_error(&parked.name, error)),
         }
     }
@@ -211,55 +233,66 @@ impl Stages<'_> {
     /// Adds the part for a stream that may have copies, or renews it.
     async fn add_copies(self, erasure: &mut Erasure, identity: &Identity) -> Result<()> {
         let copies = load_unless_lost(self.context, identity).await?;
-        let Some(copies) = copies.filter(|of| Form::of(&of.doc).has_copies()) else {
+        let Some(copies) = copies.filter(|version| Form::of(&version.doc).has_copies()) else {
             return Ok(());
         };
         let mut part = Part::new(identity, &copies.doc);
-        let own = erasure.own();
-        // After a repair in this very moment, the erasure cannot tell the older records of the origin from the newer ones.
-        let current = load(self.context, &own.identity())
-            .await?
-            .filter(|current| {
-                current.doc.header.state != State::Tombstone && !erasure.must_follow(&current.doc)
-            });
-        part.current = current.map(|current| Current {
-            shown_as: shown_as(&current.doc),
-            is_origin: current.doc.header.incarnation == own.incarnation(),
-        });
-        match erasure
-            .parts
-            .iter_mut()
-            .skip(1)
-            .find(|known| known.incarnation() == part.incarnation())
+        part.current = self.current_stream(erasure).await?;
+
+        let mut parts_with_copies = erasure.parts.iter_mut().skip(1);
+        if let Some(known) =
+            parts_with_copies.find(|known| known.incarnation() == part.incarnation())
         {
-            Some(known) => {
-                (part.earlier_end, part.erased) = (known.earlier_end, known.erased);
-                // A later stream of this name may have copies before `earlier_end`, and keeps them after its deletion.
-                part.current = known
-                    .current
-                    .take()
-                    .filter(|of| !of.is_origin)
-                    .or(part.current);
-                *known = part;
+            part.earlier_end = known.earlier_end;
+            part.erased = known.erased;
+            // A later stream with the name of the origin may have copies before `earlier_end`. The
+            // part remembers that stream, so that its copies stay after its deletion.
+            if let Some(later) = known.current.take()
+                && !later.is_origin
+            {
+                part.current = Some(later);
             }
-            None => {
-                part.earlier_end = match erasure.finished_ms {
-                    None => part.end,
-                    // The erasure was in a feed, which a repair has made a former feed.
-                    Some(_) if part.incarnation() == erasure.own().incarnation() => {
-                        erasure.origin.tail
-                    }
-                    // A feed that began after the erasure has no copies of earlier streams.
-                    Some(_) => 0,
-                };
-                erasure.parts.push(part);
-            }
+            *known = part;
+            return Ok(());
         }
+
+        part.earlier_end = if erasure.finished_ms.is_none() {
+            part.end
+        } else if part.incarnation() == erasure.own().incarnation() {
+            // The origin was a feed, which a repair has made a former feed.
+            erasure.origin.tail
+        } else {
+            // A feed that began after the erasure has no copies of earlier streams.
+            0
+        };
+        erasure.parts.push(part);
         Ok(())
     }
 
-    /// Lets each part cover all that its stream has now. A refused repeat of an append lies behind the erased record,
-    /// or in a later stream of the same name. That stream gets a part, in which the rule selects no record.
+    /// The stream that has the name of the origin now, if any.
+    async fn current_stream(self, erasure: &Erasure) -> Result<Option<Current>> {
+        let origin = erasure.own();
+        let Some(current) = load(self.context, &origin.identity()).await? else {
+            return Ok(None);
+        };
+        if current.doc.header.state == State::Tombstone {
+            return Ok(None);
+        }
+        // After a repair that the erasure has not followed yet, it cannot tell the older records of
+        // the origin from the newer ones.
+        if erasure.must_follow(&current.doc) {
+            return Ok(None);
+        }
+        Ok(Some(Current {
+            shown_as: shown_as(&current.doc),
+            is_origin: current.doc.header.incarnation == origin.incarnation(),
+        }))
+    }
+
+    /// Lets each part cover all records that its stream has now, to find refused batches.
+    ///
+    /// The refused repetition of an append lies behind the erased record, or in a later stream of
+    /// the same name. That later stream gets a part, in which the rule selects no record.
     async fn extend_parts(self, erasure: &mut Erasure) -> Result<()> {
         let mut parts = erasure.parts.clone();
         for part in &mut parts {
@@ -268,24 +301,25 @@ impl Stages<'_> {
                 .refresh()
                 .await
                 .map_err(|error| stream_error(&stream.identity.name, error))?;
-            (part.next, part.end) = (
-                part.start,
-                part.end
-                    .max(version.map_or(0, |of| of.doc.log.next_seq_num)),
-            );
+            let tail = version.map_or(0, |version| version.doc.log.next_seq_num);
+            part.next = part.start;
+            part.end = part.end.max(tail);
         }
+
         let origin = self.context.engine.stream(&erasure.own().identity());
         let current = origin
             .refresh()
             .await
             .map_err(|error| stream_error(&origin.identity.name, error))?;
-        let later = current.filter(|of| {
-            let is_known = parts
+        if let Some(current) = current {
+            let manifest = &current.doc;
+            let has_part = parts
                 .iter()
-                .any(|part| part.incarnation() == of.doc.header.incarnation);
-            of.doc.header.is_live() && !is_known && !Form::of(&of.doc).has_copies()
-        });
-        parts.extend(later.map(|later| Part::new(&origin.identity, &later.doc)));
+                .any(|part| part.incarnation() == manifest.header.incarnation);
+            if manifest.header.is_live() && !has_part && !Form::of(manifest).has_copies() {
+                parts.push(Part::new(&origin.identity, manifest));
+            }
+        }
         erasure.parts = parts;
         Ok(())
     }
@@ -300,7 +334,8 @@ async fn load(context: &Context, stream: &Identity) -> Result<Option<Arc<Manifes
         .map_err(|error| stream_error(&stream.name, error))
 }
 
-/// Loads the manifest of a name. Fails if a stream of this name has lost its own, because a repair would bring its records back.
+/// Loads the manifest of a name. Fails if a stream of this name has lost its manifest, because a
+/// repair would bring its records back.
 pub(super) async fn load_unless_lost(
     context: &Context,
     stream: &Identity,

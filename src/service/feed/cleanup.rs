@@ -10,7 +10,7 @@ use crate::service::error::{Result, stream_error};
 use crate::service::feed::hints::{ListedMarker, load_marker};
 use crate::service::feed::{Feed, Feeds, STREAMS_AT_ONCE};
 use crate::storage::cas::header::State;
-use crate::storage::feed_role::{MarkerId, Membership};
+use crate::storage::feed_role::MarkerId;
 use crate::storage::format::feed_marker::Marked;
 use crate::storage::format::feed_position::end;
 use crate::storage::format::manifest::Manifest;
@@ -68,14 +68,12 @@ impl Cleanup {
         }
     }
 
-    pub(super) async fn run(
-        &self,
-        PendingCleanup {
+    pub(super) async fn run(&self, pending: PendingCleanup) {
+        let PendingCleanup {
             streams,
             journals,
             listed,
-        }: PendingCleanup,
-    ) {
+        } = pending;
         let feed = &*self.feed;
         let clear = |(hash, markers)| self.clear_markers(hash, markers, &listed).map(log_failure);
         futures::stream::iter(streams)
@@ -93,7 +91,8 @@ impl Cleanup {
         }
     }
 
-    /// Keeps the checkpoint small.
+    /// Moves the oldest positions into the manifests of their streams, which keeps the checkpoint
+    /// small.
     pub(super) async fn save_oldest(&self) {
         let feed = &*self.feed;
         let _one_at_a_time = feed.ledger.saving.lock().await;
@@ -102,14 +101,12 @@ impl Cleanup {
             .collected()
             .positions
             .iter()
-            .map(|(name, of)| (of.collected_ms, name.clone()))
+            .map(|(name, position)| (position.collected_ms, name.clone()))
             .collect();
         all.sort_unstable();
         let old = all.partition_point(|(at_ms, _)| at_ms + POSITION_MS_MAX < feed.now_ms());
-        all.truncate(
-            old.max(all.len().saturating_sub(feed.limit(POSITIONS_MAX)))
-                .min(SAVED_MAX),
-        );
+        let surplus = all.len().saturating_sub(feed.limit(POSITIONS_MAX));
+        all.truncate(old.max(surplus).min(SAVED_MAX));
         let save = |(_, name)| async move {
             let stream = feed.sibling(&name);
             // Often another process has saved it, so a GET is cheaper than a PUT that fails.
@@ -122,6 +119,7 @@ impl Cleanup {
             .await;
     }
 
+    /// Removes the markers of a stream that no commit needs any more.
     async fn clear_markers(
         &self,
         hash: StreamHash,
@@ -129,12 +127,8 @@ impl Cleanup {
         listed: &MarkerCount,
     ) -> Result<()> {
         let feed = &*self.feed;
-        let mut found = match feed
-            .engine
-            .find_stream(&hash)
-            .await
-            .map_err(|error| feed.error(error))?
-        {
+        let by_hash = feed.engine.find_stream(&hash).await;
+        let mut found = match by_hash.map_err(|error| feed.error(error))? {
             FoundByHash::Stream(stream) => Some(stream),
             FoundByHash::Tombstone | FoundByHash::Nothing => None,
         };
@@ -161,8 +155,9 @@ impl Cleanup {
                 self.prevent_commit(stream, version).await?;
             }
             if version < id.base_version {
-                // The manifest was lost, so no commit over the base can succeed. Nobody will put it back if the stream was
-                // deleted, or its name is in use again.
+                // The manifest was lost, so no commit over the base version of the marker can
+                // succeed. Nobody will put that manifest back if the stream was deleted, or if its
+                // name is in use again.
                 if is_abandoned
                     && stream
                         .known()
@@ -200,12 +195,11 @@ impl Cleanup {
         let name = &stream.identity.name;
         if stream.known_live().is_err() {
             let entry = CatalogEntry::unknown(name.clone(), Incarnation::fresh());
-            return self
-                .feeds
+            self.feeds
                 .lifecycle
                 .resolve_entry(stream, &entry, 0)
-                .await
-                .map(drop);
+                .await?;
+            return Ok(());
         }
         let updated = stream
             .update_stored(|now| (now.header.version == version).then(|| now.next()))
@@ -213,7 +207,8 @@ impl Cleanup {
         updated.map(drop).map_err(|error| stream_error(name, error))
     }
 
-    /// Saves the position of a stream. If that was all, it loses its marker, or gets its tombstone.
+    /// Saves the collected position of a stream in its manifest. If the feed has all its changes,
+    /// the stream loses its marker, or gets its tombstone.
     pub(super) async fn save(&self, stream: &Stream) -> Result<()> {
         let feed = &*self.feed;
         let name = &stream.identity.name;
@@ -221,8 +216,8 @@ impl Cleanup {
         let Some(position) = feed.ledger.position(name) else {
             return Ok(());
         };
-        let member = |of: &Manifest| {
-            feed.member(of)
+        let member = |manifest: &Manifest| {
+            feed.member(manifest)
                 .filter(|member| member.shown_as == position.shown_as)
                 .cloned()
         };
@@ -235,33 +230,33 @@ impl Cleanup {
                 .filter(|found| member(&found.doc).is_some()),
             known => known,
         };
-        if let Some(version) = version {
-            if version.doc.header.state == State::Deleting {
-                if position.next < end(&version.doc)
-                    || self
-                        .feeds
-                        .members()
-                        .write_tombstone(stream, &version)
-                        .await?
-                        == Attempt::Conflict
-                {
-                    return Ok(());
+        let Some(version) = version else {
+            feed.ledger.forget(name, position);
+            return Ok(());
+        };
+
+        if version.doc.header.state == State::Deleting {
+            if position.next < end(&version.doc) {
+                return Ok(());
+            }
+            let members = self.feeds.members();
+            if members.write_tombstone(stream, &version).await? == Attempt::Conflict {
+                return Ok(());
+            }
+        } else {
+            let saved = |now: &Manifest| {
+                let mut member = member(now).filter(|member| member.saved < position.next)?;
+                member.saved = position.next;
+                if position.next >= end(now) {
+                    member.marker = None;
                 }
-            } else {
-                let saved = |now: &Manifest| {
-                    let member = member(now).filter(|member| member.saved < position.next)?;
-                    let marker = member.marker.filter(|_| position.next < end(now));
-                    Some(Membership {
-                        saved: position.next,
-                        marker,
-                        ..member
-                    })
-                };
-                match stream.update_membership(saved).await {
-                    // It was deleted, and may still need the position.
-                    Err(engine::Error::NoStream) => return Ok(()),
-                    updated => drop(updated.map_err(failed)?),
-                }
+                Some(member)
+            };
+            match stream.update_membership(saved).await {
+                Ok(_) => {}
+                // The stream was deleted, and may still need the position.
+                Err(engine::Error::NoStream) => return Ok(()),
+                Err(error) => return Err(failed(error)),
             }
         }
         feed.ledger.forget(name, position);

@@ -1,7 +1,8 @@
 //! One collection: appends all changes before a cutoff to the feed.
 //!
-//! It works in steps of one append, each with the streams whose changes are the oldest. It remembers of every other stream
-//! only a time before which nothing is left. That stays true whatever other collectors do.
+//! A collection works in steps of one append. Each step reads the streams whose changes are the
+//! oldest. Of every other stream, the collection only remembers a time before which that stream has
+//! no change left. Such a time stays true whatever other collectors do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use crate::service::error::Error;
 use crate::service::feed::Feed;
 use crate::service::feed::cleanup::{MarkerCount, PendingCleanup};
 use crate::service::feed::hints::{ChangeHints, ListedMarker, NewestHint};
-use crate::service::feed::journals::{self, Journaled};
+use crate::service::feed::journals;
 use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::merge::Change;
 use crate::service::feed::obstacles::{Obstacle, StepError, Subject};
 use crate::service::feed::step::Step;
 use crate::storage::format::{feed_marker::Marked, manifest::Manifest};
-use crate::store::{ListQuery, Listed, Pages};
+use crate::store::{ListQuery, Pages};
 use crate::types::id::StreamHash;
 use crate::types::record::{AppendInput, Rejection};
 
@@ -39,7 +40,7 @@ pub(super) struct Collection {
     cutoff_ms: u64,
     /// The listing of the markers, once it has begun.
     markers: Option<Pages>,
-    /// Time that the unlisted markers have at least; `u64::MAX` if there are none.
+    /// No marker that is not listed yet is older than this time; `u64::MAX` if all are listed.
     unlisted_ms: u64,
     /// Streams to read, by a time before which they have no change left.
     queue: BTreeSet<(u64, StreamHash)>,
@@ -48,7 +49,7 @@ pub(super) struct Collection {
     journals: Vec<JournalChanges>,
     /// Streams that are damaged, or have changes after the cutoff.
     unfinished: BTreeSet<StreamHash>,
-    /// Streams and journals that it goes on without.
+    /// Streams and journals that the collection leaves out, because they cannot be read.
     damaged: BTreeSet<Subject>,
     /// Whether the last step has appended, so that the end of the feed is known.
     has_appended: bool,
@@ -84,15 +85,10 @@ impl Collection {
         };
         let base = feed.ledger.update(feed, version).await?;
         let streams_max = feed.limit(STREAMS_MAX);
-        while self.unlisted_ms
-            < self
-                .queue
-                .iter()
-                .nth(streams_max)
-                .map_or(u64::MAX, |(at_ms, _)| (*at_ms).max(1))
-        {
+        while self.needs_more_markers(streams_max) {
             self.list(feed).await?;
         }
+
         let taken: Vec<_> = std::iter::from_fn(|| self.queue.pop_first())
             .take(streams_max)
             .collect();
@@ -104,11 +100,13 @@ impl Collection {
             ..
         } = self.read(feed, &streams).await?;
         let (changes, left) = merge.finish();
+
         let mut pending = PendingCleanup {
             listed: self.listed.clone(),
             ..PendingCleanup::default()
         };
         let has_changes = !changes.is_empty();
+        // The records of the next step are loaded during the append, but never delay this step.
         let load_ahead = bulk.load_after(&changes).then(|()| std::future::pending());
         let is_appended = tokio::select! {
             biased;
@@ -120,40 +118,52 @@ impl Collection {
             return Ok(pending);
         }
         self.has_appended = has_changes;
+
         for hash in streams {
-            match left.get(&hash) {
-                Some(&from_ms) if from_ms < self.cutoff_ms => {
-                    self.queue.insert((from_ms, hash));
-                }
-                // Its markers stay, so that it follows after its repair.
-                _ if self.damaged.contains(&Subject::Stream(hash)) => {
-                    self.unfinished.insert(hash);
-                }
-                left => {
-                    self.unfinished.extend(left.map(|_| hash));
-                    let markers = self.hints.remove(&hash).map(|hints| hints.markers);
-                    pending.streams.extend(
-                        markers
-                            .filter(|markers| !markers.is_empty())
-                            .map(|markers| (hash, markers)),
-                    );
-                }
+            let left_from_ms = left.get(&hash).copied();
+            if let Some(from_ms) = left_from_ms
+                && from_ms < self.cutoff_ms
+            {
+                self.queue.insert((from_ms, hash));
+                continue;
+            }
+            if self.damaged.contains(&Subject::Stream(hash)) {
+                // The markers of a damaged stream stay, so that it is collected after its repair.
+                self.unfinished.insert(hash);
+                continue;
+            }
+            if left_from_ms.is_some() {
+                self.unfinished.insert(hash);
+            }
+            if let Some(hints) = self.hints.remove(&hash)
+                && !hints.markers.is_empty()
+            {
+                pending.streams.push((hash, hints.markers));
             }
         }
+
         if self.is_finished() {
             pending.journals = journals::advance(feed, &self.journals, &self.unfinished);
             feed.obstacles.keep_only(&self.damaged);
-            if self
+            let journaled_streams: usize = self
                 .journals
                 .iter()
                 .map(|journal| journal.streams.len())
-                .sum::<usize>()
-                > 2 * streams_max
-            {
+                .sum();
+            if journaled_streams > 2 * streams_max {
                 feed.ledger.ask_for_checkpoint();
             }
         }
         Ok(pending)
+    }
+
+    /// Whether a marker that is not listed yet may belong to the streams of the next step.
+    fn needs_more_markers(&self, streams_max: usize) -> bool {
+        let first_waiting_ms = match self.queue.iter().nth(streams_max) {
+            Some(&(at_ms, _)) => at_ms.max(1),
+            None => u64::MAX,
+        };
+        self.unlisted_ms < first_waiting_ms
     }
 
     /// Lists the next markers, and reads the journals among them.
@@ -167,21 +177,16 @@ impl Collection {
         });
         let page = pages.next(&*feed.store()).await.map_err(Error::from)?;
         let page = page.unwrap_or_default();
-        self.listed
-            .add(page.iter().filter(|marker| !is_of_feed(marker)).count());
+        let changes = page.iter().filter(|marker| !is_of_feed(marker));
+        self.listed.add(changes.count());
         let is_last = pages.has_ended();
         let mut reads = Vec::new();
-        for Listed {
-            key,
-            last_modified_ms,
-            ..
-        } in page
-        {
-            match Marked::parse(&key) {
+        for listed in page {
+            match Marked::parse(&listed.key) {
                 Some((_, Marked::Stream(hash, id))) => {
                     self.unlisted_ms = id.at_ms;
                     self.queue.insert((id.at_ms, hash));
-                    let is_abandoned = last_modified_ms + ABANDONED_MS < feed.now_ms();
+                    let is_abandoned = listed.last_modified_ms + ABANDONED_MS < feed.now_ms();
                     self.hints
                         .entry(hash)
                         .or_default()
@@ -202,29 +207,23 @@ impl Collection {
         for (id, read) in futures::future::join_all(reads).await {
             match read {
                 Ok((journal, streams)) => {
-                    for Journaled {
-                        hash,
-                        entry,
-                        from_ms,
-                    } in streams
-                    {
-                        self.queue.insert((from_ms, hash));
-                        self.hints.entry(hash).or_default().entry = Some(entry);
+                    for stream in streams {
+                        self.queue.insert((stream.from_ms, stream.hash));
+                        self.hints.entry(stream.hash).or_default().entry = Some(stream.entry);
                     }
                     self.journals.push(journal);
                 }
                 Err(error) => {
-                    self.note_obstacle(
-                        feed,
-                        &Obstacle::new(feed, Subject::Journal(id), None, error),
-                    )?;
+                    let obstacle = Obstacle::new(feed, Subject::Journal(id), None, error);
+                    self.note_obstacle(feed, &obstacle)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Reads the changes of some streams that are not later than any of another stream.
+    /// Reads the changes of these streams, up to the earliest time at which a stream in the queue
+    /// may have one.
     async fn read(
         &mut self,
         feed: &Feed,
@@ -241,33 +240,29 @@ impl Collection {
         for part in [first, others] {
             step.read(feed, part, &self.hints).await;
         }
-        // The last one decides whether the step can go on.
-        for (index, (hash, error)) in std::mem::take(&mut step.failed)
-            .into_iter()
-            .rev()
-            .enumerate()
-        {
+
+        // The last failure decides whether the step can go on, so it is handled first.
+        let failed = std::mem::take(&mut step.failed);
+        for (index, (hash, error)) in failed.into_iter().rev().enumerate() {
             if !matches!(error, Error::Storage { .. } | Error::Unavailable { .. }) {
                 return Err(error.into());
             }
             let mut name = feed.obstacles.name_of(Subject::Stream(hash));
-            if let Some(hints) = self
-                .hints
-                .get(&hash)
-                .filter(|_| name.is_none() && index < NAMED_MAX)
+            if name.is_none()
+                && index < NAMED_MAX
+                && let Some(hints) = self.hints.get(&hash)
             {
                 name = hints.name(feed, hash).await;
             }
-            self.note_obstacle(
-                feed,
-                &Obstacle::new(feed, Subject::Stream(hash), name, error),
-            )?;
+            let obstacle = Obstacle::new(feed, Subject::Stream(hash), name, error);
+            self.note_obstacle(feed, &obstacle)?;
         }
         self.seen_ms = self.seen_ms.max(step.seen_ms);
         Ok(step)
     }
 
-    /// Leaves out a damaged stream or journal, unless it is time to try it again. Returns whether it does.
+    /// Leaves out a damaged stream or journal, unless it is time to try it again. Returns
+    /// whether it is left out.
     fn skips(&mut self, feed: &Feed, subject: Subject) -> bool {
         if feed.obstacles.is_paused(subject, self.newest_hint(subject)) {
             self.damaged.insert(subject);
@@ -326,8 +321,8 @@ async fn append(feed: &Feed, base: &Manifest, changes: Vec<Change>) -> Result<bo
     let now_ms = feed.now_ms();
     metrics::counter!(FEED_EVENTS).increment(events.len() as u64);
     metrics::histogram!(FEED_DELAY).record(now_ms.saturating_sub(oldest_ms) as f64 / 1_000.0);
-    events
-        .into_iter()
-        .for_each(|event| feed.ledger.add(event, now_ms));
+    for event in events {
+        feed.ledger.add(event, now_ms);
+    }
     Ok(true)
 }

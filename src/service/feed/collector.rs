@@ -41,20 +41,19 @@ struct CollectorState {
     current: Option<Collection>,
     /// Number of the last finished collection.
     finished: u64,
-    /// Latest arrival time that it has seen.
+    /// Latest arrival time that the last finished collection has seen.
     seen_ms: u64,
-    /// Its markers.
+    /// The markers that it has listed.
     listed: MarkerCount,
 }
 
 impl Default for Collector {
     fn default() -> Self {
-        let (state, begun, covered, follower) = Default::default();
         Self {
-            state,
-            begun,
-            covered,
-            follower,
+            state: Arc::default(),
+            begun: AtomicU64::new(0),
+            covered: AtomicU64::new(0),
+            follower: parking_lot::Mutex::default(),
             cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX as usize)),
         }
     }
@@ -94,7 +93,7 @@ impl Collector {
 
     /// Waits for the cleanups that have begun.
     pub(super) async fn wait_for_cleanups(&self) {
-        drop(self.cleanups.acquire_many(CLEANUPS_MAX).await);
+        let _all_permits = self.cleanups.acquire_many(CLEANUPS_MAX).await;
     }
 
     /// Whether the last finished collection has listed a marker that may still exist.
@@ -104,17 +103,16 @@ impl Collector {
         !listed.is_zero()
     }
 
-    /// Collects regularly, for as long as anybody holds a result of this.
+    /// Collects regularly, for as long as anybody holds the returned handle.
     pub(super) fn follow(feeds: &Feeds, feed: &Arc<Feed>) -> Arc<AbortOnDropHandle<()>> {
         let mut shared = feed.collector.follower.lock();
-        shared.upgrade().unwrap_or_else(|| {
-            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(follow(
-                feeds.clone(),
-                feed.clone(),
-            ))));
-            *shared = Arc::downgrade(&task);
-            task
-        })
+        if let Some(task) = shared.upgrade() {
+            return task;
+        }
+        let task = tokio::spawn(follow(feeds.clone(), feed.clone()));
+        let task = Arc::new(AbortOnDropHandle::new(task));
+        *shared = Arc::downgrade(&task);
+        task
     }
 }
 
@@ -150,18 +148,20 @@ async fn run_step(
     feed.refresh().await?;
     let number = collector.begun.load(Ordering::SeqCst);
     // A change after the cutoff may be an acknowledged one, from a clock that is ahead. The next cutoff includes it.
-    collector.covered.store(
-        if collection.has_left_changes() {
-            state.finished
-        } else {
-            number
-        },
-        Ordering::SeqCst,
-    );
-    (state.finished, state.seen_ms, state.listed) = (number, collection.seen_ms, collection.listed);
+    let covered = if collection.has_left_changes() {
+        state.finished
+    } else {
+        number
+    };
+    collector.covered.store(covered, Ordering::SeqCst);
+    state.finished = number;
+    state.seen_ms = collection.seen_ms;
+    state.listed = collection.listed;
     Ok(false)
 }
 
+/// Collects until the feed ends. The pauses grow while nothing changes, but a change by this
+/// process ends them early.
 async fn follow(feeds: Feeds, feed: Arc<Feed>) {
     let tail = || {
         feed.stream
@@ -176,16 +176,18 @@ async fn follow(feeds: Feeds, feed: Arc<Feed>) {
         let before = tail();
         tokio::time::sleep(earliest.remaining()).await;
         let own_change = async {
-            while changes
-                .recv()
-                .await
-                .is_ok_and(|of| of != feed.stream.identity.container)
-            {}
+            while let Ok(container) = changes.recv().await {
+                if container == feed.stream.identity.container {
+                    break;
+                }
+            }
         };
         let _ = tokio::time::timeout(latest.remaining(), own_change).await;
         changes = changes.resubscribe();
-        (earliest, latest) = (Deadline::after(FOLLOW_EVERY), Deadline::after(every));
-        // Otherwise somebody else has just collected.
+        earliest = Deadline::after(FOLLOW_EVERY);
+        latest = Deadline::after(every);
+
+        // If the tail has moved, somebody else has just collected.
         let mut goes_on = tail() == before;
         while goes_on {
             goes_on = match Collector::step(&feeds, &feed, || true).await {
@@ -198,9 +200,11 @@ async fn follow(feeds: Feeds, feed: Arc<Feed>) {
                 }
             };
         }
-        match tail() == before {
-            true => every = every.mul_f32(1.25).min(IDLE_EVERY),
-            false => (every, latest) = (FOLLOW_EVERY, earliest),
+        if tail() == before {
+            every = every.mul_f32(1.25).min(IDLE_EVERY);
+        } else {
+            every = FOLLOW_EVERY;
+            latest = earliest;
         }
     }
 }

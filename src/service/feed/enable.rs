@@ -45,11 +45,19 @@ pub(crate) struct FeedSetup<'a> {
     pub(super) feeds: &'a Feeds,
 }
 
+/// Outcome of an attempt to begin a new feed.
+pub(super) struct Enabling {
+    /// Key of the marker that leads the sweeper to the feed.
+    marker_key: String,
+    /// Whether the basin or bucket names the feed. If not, another change came first.
+    has_begun: bool,
+}
+
 impl FeedSetup<'_> {
     /// Returns the feed of a basin or bucket, if it has one.
     pub(crate) async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
-        let Some(Linked { link, identity }) = Linked::of(&self.open_header(container).await?.0)
-        else {
+        let (header, _) = self.open_header(container).await?;
+        let Some(Linked { link, identity }) = Linked::of(&header) else {
             return Ok(None);
         };
         let mut config = link.config;
@@ -77,7 +85,8 @@ impl FeedSetup<'_> {
         while !deadline.has_passed() {
             let (header, default_retention) = self.open_header(container).await?;
             let Some(linked) = Linked::of(&header) else {
-                // Its feed was removed, by a request or because a client took the name. A second one would undo that request.
+                // If this call has seen its feed already, that feed was removed since, by a request
+                // or because a client took the name. Another feed would undo that request.
                 if has_begun {
                     self.check_feed_name(container, &header, config).await?;
                     return Err(ServiceError::TransactionConflict(config.name.to_string()).into());
@@ -87,11 +96,12 @@ impl FeedSetup<'_> {
                     retention_policy,
                     ..config.clone()
                 };
-                let (key, is_named) = self
+                let enabling = self
                     .begin_enabling(container, header, config, 0)
                     .boxed()
                     .await?;
-                (marker, has_begun) = (Some(key), is_named);
+                marker = Some(enabling.marker_key);
+                has_begun = enabling.has_begun;
                 continue;
             };
             let FeedLink {
@@ -125,10 +135,8 @@ impl FeedSetup<'_> {
                     .boxed()
                     .await?;
             }
-            if let Some(info) = self
-                .feed(container)
-                .await?
-                .filter(|info| info.incarnation == linked.link.feed.id)
+            if let Some(info) = self.feed(container).await?
+                && info.incarnation == linked.link.feed.id
             {
                 return Ok(info);
             }
@@ -155,9 +163,10 @@ impl FeedSetup<'_> {
         let removing = |header: &DocumentHeader| {
             Removal::Feed.check_header(header, container)?;
             Ok(header.feed_link().map(|link| {
-                match link.feed == *feed && link.state != FeedState::Removing {
-                    true => in_state(link, FeedState::Removing),
-                    false => link.clone(),
+                if link.feed == *feed && link.state != FeedState::Removing {
+                    in_state(link, FeedState::Removing)
+                } else {
+                    link.clone()
                 }
             }))
         };
@@ -168,19 +177,16 @@ impl FeedSetup<'_> {
 
     /// Finishes enabling or removing a feed.
     pub(super) async fn continue_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
-        while let Some(linked) = self
-            .feeds
-            .load_link(&feed.container)
-            .await?
-            .filter(|linked| linked.link.feed == *feed)
+        while let Some(linked) = self.feeds.load_link(&feed.container).await?
+            && linked.link.feed == *feed
         {
-            match linked.link.state {
-                FeedState::Active => return Ok(()),
-                _ if deadline.has_passed() => {
-                    return Err(unfinished(&feed.container, "being changed").into());
-                }
-                _ => self.advance_feed(&linked).boxed().await?,
+            if linked.link.state == FeedState::Active {
+                return Ok(());
             }
+            if deadline.has_passed() {
+                return Err(unfinished(&feed.container, "being changed").into());
+            }
+            self.advance_feed(&linked).boxed().await?;
         }
         Ok(self
             .feeds
@@ -195,26 +201,18 @@ impl FeedSetup<'_> {
         self,
         container: &ContainerName,
     ) -> Result<(DocumentHeader, RetentionPolicy)> {
-        Ok(match container {
+        match container {
             ContainerName::Basin(name) => {
                 let basin = self.containers.open_container::<BasinRecord>(name).await?;
-                (
-                    basin.header,
-                    basin
-                        .config
-                        .default_stream_config
-                        .resolve(StorageClass::Standard)
-                        .retention_policy,
-                )
+                let defaults = basin.config.default_stream_config;
+                let retention = defaults.resolve(StorageClass::Standard).retention_policy;
+                Ok((basin.header, retention))
             }
-            ContainerName::Bucket(name) => (
-                self.containers
-                    .open_container::<BucketRecord>(name)
-                    .await?
-                    .header,
-                RetentionPolicy::Infinite,
-            ),
-        })
+            ContainerName::Bucket(name) => {
+                let bucket = self.containers.open_container::<BucketRecord>(name).await?;
+                Ok((bucket.header, RetentionPolicy::Infinite))
+            }
+        }
     }
 
     /// Lets a basin or bucket name the feed that `change` makes of its header. Yields the header as it is then.
@@ -265,10 +263,8 @@ impl FeedSetup<'_> {
             container: header.incarnation,
             name: config.name.clone(),
         };
-        if live_version(&self.context.engine.stream(&identity))
-            .await?
-            .is_some_and(|found| !found.doc.is_feed())
-        {
+        let found = live_version(&self.context.engine.stream(&identity)).await?;
+        if found.is_some_and(|found| !found.doc.is_feed()) {
             return Err(ServiceError::AlreadyExists {
                 kind: "stream",
                 name: config.name.to_string(),
@@ -278,14 +274,14 @@ impl FeedSetup<'_> {
         Ok(())
     }
 
-    /// Tries to name a new feed in the version after `header`. Returns the key of the marker, and whether it has.
+    /// Tries to name a new feed in the version after `header`.
     pub(super) async fn begin_enabling(
         self,
         container: &ContainerName,
         header: DocumentHeader,
         config: FeedConfig,
         first_seq_num: u64,
-    ) -> Result<(String, bool)> {
+    ) -> Result<Enabling> {
         self.check_feed_name(container, &header, &config).await?;
         let feed = FeedRef {
             id: Incarnation::fresh(),
@@ -300,22 +296,21 @@ impl FeedSetup<'_> {
             done_to: None,
             first_seq_num,
         };
-        let stored = self
-            .change_link(container, |now| {
-                Ok(if *now == header {
-                    Some(&link)
-                } else {
-                    now.feed_link()
-                }
-                .cloned())
-            })
-            .await?;
-        Ok((
-            marker,
-            stored
-                .feed_link()
-                .is_some_and(|named| named.feed == link.feed),
-        ))
+        let change = |now: &DocumentHeader| {
+            if *now == header {
+                Ok(Some(link.clone()))
+            } else {
+                Ok(now.feed_link().cloned())
+            }
+        };
+        let stored = self.change_link(container, change).await?;
+        let has_begun = stored
+            .feed_link()
+            .is_some_and(|named| named.feed == link.feed);
+        Ok(Enabling {
+            marker_key: marker,
+            has_begun,
+        })
     }
 
     /// Makes one step of enabling or removing, and stores the progress.
@@ -332,7 +327,9 @@ impl FeedSetup<'_> {
                 Some(found) if has_events_of(&found.doc, &link.feed) => {
                     let (entries, next) = self.next_catalog_page(linked).await?;
                     let passed = self.pass_entries(linked, entries.clone()).await;
-                    passed.and(self.undo_page_if_removed(linked, entries).await)?;
+                    let undone = self.undo_page_if_removed(linked, entries).await;
+                    passed?;
+                    undone?;
                     next.or_else(|| Some(in_state(link, FeedState::Active)))
                 }
                 // A client has just taken the name.
@@ -340,19 +337,19 @@ impl FeedSetup<'_> {
             }
         };
         let change = |now: &DocumentHeader| {
-            Ok(if now.feed_link() == Some(link) {
-                next.as_ref()
+            if now.feed_link() == Some(link) {
+                Ok(next.clone())
             } else {
-                now.feed_link()
+                Ok(now.feed_link().cloned())
             }
-            .cloned())
         };
         self.change_link(&link.feed.container, change)
             .await
             .map(drop)
     }
 
-    /// Streams that have joined after a removal had passed them would stay unreadable for earlier versions.
+    /// Takes the streams of a page out of the feed again, if the feed was removed meanwhile. A
+    /// stream that joins after the removal has passed it would stay unreadable for earlier versions.
     async fn undo_page_if_removed(
         self,
         passed: &Linked,
@@ -393,8 +390,8 @@ impl FeedSetup<'_> {
                 feed: link.feed.clone(),
                 kept_from: 0,
             }));
-            (first.log.trim_point, first.log.next_seq_num) =
-                (link.first_seq_num, link.first_seq_num);
+            first.log.trim_point = link.first_seq_num;
+            first.log.next_seq_num = link.first_seq_num;
             if identity.kind == StreamKind::Durable {
                 let json = ContentType::new("application/json").expect("the content type is valid");
                 first.log.durable = Some(Box::new(DurableState::new(
@@ -435,14 +432,12 @@ impl FeedSetup<'_> {
             .iter()
             .filter_map(|listed| key::parse_catalog_entry(container, &listed.key))
             .collect();
-        let after = page.get(PAGE_KEYS - 1);
-        Ok((
-            entries,
-            after.map(|last| FeedLink {
-                done_to: Some(last.key.clone()),
-                ..linked.link.clone()
-            }),
-        ))
+        let last_of_full_page = page.get(PAGE_KEYS - 1);
+        let progress = last_of_full_page.map(|last| FeedLink {
+            done_to: Some(last.key.clone()),
+            ..linked.link.clone()
+        });
+        Ok((entries, progress))
     }
 
     /// Lets streams join or leave. After an error, it waits for the commits under way, so that they can be undone.
@@ -461,37 +456,41 @@ impl FeedSetup<'_> {
         failure.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// A creation that is under way may have read the container earlier. It is ended here, and starts over.
+    /// Lets the stream of one catalog entry join or leave the feed. A creation that is under way may
+    /// have read the container before the feed changed, so it is ended here, and starts over.
     async fn pass_entry(self, linked: &Linked, entry: CatalogEntry) -> ServiceResult<()> {
         let Linked { link, identity } = linked;
         let stream = self.context.engine.stream(&Identity {
             name: entry.name.clone(),
             ..*identity
         });
-        match (
-            self.lifecycle.resolve_entry(&stream, &entry, 0).await,
-            link.state,
-        ) {
-            (Ok(EntryState::Live(found)), FeedState::Removing) if found.doc.is_feed() => {
-                self.feeds.members().end_events(linked).await
-            }
-            (Ok(EntryState::Live(_)), FeedState::Removing) => {
-                self.feeds.members().leave(&stream, &link.feed).await
-            }
-            (Ok(EntryState::Live(_)), _) => match self.feeds.members().join(&stream, link).await {
-                Err(engine::Error::NoStream) => Ok(()),
-                joined => joined.map_err(|error| stream_error(&entry.name, error)),
-            },
+        let is_removing = link.state == FeedState::Removing;
+        let found = match self.lifecycle.resolve_entry(&stream, &entry, 0).await {
+            Ok(EntryState::Live(found)) => found,
+            Ok(_) => return Ok(()),
             // A damaged stream leaves after its repair, when it writes a marker.
-            (Ok(_), _) | (Err(ServiceError::Storage { .. }), FeedState::Removing) => Ok(()),
-            (Err(ServiceError::Storage { message, source }), _) => {
+            Err(ServiceError::Storage { .. }) if is_removing => return Ok(()),
+            Err(ServiceError::Storage { message, source }) => {
                 let message = format!(
                     "stream `{}` cannot join the feed until it is repaired or deleted: {message}",
                     entry.name
                 );
-                Err(ServiceError::Storage { message, source })
+                return Err(ServiceError::Storage { message, source });
             }
-            (Err(error), _) => Err(error),
+            Err(error) => return Err(error),
+        };
+
+        let members = self.feeds.members();
+        if !is_removing {
+            return match members.join(&stream, link).await {
+                Err(engine::Error::NoStream) => Ok(()),
+                joined => joined.map_err(|error| stream_error(&entry.name, error)),
+            };
+        }
+        if found.doc.is_feed() {
+            members.end_events(linked).await
+        } else {
+            members.leave(&stream, &link.feed).await
         }
     }
 
@@ -516,21 +515,21 @@ impl FeedSetup<'_> {
             .await?;
         let mut allowed = Ok(());
         let change = |now: &Manifest| {
-            let shorter = retention_policy.age_secs().filter(|new| {
-                now.config
-                    .retention_policy
-                    .age_secs()
-                    .is_none_or(|old| *new < old)
-            });
-            allowed = shorter.map_or(Ok(()), |secs| {
-                Removal::Retention(secs).check_header(container, &feed.container)
-            });
+            let old_secs = now.config.retention_policy.age_secs();
+            allowed = match retention_policy.age_secs() {
+                Some(secs) if old_secs.is_none_or(|old_secs| secs < old_secs) => {
+                    Removal::Retention(secs).check_header(container, &feed.container)
+                }
+                _ => Ok(()),
+            };
+            if allowed.is_err() || !has_events_of(now, feed) {
+                return None;
+            }
             let config = StreamConfig {
                 retention_policy,
                 ..now.config
             };
-            (allowed.is_ok() && has_events_of(now, feed))
-                .then(|| now.reconfigured(config, Some(due.clone()), self.context.now_ms()))
+            Some(now.reconfigured(config, Some(due.clone()), self.context.now_ms()))
         };
         stream
             .update(change)

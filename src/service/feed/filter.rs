@@ -138,8 +138,10 @@ impl Selection {
             let kept_from = first.map_or(batch.next_seq_num, |first| first.seq_num);
             if kept_from > reader.next_seq_num() {
                 if is_first {
-                    let timestamp =
-                        first.map_or(reader.manifest().tail_position().timestamp, |r| r.timestamp);
+                    let timestamp = first
+                        .map_or(reader.manifest().tail_position().timestamp, |first| {
+                            first.timestamp
+                        });
                     found.scanned.notice = Some(Notice::Expired(timestamp));
                     found.scanned.batch.next_seq_num = kept_from;
                 }
@@ -153,7 +155,7 @@ impl Selection {
             if !takes_more || reader.is_at_tail() || deadline.has_passed() {
                 break;
             }
-            // Cached batches would keep the thread.
+            // Reading cached batches never waits, so other tasks would not get the thread.
             tokio::task::yield_now().await;
         }
         Ok(found.scanned)
@@ -176,9 +178,9 @@ impl Selection {
         let mut headers: Vec<_> = record
             .headers
             .iter()
-            .map(|own| Header {
-                name: copy(&own.name),
-                value: copy(&own.value),
+            .map(|header| Header {
+                name: copy(&header.name),
+                value: copy(&header.value),
             })
             .collect();
         let body = match headers.iter_mut().find(|header| header.name == STREAM) {

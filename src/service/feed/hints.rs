@@ -46,7 +46,8 @@ impl ChangeHints {
 
     /// The name of a stream whose manifest may be unreadable, if this process or a marker knows it.
     pub(super) async fn name(&self, feed: &Feed, hash: StreamHash) -> Option<StreamName> {
-        Some(self.identity(feed, hash).await.ok()??.name)
+        let identity = self.identity(feed, hash).await.ok().flatten()?;
+        Some(identity.name)
     }
 
     async fn identity(&self, feed: &Feed, hash: StreamHash) -> Result<Option<Identity>> {
@@ -56,11 +57,8 @@ impl ChangeHints {
         let Some(marker) = self.markers.last() else {
             return Ok(None);
         };
-        let marker = load_marker(
-            &*feed.store(),
-            &Marked::Stream(hash, marker.id).key(feed.id()),
-        )
-        .await?;
+        let key = Marked::Stream(hash, marker.id).key(feed.id());
+        let marker = load_marker(&*feed.store(), &key).await?;
         Ok(marker.and_then(|marker| marker.stream))
     }
 
@@ -78,20 +76,19 @@ impl ChangeHints {
                 let store = &*feed.store();
                 // A stream that is in no catalog was deleted, so nobody will repair it.
                 let entries = lost_stream::catalog_entries(store, &identity).await?;
-                match had_manifest {
-                    true => !entries.is_empty(),
-                    false => LostStream::find_among(store, &identity, &entries, None)
-                        .await?
-                        .is_some(),
+                if had_manifest {
+                    !entries.is_empty()
+                } else {
+                    let lost = LostStream::find_among(store, &identity, &entries, None).await?;
+                    lost.is_some()
                 }
             }
         };
-        let why = || Damaged::new("manifest", "it is missing, although its stream has changed");
         if is_lost {
-            Err(storage::Error::damaged(key::manifest(&hash), why()).into())
-        } else {
-            Ok(())
+            let why = Damaged::new("manifest", "it is missing, although its stream has changed");
+            return Err(storage::Error::damaged(key::manifest(&hash), why).into());
         }
+        Ok(())
     }
 }
 

@@ -30,14 +30,12 @@ pub(super) async fn read(
     let (from, known) = {
         let collected = feed.ledger.collected();
         let from = collected.journals.get(&id).copied().unwrap_or(0);
-        (
-            from,
-            collected
-                .journal_ends
-                .get(&id)
-                .cloned()
-                .or_else(|| (from == 0).then(JournalEnd::default)),
-        )
+        let known = match collected.journal_ends.get(&id) {
+            Some(known) => Some(known.clone()),
+            None if from == 0 => Some(JournalEnd::default()),
+            None => None,
+        };
+        (from, known)
     };
     let mut journal = JournalChanges::read(&feed.engine, id, from).await?;
     let mut arrivals = HashMap::new();
@@ -77,11 +75,12 @@ pub(super) fn advance(
     } in journals
     {
         let left = || streams.iter().filter(|(hash, _)| unfinished.contains(hash));
-        collected
-            .journals
-            .insert(*id, left().map(|(_, newest)| *newest).fold(*end, u64::min));
+        let from = left().map(|(_, newest)| *newest).fold(*end, u64::min);
+        collected.journals.insert(*id, from);
         let unfinished: BTreeSet<_> = left().map(|(hash, _)| *hash).collect();
-        finished.extend((*has_ended && unfinished.is_empty()).then_some(*id));
+        if *has_ended && unfinished.is_empty() {
+            finished.push(*id);
+        }
         if unfinished.len() <= feed.limit(UNFINISHED_MAX) {
             collected.journal_ends.insert(
                 *id,

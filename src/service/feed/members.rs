@@ -12,7 +12,7 @@ use crate::service::lifecycle::{Lifecycle, live_version};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole, is_parked};
 use crate::storage::format::feed_checkpoint::Checkpoint;
-use crate::storage::format::feed_marker::{FeedMarker, Marked};
+use crate::storage::format::feed_marker::Marked;
 use crate::storage::format::feed_position::{end, is_unreadable, new_member};
 use crate::storage::format::manifest::Manifest;
 use crate::store::{Listed, list_all};
@@ -58,11 +58,8 @@ impl Members<'_> {
             return Ok(true);
         }
         let created_ms = self.context.engine.arrival_ms(&first.hash).await?;
-        first.header.set_feed_role(Some(FeedRole::Member(new_member(
-            first,
-            feed.clone(),
-            created_ms,
-        ))));
+        let member = new_member(first, feed.clone(), created_ms);
+        first.header.set_feed_role(Some(FeedRole::Member(member)));
         Ok(true)
     }
 
@@ -72,18 +69,11 @@ impl Members<'_> {
         let has_history = link.has_history_of(&stream.identity.name);
         let mut unexpired = 0;
         if has_history && found.doc.config.retention_policy.age_secs().is_some() {
-            unexpired = match stream
-                .read_batch(
-                    &found,
-                    0,
-                    ReadLimits {
-                        count: Some(1),
-                        ..ReadLimits::default()
-                    },
-                    1,
-                )
-                .await
-            {
+            let one_record = ReadLimits {
+                count: Some(1),
+                ..ReadLimits::default()
+            };
+            unexpired = match stream.read_batch(&found, 0, one_record, 1).await {
                 Ok(batch) => batch
                     .records
                     .first()
@@ -103,11 +93,10 @@ impl Members<'_> {
                 return None;
             }
             let mut member = new_member(now, link.feed.clone(), now.created_at_ms);
-            match has_history && !is_unreadable(now, self.context.now_ms()) {
-                true => {
-                    member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired);
-                }
-                false => member.saved = end(now),
+            if has_history && !is_unreadable(now, self.context.now_ms()) {
+                member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired);
+            } else {
+                member.saved = end(now);
             }
             let mut next = now.next();
             next.header.set_feed_role(Some(FeedRole::Member(member)));
@@ -118,24 +107,32 @@ impl Members<'_> {
 
     /// Takes a stream out of a feed whose events have ended.
     pub(super) async fn leave(self, stream: &Stream, feed: &FeedRef) -> Result<()> {
-        let is_member = |of: &Manifest| {
-            of.header
+        let is_member = |manifest: &Manifest| {
+            manifest
+                .header
                 .membership()
                 .is_some_and(|member| member.feed == *feed)
         };
         let left = |now: &Manifest| {
-            let mut next = is_member(now).then(|| now.next())?;
+            if !is_member(now) {
+                return None;
+            }
+            let mut next = now.next();
             next.header.set_feed_role(None);
             Some(next)
         };
-        match (stream.update(left).await, stream.known()) {
-            (Err(engine::Error::NoStream), Some(known))
-                if known.doc.header.state == State::Deleting && is_member(&known.doc) =>
-            {
-                self.write_tombstone(stream, &known).await.map(drop)
+        match stream.update(left).await {
+            Ok(_) => Ok(()),
+            Err(engine::Error::NoStream) => {
+                if let Some(known) = stream.known()
+                    && known.doc.header.state == State::Deleting
+                    && is_member(&known.doc)
+                {
+                    self.write_tombstone(stream, &known).await?;
+                }
+                Ok(())
             }
-            (Ok(_) | Err(engine::Error::NoStream), _) => Ok(()),
-            (Err(error), _) => Err(stream_error(&stream.identity.name, error)),
+            Err(error) => Err(stream_error(&stream.identity.name, error)),
         }
     }
 
@@ -166,7 +163,8 @@ impl Members<'_> {
         deleting: &ManifestVersion,
     ) -> Result<Attempt> {
         let tombstone = deleting.doc.tombstone(deleting.doc.due.clone());
-        // Clients see no difference, so an unknown outcome is none of theirs.
+        // To clients, `Deleting` and a tombstone look the same. So an unknown outcome of this
+        // commit is not reported as indefinite.
         stream
             .commit(Some(deleting), &tombstone, self.context.deadline())
             .await
@@ -182,35 +180,27 @@ impl Members<'_> {
     /// Removes what is left of a feed that its container does not name. The sweeper goes on after the deadline.
     pub(super) async fn clear_ended_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
         let markers = list_all(self.context.store(), Marked::prefix(feed.id)).await?;
-        // Only this order shows that the feed of these markers has ended, and was not about to begin.
-        if self
-            .feeds
-            .load_link(&feed.container)
-            .await?
-            .is_some_and(|linked| linked.link.feed == *feed)
-        {
+        // The container is loaded after the listing. Only that order shows that the feed of these
+        // markers has ended, and was not about to begin.
+        let linked = self.feeds.load_link(&feed.container).await?;
+        if linked.is_some_and(|linked| linked.link.feed == *feed) {
             return Ok(());
         }
-        if markers
-            .iter()
-            .any(|marker| !is_of_feed(marker) || self.feeds.markers().is_old(marker))
-        {
+        let is_removable =
+            |marker: &Listed| !is_of_feed(marker) || self.feeds.markers().is_old(marker);
+        if markers.iter().any(is_removable) {
             self.context
                 .store()
                 .delete(&Checkpoint::key(&feed.id))
                 .await?;
         }
         let clear = |marker: Listed| async move {
-            if deadline.has_passed() || is_of_feed(&marker) && !self.feeds.markers().is_old(&marker)
-            {
+            if deadline.has_passed() || !is_removable(&marker) {
                 return Ok(());
             }
-            // No catalog lists a stream in state `Deleting`.
-            if let Some(FeedMarker {
-                stream: Some(identity),
-                ..
-            }) = load_marker(self.context.store(), &marker.key).await?
-            {
+            // No catalog lists a stream in state `Deleting`, so only its marker leads to it.
+            let content = load_marker(self.context.store(), &marker.key).await?;
+            if let Some(identity) = content.and_then(|content| content.stream) {
                 self.leave(&self.context.engine.stream(&identity), feed)
                     .await?;
             }

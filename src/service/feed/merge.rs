@@ -64,18 +64,12 @@ impl Merge {
         self.size = size;
     }
 
-    pub(super) fn add(
-        &mut self,
-        stream: StreamHash,
-        Changes {
-            next, more_from_ms, ..
-        }: Changes,
-    ) {
-        for (index, change) in next.into_iter().enumerate() {
+    pub(super) fn add(&mut self, stream: StreamHash, changes: Changes) {
+        for (index, change) in changes.next.into_iter().enumerate() {
             self.metered_bytes += change.record.metered_bytes();
             self.kept.insert((change.at_ms, stream, index), change);
         }
-        if let Some(from_ms) = more_from_ms {
+        if let Some(from_ms) = changes.more_from_ms {
             self.leave(stream, from_ms);
         }
         while self.has_too_much()
@@ -87,15 +81,12 @@ impl Merge {
     }
 
     fn has_too_much(&self) -> bool {
-        Amount {
+        let kept = Amount {
             count: self.kept.len() as u64,
             bytes: self.metered_bytes,
-        }
-        .exceeds(self.size)
-            || self
-                .kept
-                .last_key_value()
-                .is_some_and(|(_, last)| last.at_ms > self.until_ms)
+        };
+        let last = self.kept.last_key_value();
+        kept.exceeds(self.size) || last.is_some_and(|(_, last)| last.at_ms > self.until_ms)
     }
 
     fn leave(&mut self, stream: StreamHash, from_ms: u64) {

@@ -198,7 +198,7 @@ impl Linked {
     fn of(container: &DocumentHeader) -> Option<Self> {
         let mut link = container.feed_link()?.clone();
         let kind = StreamKind::from(&link.feed.container);
-        // A bucket returns from this state, a basin does not.
+        // A bucket can return from `Deleting` to `Live`. A basin cannot, so its feed ends.
         if kind == StreamKind::S2 && container.state == State::Deleting {
             link.state = FeedState::Removing;
         }
@@ -300,35 +300,35 @@ impl Feeds {
             let Some(known) = stream.known() else {
                 return Ok(());
             };
-            let Some(member) = known
-                .doc
-                .header
-                .membership()
-                .filter(|member| member.saved < end(&known.doc))
-            else {
+            let Some(member) = known.doc.header.membership() else {
                 return Ok(());
             };
+            let stream_end = end(&known.doc);
+            if member.saved >= stream_end {
+                return Ok(());
+            }
+
             let feed = match self.current_feed(&member.feed).await {
-                // Enabling may have been interrupted.
-                Err(error)
-                    if self
-                        .setup()
-                        .continue_feed(&member.feed, self.context.deadline())
-                        .await
-                        .is_err() =>
-                {
-                    return Err(error);
-                }
-                Err(_) => self.current_feed(&member.feed).await?,
                 Ok(feed) => feed,
+                Err(error) => {
+                    // Enabling the feed may have been interrupted.
+                    let deadline = self.context.deadline();
+                    let continued = self.setup().continue_feed(&member.feed, deadline).await;
+                    if continued.is_err() {
+                        return Err(error);
+                    }
+                    self.current_feed(&member.feed).await?
+                }
             };
             let Some(feed) = feed else {
                 return self.members().leave(stream, &member.feed).await;
             };
-            let collected = feed.ledger.position(&stream.identity.name);
-            if collected
-                .is_none_or(|of| of.shown_as != member.shown_as || of.next < end(&known.doc))
-            {
+
+            let position = feed.ledger.position(&stream.identity.name);
+            let is_collected = position.is_some_and(|position| {
+                position.shown_as == member.shown_as && position.next >= stream_end
+            });
+            if !is_collected {
                 feed.obstacles.retry_now(Subject::Stream(known.doc.hash));
                 match self.catch_up(&feed).await {
                     // The feed was just removed, which the next attempt finds.
@@ -354,10 +354,8 @@ impl Feeds {
         container: &ContainerName,
         name: &StreamName,
     ) -> Result<bool> {
-        Ok(self
-            .load_link(container)
-            .await?
-            .is_some_and(|linked| linked.identity.name == *name))
+        let linked = self.load_link(container).await?;
+        Ok(linked.is_some_and(|linked| linked.identity.name == *name))
     }
 
     /// A feed, by a request sent now. `None` if it has ended, so that its streams may leave it.
@@ -369,16 +367,16 @@ impl Feeds {
         match linked.link.state {
             FeedState::Enabling => Err(unfinished(&feed.container, "being enabled")),
             FeedState::Active => Ok(Some(self.handle_of(linked))),
-            FeedState::Removing => self.members().end_events(&linked).await.map(|()| None),
+            FeedState::Removing => {
+                self.members().end_events(&linked).await?;
+                Ok(None)
+            }
         }
     }
 
     async fn load_link(&self, container: &ContainerName) -> Result<Option<Linked>> {
-        Ok(self
-            .load_header(container)
-            .await?
-            .as_ref()
-            .and_then(Linked::of))
+        let header = self.load_header(container).await?;
+        Ok(header.as_ref().and_then(Linked::of))
     }
 
     /// The header of a basin or bucket in any state, by a request sent now.
@@ -386,31 +384,30 @@ impl Feeds {
         &self,
         container: &ContainerName,
     ) -> Result<Option<DocumentHeader>> {
-        Ok(match container {
-            ContainerName::Basin(name) => load::<BasinRecord>(self.context.store(), name)
-                .await?
-                .map(|of| of.doc.header),
-            ContainerName::Bucket(name) => load::<BucketRecord>(self.context.store(), name)
-                .await?
-                .map(|of| of.doc.header),
-        })
+        let store = self.context.store();
+        match container {
+            ContainerName::Basin(name) => {
+                let basin = load::<BasinRecord>(store, name).await?;
+                Ok(basin.map(|basin| basin.doc.header))
+            }
+            ContainerName::Bucket(name) => {
+                let bucket = load::<BucketRecord>(store, name).await?;
+                Ok(bucket.map(|bucket| bucket.doc.header))
+            }
+        }
     }
 
     fn handle_of(&self, Linked { link, identity }: Linked) -> Arc<Feed> {
         let id = link.feed.id;
         let Ok(feed) = self.open.get_or_insert_with(&id, || {
-            let engine = self.context.engine.clone();
-            let stream = self.context.engine.stream(&identity);
-            let (ledger, collector, obstacles) = Default::default();
-            let memory = self.memory.clone();
             Ok::<_, std::convert::Infallible>(Arc::new(Feed {
-                engine,
+                engine: self.context.engine.clone(),
                 link,
-                stream,
-                ledger,
-                collector,
-                obstacles,
-                memory,
+                stream: self.context.engine.stream(&identity),
+                ledger: Ledger::default(),
+                collector: Collector::default(),
+                obstacles: Obstacles::default(),
+                memory: self.memory.clone(),
             }))
         });
         feed
@@ -446,7 +443,8 @@ impl Feeds {
         &self,
         version: Arc<ManifestVersion>,
     ) -> Result<Arc<ManifestVersion>> {
-        Ok(FeedReading::begin(self, version, u64::MAX).await?.0)
+        let (version, _reading) = FeedReading::begin(self, version, u64::MAX).await?;
+        Ok(version)
     }
 
     /// Tries to catch up if a stream is a feed. Also yields a message for each reason why it lacks changes.
@@ -458,18 +456,11 @@ impl Feeds {
             return Ok((version, Vec::new()));
         };
         let (version, failure) = self.try_catch_up(&reading.feed).await?;
-        let damaged = reading.feed.obstacles.damaged(PROBLEMS_MAX);
-        let damaged = damaged
-            .iter()
-            .map(|obstacle| obstacle.message(self.view.naming()));
-        Ok((
-            version,
-            failure
-                .iter()
-                .map(Error::to_string)
-                .chain(damaged)
-                .collect(),
-        ))
+        let mut problems: Vec<_> = failure.iter().map(Error::to_string).collect();
+        for obstacle in reading.feed.obstacles.damaged(PROBLEMS_MAX) {
+            problems.push(obstacle.message(self.view.naming()));
+        }
+        Ok((version, problems))
     }
 
     /// The active feed with this id, if it has markers or is known to this process.
@@ -477,16 +468,13 @@ impl Feeds {
         let named = match self.open.get(&id) {
             Some(feed) => Some(feed.link.feed.clone()),
             None => {
-                self.markers()
-                    .feed_of(&self.markers().first_markers(id).await?)
-                    .await?
+                let markers = self.markers().first_markers(id).await?;
+                self.markers().feed_of(&markers).await?
             }
         };
         let Some(named) = named else { return Ok(None) };
-        Ok(self
-            .open_feed(&named.container)
-            .await?
-            .filter(|feed| feed.id() == id))
+        let feed = self.open_feed(&named.container).await?;
+        Ok(feed.filter(|feed| feed.id() == id))
     }
 
     /// Tries once to create a stream; `fill` completes its empty manifest. Yields `None` if another writer came first, the marker or
@@ -507,25 +495,21 @@ impl Feeds {
         let Some(mut pending) = PendingStream::begin(&self.lifecycle, &new, fill).await? else {
             return Ok(None);
         };
-        let is_accepted = async {
-            Ok::<_, C::Error>(
-                pending.try_add_entry(new.tombstone).await?
-                    && self
-                        .try_admit::<C, C::Error>(container, &mut pending)
-                        .await?,
-            )
+
+        let accepted = match pending.try_add_entry(new.tombstone).await {
+            Ok(true) => self.try_admit::<C, C::Error>(container, &mut pending).await,
+            Ok(false) => Ok(false),
+            Err(error) => Err(error.into()),
         };
-        match is_accepted.await {
-            Ok(true) => {}
-            refused => {
-                pending.abandon().await;
-                return refused.map(|_| None);
-            }
+        if !matches!(accepted, Ok(true)) {
+            pending.abandon().await;
+            accepted?;
+            return Ok(None);
         }
-        Ok(
-            (pending.commit(new.tombstone).await? == Attempt::Committed)
-                .then_some(pending.manifest),
-        )
+        match pending.commit(new.tombstone).await? {
+            Attempt::Committed => Ok(Some(pending.manifest)),
+            Attempt::Conflict => Ok(None),
+        }
     }
 
     /// Checks the container of a new stream whose catalog entry exists, and adds the stream to its feed. Returns whether the

@@ -48,16 +48,16 @@ pub(super) enum Naming {
     Anonymous,
 }
 
-/// The way out.
+/// What the operator can do about an obstacle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
     Wait,
     WaitOrRecover,
     GrantAccess,
     Repair,
-    /// The message of the cause names it.
+    /// Run `leat recover`, as the message of the cause says.
     Recover,
-    /// The message of the cause names it.
+    /// Update the server or change its flags, as the message of the cause says.
     Reconfigure,
 }
 
@@ -196,16 +196,19 @@ impl Obstacle {
             Remedy::Repair => "stored data is damaged or missing; run `leat repair`",
             Remedy::Wait | Remedy::Recover | Remedy::Reconfigure => &self.cause.to_string(),
         };
-        let subject = match (self.subject, &self.name) {
-            (Subject::Feed, _) => return format!("the feed gets no new events: {advice}"),
-            (Subject::Journal(id), _) => format!("the streams in journal {id}"),
-            (Subject::Stream(_), _) if naming == Naming::Anonymous => "a stream".to_owned(),
-            (Subject::Stream(_), Some(name)) => format!("stream `{name}`"),
-            (Subject::Stream(hash), None) => format!("the stream with the hash {hash}"),
+        let subject = match self.subject {
+            Subject::Feed => return format!("the feed gets no new events: {advice}"),
+            Subject::Journal(id) => format!("the streams in journal {id}"),
+            Subject::Stream(_) if naming == Naming::Anonymous => "a stream".to_owned(),
+            Subject::Stream(hash) => match &self.name {
+                Some(name) => format!("stream `{name}`"),
+                None => format!("the stream with the hash {hash}"),
+            },
         };
-        match self.blocks() {
-            true => format!("the feed gets no new events until it can read {subject}: {advice}"),
-            false => format!("the feed lacks the changes of {subject}: {advice}"),
+        if self.blocks() {
+            format!("the feed gets no new events until it can read {subject}: {advice}")
+        } else {
+            format!("the feed lacks the changes of {subject}: {advice}")
         }
     }
 }
@@ -231,7 +234,7 @@ impl Drop for Noted {
 }
 
 impl Obstacles {
-    /// Remembers an obstacle. One that blocks replaces any other that does.
+    /// Remembers an obstacle. A blocking obstacle replaces every other blocking one.
     pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, hint: NewestHint) {
         let mut all = self.0.lock();
         let container = feed.container().as_str();
@@ -286,18 +289,16 @@ impl Obstacles {
 
     /// Ends the pause of one subject.
     pub(super) fn retry_now(&self, subject: Subject) {
-        self.0
-            .lock()
-            .entry(subject)
-            .and_modify(|noted| noted.until = Deadline::after(Duration::ZERO));
+        if let Some(noted) = self.0.lock().get_mut(&subject) {
+            noted.until = Deadline::after(Duration::ZERO);
+        }
     }
 
     /// Ends all pauses.
     pub(super) fn retry_all_now(&self) {
-        self.0
-            .lock()
-            .values_mut()
-            .for_each(|noted| noted.until = Deadline::after(Duration::ZERO));
+        for noted in self.0.lock().values_mut() {
+            noted.until = Deadline::after(Duration::ZERO);
+        }
     }
 
     /// What has stopped the last step, if anything.
@@ -311,13 +312,10 @@ impl Obstacles {
 
     /// The stream that has stopped the last step, if any.
     pub(super) fn blocking_stream(&self) -> Option<StreamHash> {
-        self.blocking().and_then(|found| {
-            if let Subject::Stream(hash) = found.subject {
-                Some(hash)
-            } else {
-                None
-            }
-        })
+        match self.blocking()?.subject {
+            Subject::Stream(hash) => Some(hash),
+            Subject::Journal(_) | Subject::Feed => None,
+        }
     }
 
     /// Whether the last step was stopped a moment ago.
@@ -333,7 +331,7 @@ impl Obstacles {
         let all = self.0.lock();
         all.values()
             .map(|noted| &noted.obstacle)
-            .filter(|of| !of.blocks())
+            .filter(|obstacle| !obstacle.blocks())
             .take(count_max)
             .cloned()
             .collect()
@@ -352,9 +350,10 @@ impl Obstacles {
 
 /// The name of the stream, or else its hash. Empty for other subjects, and after too many streams.
 fn stream_label(obstacle: &Obstacle) -> String {
-    let (Subject::Stream(hash), mut named) = (obstacle.subject, NAMED_SERIES.lock()) else {
+    let Subject::Stream(hash) = obstacle.subject else {
         return String::new();
     };
+    let mut named = NAMED_SERIES.lock();
     if named.len() >= NAMED_SERIES_MAX && !named.contains(&hash) {
         return String::new();
     }

@@ -55,10 +55,8 @@ impl FeedReading {
         let Some(mut reading) = Self::open(feeds, &version).await? else {
             return Ok((version, None));
         };
-        Ok((
-            reading.collect(from, ReadLimits::default()).await?,
-            Some(reading),
-        ))
+        let version = reading.collect(from, ReadLimits::default()).await?;
+        Ok((version, Some(reading)))
     }
 
     /// Like [`FeedReading::begin`], for a read with any start and limits.
@@ -81,7 +79,8 @@ impl FeedReading {
                 .unwrap_or(u64::MAX),
             ReadStart::TailOffset(_) => u64::MAX,
         };
-        Ok((reading.collect(from, request.limits).await?, Some(reading)))
+        let version = reading.collect(from, request.limits).await?;
+        Ok((version, Some(reading)))
     }
 
     /// Starts a read if a stream is a feed. Fails if the caller may not see the stream.
@@ -90,30 +89,22 @@ impl FeedReading {
         version: &ManifestVersion,
     ) -> Result<Option<Box<Self>>> {
         feeds.view.check(&version.doc)?;
-        let Some(role) = version
-            .doc
-            .header
-            .feed_role()
-            .filter(|_| version.doc.is_feed())
-        else {
+        if !version.doc.is_feed() {
+            return Ok(None);
+        }
+        let Some(role) = version.doc.header.feed_role() else {
             return Ok(None);
         };
         let feed = match feeds.open.get(&role.feed().id) {
             None => feeds.current_feed(role.feed()).boxed().await?,
             known => known,
         };
-        let name = || {
-            version
-                .doc
-                .identity
-                .iter()
-                .map(|identity| identity.name.as_str())
-                .collect()
+        let Some(feed) = feed else {
+            let identity = version.doc.identity.as_ref();
+            let name = identity.map(|identity| identity.name.to_string());
+            return Err(Error::StreamNotFound(name.unwrap_or_default()));
         };
-        Ok(Some(Box::new(Self::new(
-            feeds,
-            feed.ok_or_else(|| Error::StreamNotFound(name()))?,
-        ))))
+        Ok(Some(Box::new(Self::new(feeds, feed))))
     }
 
     /// Whether the version of the reader may lack changes that were acknowledged before the read. Then its end is not that of
@@ -141,7 +132,8 @@ impl FeedReading {
             .get_or_insert_with(|| Collector::follow(&self.feeds, &self.feed));
     }
 
-    /// Collects until nothing is missing, or the stored events from `from` on must do for the next batch.
+    /// Collects until the feed lacks no change. Stops earlier if the stored events from `from` on
+    /// fill the next batch, or if there are some and the reader has waited long enough.
     pub(super) async fn collect(
         &mut self,
         from: u64,

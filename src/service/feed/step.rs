@@ -19,8 +19,9 @@ use crate::service::feed::{Feed, STREAMS_AT_ONCE};
 use crate::storage::format::amount::Amount;
 use crate::types::id::StreamHash;
 
-/// Events of a usual step. Its size is more than any single event has.
+/// Events of a usual step.
 const EVENTS_USUAL: usize = 4_000;
+/// Size of a usual step. No single event is that large.
 const BYTES_USUAL: u64 = 2 * 1024 * 1024;
 /// Size of the largest step, which still fits into one chunk.
 const BYTES_MAX: u64 = 7 * 1024 * 1024;
@@ -53,28 +54,20 @@ impl BulkStreams {
     /// Loads the records that follow these changes into the cache. Errors are left to the step that needs the records.
     pub(super) fn load_after(self, changes: &[Change]) -> impl Future<Output = ()> + use<> {
         let loads = self.0.into_iter().filter_map(|(stream, amount)| {
-            let from = changes
+            let last = changes
                 .iter()
-                .rfind(|change| change.event.stream == stream.identity.name)?
-                .event
-                .next_seq_num;
+                .rfind(|change| change.event.stream == stream.identity.name)?;
+            let from = last.event.next_seq_num;
             let version = stream
                 .known()
                 .filter(|known| (known.doc.first_held()..known.doc.tail_base()).contains(&from))?;
             Some(async move {
-                drop(
-                    stream
-                        .read_held(
-                            &version.doc,
-                            Wanted {
-                                from,
-                                until_ms: u64::MAX,
-                                amount,
-                            },
-                            None,
-                        )
-                        .await,
-                );
+                let wanted = Wanted {
+                    from,
+                    until_ms: u64::MAX,
+                    amount,
+                };
+                let _ = stream.read_held(&version.doc, wanted, None).await;
             })
         });
         futures::future::join_all(loads).map(drop)
@@ -121,11 +114,8 @@ impl Step {
                 Ok(Some(backlog)) if backlog.has_chunks() => in_chunks.push((hash, backlog)),
                 // This needs no request.
                 Ok(Some(backlog)) => {
-                    self.add(
-                        hash,
-                        backlog.read(feed, Amount::BATCH, until_ms).await,
-                        until_ms,
-                    );
+                    let changes = backlog.read(feed, Amount::BATCH, until_ms).await;
+                    self.add(hash, changes, until_ms);
                 }
                 Err(error) => self.failed.push((hash, error)),
             }
@@ -146,12 +136,12 @@ impl Step {
         let amount_of =
             |backlog: &Backlog| backlog.in_chunks(first_until_ms).share(total, size) + extra;
         if self.held.is_some() {
-            let amounts = in_chunks
-                .iter()
-                .map(|(_, backlog)| (backlog.stream().clone(), amount_of(backlog)));
-            self.bulk
-                .0
-                .extend(amounts.filter(|(_, amount)| amount.exceeds(extra + extra)));
+            for (_, backlog) in &in_chunks {
+                let amount = amount_of(backlog);
+                if amount.exceeds(extra + extra) {
+                    self.bulk.0.push((backlog.stream().clone(), amount));
+                }
+            }
         }
         let read = |(hash, backlog): (StreamHash, Backlog)| {
             let amount = amount_of(&backlog);

@@ -46,17 +46,16 @@ impl FeedSweep<'_> {
         });
         let mut ids = Vec::new();
         while let Some(page) = pages.next(self.context.store()).await? {
-            ids.extend(
-                page.iter()
-                    .filter_map(|listed| Some(Marked::parse(&listed.key)?.0)),
-            );
+            let markers = page.iter().filter_map(|listed| Marked::parse(&listed.key));
+            ids.extend(markers.map(|(feed_id, _)| feed_id));
             ids.dedup();
             // The other markers of the last feed are not needed.
             if let Some((id, _)) = page.last().and_then(|last| Marked::parse(&last.key)) {
                 pages.skip_past(Marked::prefix(id) + "z");
             }
         }
-        // If the time is not enough, it is not always the same ones that wait.
+        // The order is random, so that a sweep without enough time does not always leave out the
+        // same feeds.
         ids.sort_by_cached_key(|_| random_below(u64::MAX));
         let sweep = |id| async move {
             match self.sweep_feed(id, deadline).await {
@@ -128,8 +127,10 @@ impl FeedSweep<'_> {
         self.feeds.catch_up(&feed).await?;
         let end = feed.ledger.write_checkpoint(&feed).await?;
         let released = |now: &Manifest| {
-            let mut next =
-                (has_events_of(now, named) && kept_from(now) < end).then(|| now.next())?;
+            if !has_events_of(now, named) || kept_from(now) >= end {
+                return None;
+            }
+            let mut next = now.next();
             next.header.set_feed_role(Some(FeedRole::Events {
                 feed: named.clone(),
                 kept_from: end,

@@ -31,15 +31,13 @@ pub(crate) async fn check_nothing_lost(
         return Ok(());
     }
     let ended = current.map(|tombstone| tombstone.header.incarnation);
-    for entry in entries
+    let is_being_restored = entries
         .iter()
-        .filter(|entry| Some(entry.incarnation) != ended)
-    {
-        if key::is_restored(entry.incarnation) {
-            let message =
-                format!("stream `{name}` is being restored: wait, or let `leat restore` finish it");
-            return Err(Error::unfinished(message));
-        }
+        .any(|entry| Some(entry.incarnation) != ended && key::is_restored(entry.incarnation));
+    if is_being_restored {
+        let message =
+            format!("stream `{name}` is being restored: wait, or let `leat restore` finish it");
+        return Err(Error::unfinished(message));
     }
     Ok(())
 }

@@ -33,10 +33,10 @@ pub(crate) async fn list_catalog(
         limit: (limit + 1).min(LIST_PAGE_NAMES_MAX),
     });
     while let Some(listed) = pages.next(&*store).await? {
-        for entry in listed
-            .iter()
-            .filter_map(|l| key::parse_catalog_entry(container, &l.key))
-        {
+        for object in &listed {
+            let Some(entry) = key::parse_catalog_entry(container, &object.key) else {
+                continue;
+            };
             if !entry.name.as_str().starts_with(prefix.as_str()) {
                 continue;
             }

@@ -189,8 +189,9 @@ impl Containers {
         })
     }
 
-    /// The record of a container, if a stream does not exist in it (I-9). Requests the record beside the manifest, which saves a
-    /// round trip if that is so. `None` if the stream exists, or may exist.
+    /// The record of a container, if a stream does not exist in it (I-9). `None` if the stream
+    /// exists, or may exist. The record is requested at the same time as the manifest, which saves a
+    /// round trip if the stream is missing.
     pub(crate) async fn find_missing<C: ContainerRecord>(
         &self,
         container: &C::Id,
@@ -204,20 +205,25 @@ impl Containers {
             return Ok(None);
         }
         let record = self.open_container::<C>(container).map(Ok);
-        // A stream that exists does not wait for the record.
+        // `try_join` ends at the first `Err`, so only a missing stream waits for the record. That
+        // `Err` holds the outcome of loading the stream.
         let is_missing = stream.refresh_live().map(|found| match found {
             Err(engine::Error::NoStream) => Ok(()),
-            Err(error) => Err(Err(C::stream_error(name, error))),
-            Ok(_) => Err(Ok(None)),
+            loaded => Err(loaded),
         });
         let record = match try_join(is_missing, record).await {
-            Ok(((), record)) => {
-                Some(record?).filter(|record| record.header().incarnation == incarnation)
+            Ok(((), record)) => record?,
+            Err(loaded) => {
+                loaded.map_err(|error| C::stream_error(name, error))?;
+                return Ok(None);
             }
-            Err(outcome) => outcome?,
         };
-        // Otherwise the call on the stream counts it.
-        Ok(record.inspect(|_| count_cache("container", true)))
+        if record.header().incarnation != incarnation {
+            return Ok(None);
+        }
+        // In all other cases, `call_stream` counts the hit of the cache.
+        count_cache("container", true);
+        Ok(Some(record))
     }
 
     /// Runs a call on a stream, in the cached incarnation of its container first (I-9).

@@ -120,7 +120,10 @@ impl<'a> PendingStream<'a> {
             .mark_creation()
             .await
             .map_err(storage::Error::Store)?;
-        Ok((!step.is_overdue()).then_some(pending))
+        if step.is_overdue() {
+            return Ok(None);
+        }
+        Ok(Some(pending))
     }
 
     /// Makes sure that a marker leads the sweeper to a new stream (I-13). Returns what its manifest must name.
@@ -169,10 +172,9 @@ impl<'a> PendingStream<'a> {
         if let Err(store::Error::Indefinite { .. } | store::Error::Conflict { .. }) = added {
             return Ok(false);
         }
-        added
-            .and(removed)
-            .map(|()| true)
-            .map_err(storage::Error::Store)
+        added.map_err(storage::Error::Store)?;
+        removed.map_err(storage::Error::Store)?;
+        Ok(true)
     }
 
     /// Loads the container after the catalog entry exists (I-10). Yields its header if it still accepts streams.

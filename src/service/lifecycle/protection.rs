@@ -63,9 +63,10 @@ impl Removal {
         store: &dyn Store,
         name: &C::Id,
     ) -> Result<()> {
-        load::<C>(store, name)
-            .await?
-            .map_or(Ok(()), |found| self.check(&found.doc, name))
+        match load::<C>(store, name).await? {
+            Some(found) => self.check(&found.doc, name),
+            None => Ok(()),
+        }
     }
 }
 
@@ -87,18 +88,20 @@ pub(crate) fn check_stream_config(
     old: StreamConfig,
     new: StreamConfig,
 ) -> Result<()> {
-    // `None` is never.
-    let sooner =
-        |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
-    let empty_secs =
-        |config: StreamConfig| Some(config.delete_on_empty_min_age_secs).filter(|secs| *secs > 0);
-    let removal = sooner(
-        old.retention_policy.age_secs(),
-        new.retention_policy.age_secs(),
-    )
-    .map(Removal::Retention)
-    .or(sooner(empty_secs(old), empty_secs(new)).map(|_| Removal::DeleteOnEmpty));
-    removal.map_or(Ok(()), |removal| removal.check(basin, &basin.name))
+    let old_retention_secs = old.retention_policy.age_secs();
+    if let Some(secs) = new.retention_policy.age_secs()
+        && old_retention_secs.is_none_or(|old_secs| secs < old_secs)
+    {
+        return Removal::Retention(secs).check(basin, &basin.name);
+    }
+
+    // An age of 0 means that an empty stream is never deleted.
+    let old_age_secs = old.delete_on_empty_min_age_secs;
+    let new_age_secs = new.delete_on_empty_min_age_secs;
+    if new_age_secs > 0 && (old_age_secs == 0 || new_age_secs < old_age_secs) {
+        return Removal::DeleteOnEmpty.check(basin, &basin.name);
+    }
+    Ok(())
 }
 
 /// Fails if a basin is protected, and its new defaults for streams remove anything sooner than the old ones.
@@ -151,10 +154,10 @@ impl SessionGuard {
     /// Takes the results of the checks in the order of the session, and refuses every batch after a refused one. Ending the
     /// session instead would also drop earlier batches that are still queued.
     pub(crate) fn admit(&self, checked: Result<()>) -> Result<()> {
-        if self
+        let has_refused_earlier = self
             .has_refused
-            .fetch_or(checked.is_err(), Ordering::Relaxed)
-        {
+            .fetch_or(checked.is_err(), Ordering::Relaxed);
+        if has_refused_earlier {
             return Err(Error::session_ended());
         }
         checked

@@ -41,8 +41,8 @@ impl ContainerRecord for BasinRecord {
         name: &BasinName,
         incarnation: Incarnation,
     ) -> Result<Option<DocumentHeader>> {
-        Ok(Some(containers.open_container::<Self>(name).await?.header)
-            .filter(|header| header.incarnation == incarnation))
+        let header = containers.open_container::<Self>(name).await?.header;
+        Ok((header.incarnation == incarnation).then_some(header))
     }
 
     fn stream_error(name: &StreamName, error: engine::Error) -> Error {
@@ -94,18 +94,17 @@ pub(crate) async fn set_bucket_state(
     incarnation: Incarnation,
     state: State,
 ) -> durable::Result<BucketRecord> {
-    let changed =
-        containers.change_container(name, |current: Option<&BucketRecord>| match current {
-            Some(bucket)
-                if bucket.header.incarnation == incarnation
-                    && bucket.header.state != State::Tombstone =>
-            {
-                if state != State::Live {
-                    Removal::Container.check(bucket, name)?;
-                }
-                Ok((bucket.header.state != state).then(|| bucket.next(state)))
-            }
-            _ => Err(durable::Error::BucketNotFound(name.to_string())),
+    let change = |current: Option<&BucketRecord>| {
+        let bucket = current.filter(|bucket| {
+            bucket.header.incarnation == incarnation && bucket.header.state != State::Tombstone
         });
-    changed.await
+        let Some(bucket) = bucket else {
+            return Err(durable::Error::BucketNotFound(name.to_string()));
+        };
+        if state != State::Live {
+            Removal::Container.check(bucket, name)?;
+        }
+        Ok((bucket.header.state != state).then(|| bucket.next(state)))
+    };
+    containers.change_container(name, change).await
 }
