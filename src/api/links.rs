@@ -50,19 +50,20 @@ pub(crate) async fn create(
         stream,
         prefix,
         expires_in,
-    } = parse_json(&bytes).map_err(|e| HttpError::new(Code::BadJson, format!("body: {e}")))?;
+    } = parse_json(&bytes)
+        .map_err(|error| HttpError::new(Code::BadJson, format!("body: {error}")))?;
     let invalid = |why: String| HttpError::new(Code::Invalid, why);
-    let container =
-        ContainerName::try_from(basin.as_str()).map_err(|e| invalid(format!("`basin`: {e}")))?;
+    let container = ContainerName::try_from(basin.as_str())
+        .map_err(|error| invalid(format!("`basin`: {error}")))?;
     match (&stream, &prefix) {
         (Some(stream), None) => {
             let name = StreamName::try_from(stream.as_str())
-                .map_err(|e| invalid(format!("`stream`: {e}")))?;
+                .map_err(|error| invalid(format!("`stream`: {error}")))?;
             access.stream(&[Operation::Read], container, &name)?;
         }
         // Each read checks whether the token permits that stream.
         (None, Some(prefix)) => {
-            StreamNamePart::parse(prefix, "prefix").map_err(|e| invalid(e.to_string()))?;
+            StreamNamePart::parse(prefix, "prefix").map_err(|error| invalid(error.to_string()))?;
             access.basin(Operation::Read, container)?;
         }
         _ => {

@@ -16,11 +16,11 @@ pub(crate) fn count_request(request: Request, next: impl Next) -> impl Future<Ou
     let access = request.extensions().get::<Access>().cloned();
     next.run(request).map(move |response| {
         let has_failed = response.status().is_client_error() || response.status().is_server_error();
-        if let Some(access) = access.filter(|_| !has_failed) {
+        if !has_failed && let Some(access) = access {
             let content_type = response
                 .headers()
                 .get(header::CONTENT_TYPE)
-                .map_or(&b""[..], |of| of.as_bytes());
+                .map_or(&b""[..], |value| value.as_bytes());
             access.count(
                 STREAMED
                     .iter()

@@ -117,9 +117,9 @@ impl AwsClient {
         let mut attempt = 1;
         loop {
             let outcome = self.send_once(&request, &credential).await;
-            let is_temporary = outcome
-                .as_ref()
-                .map_or(true, |r| matches!(r.status, 429 | 500 | 502..=504));
+            let is_temporary = outcome.as_ref().map_or(true, |response| {
+                matches!(response.status, 429 | 500 | 502..=504)
+            });
             if !is_temporary || attempt == ATTEMPTS_MAX {
                 return outcome;
             }

@@ -57,7 +57,7 @@ async fn sweep(leat: &Leat) -> Report {
 #[tokio::test]
 async fn a_full_disk_is_read_and_a_deletion_makes_room_for_appends() {
     let disk = SmallDisk::new();
-    drop(with_streams(&disk).await);
+    with_streams(&disk).await;
     disk.fill();
     let leat = open(&disk).await;
     let small = stream(&leat, "small");
@@ -99,10 +99,11 @@ async fn a_store_opens_on_a_full_disk_without_a_reserve_or_at_another_path() {
         let disk = SmallDisk::new();
         let first = disk.path().join("first");
         let second = disk.path().join("second");
-        drop(Leat::open(first.to_str().unwrap()).await.unwrap());
-        match is_moved {
-            true => std::fs::rename(&first, &second).unwrap(),
-            false => std::fs::remove_dir_all(first.join(".leat/reserve")).unwrap(),
+        Leat::open(first.to_str().unwrap()).await.unwrap();
+        if is_moved {
+            std::fs::rename(&first, &second).unwrap();
+        } else {
+            std::fs::remove_dir_all(first.join(".leat/reserve")).unwrap();
         }
         disk.fill();
         let folder = if is_moved { second } else { first };

@@ -117,8 +117,10 @@ impl Matches {
         self.page_events_max = (4 * self.page_events_max).min(BATCH_RECORDS_MAX);
         // The first page of a backward read has the highest one.
         self.head = self.head.max(head);
-        (self.page, self.has_more, self.oldest, self.history) =
-            (events.into_iter(), has_more, oldest, history);
+        self.page = events.into_iter();
+        self.has_more = has_more;
+        self.oldest = oldest;
+        self.history = history;
         Ok(())
     }
 

@@ -198,9 +198,9 @@ impl Leat {
     /// Second step: completes deliveries, ends the journal and writes the usage.
     pub(crate) async fn hand_over(&self) {
         self.0.stop_deliveries.send_replace(true);
-        drop(timeout(DELIVERY_TIMEOUT, self.0.stop_deliveries.closed()).await);
-        drop(timeout(JOURNAL_TIMEOUT, Box::pin(self.service().close_journal())).await);
-        drop(timeout(USAGE_TIMEOUT, Box::pin(self.service().write_usage())).await);
+        let _ = timeout(DELIVERY_TIMEOUT, self.0.stop_deliveries.closed()).await;
+        let _ = timeout(JOURNAL_TIMEOUT, Box::pin(self.service().close_journal())).await;
+        let _ = timeout(USAGE_TIMEOUT, Box::pin(self.service().write_usage())).await;
     }
 
     /// Sets the key for webhooks, and allows private hosts and the URLs of queues. Call it before a router is created.

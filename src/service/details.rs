@@ -50,7 +50,7 @@ fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetai
             .producers
             .newest
             .iter()
-            .map(|p| (p.last.clone(), p.at_ms))
+            .map(|producer| (producer.last.clone(), producer.at_ms))
             .collect(),
         has_older_producers: durable.producers.page.is_some(),
         forked_from: durable

@@ -186,7 +186,7 @@ mod tests {
         let (service, store) = service().await;
         let before = store.counts();
         for _ in 0..100 {
-            drop(tokio::time::timeout(Duration::from_millis(1), service.check_store()).await);
+            let _ = tokio::time::timeout(Duration::from_millis(1), service.check_store()).await;
         }
         assert!((store.counts() - before).get <= 2);
     }

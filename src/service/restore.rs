@@ -342,10 +342,8 @@ fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) ->
         .flat_map(|durable| durable.objects_mut());
     for chunk in next.levels.iter_mut().flatten().chain(side_objects) {
         if let Target::Chunk { class, writer, .. } = &mut chunk.target {
-            (*class, *writer) = (
-                saved.data_class(),
-                writer.or(Some(saved.header.incarnation)),
-            );
+            *class = saved.data_class();
+            writer.get_or_insert(saved.header.incarnation);
             next.classes_used |= class.bit();
         }
     }

@@ -71,9 +71,10 @@ impl File {
             .get(header::IF_NONE_MATCH)
             .and_then(|tags| tags.to_str().ok());
         let is_known = known.is_some_and(|tags| tags.contains(&tag));
-        let mut response = match is_known {
-            true => StatusCode::NOT_MODIFIED.into_response(),
-            false => self.content.into_response(),
+        let mut response = if is_known {
+            StatusCode::NOT_MODIFIED.into_response()
+        } else {
+            self.content.into_response()
         };
         let own = response.headers_mut();
         own.insert(

@@ -110,15 +110,13 @@ pub(crate) fn lifetime(headers: &HeaderMap) -> Result<Option<Lifetime>> {
 /// `producer-id`, `producer-epoch` and `producer-seq`: all or none.
 pub(crate) fn producer(headers: &HeaderMap) -> Result<Option<Producer>> {
     let id = text(headers, &PRODUCER_ID)?;
-    match (
-        id,
-        integer(headers, &PRODUCER_EPOCH)?,
-        integer(headers, &PRODUCER_SEQ)?,
-    ) {
+    let epoch = integer(headers, &PRODUCER_EPOCH)?;
+    let seq = integer(headers, &PRODUCER_SEQ)?;
+    match (id, epoch, seq) {
         (None, None, None) => Ok(None),
         (Some(id), Some(epoch), Some(seq)) => Producer::new(id, epoch, seq)
             .map(Some)
-            .map_err(|e| invalid(&PRODUCER_ID, &e)),
+            .map_err(|error| invalid(&PRODUCER_ID, &error)),
         _ => Err(Error::bad_request(format!(
             "headers `{PRODUCER_ID}`, `{PRODUCER_EPOCH}` and `{PRODUCER_SEQ}` belong together; send all or none"
         ))),
@@ -128,7 +126,9 @@ pub(crate) fn producer(headers: &HeaderMap) -> Result<Option<Producer>> {
 /// `stream-seq`.
 pub(crate) fn writer_seq(headers: &HeaderMap) -> Result<Option<WriterSeq>> {
     let value = single(headers, &WRITER_SEQ)?.map(|value| WriterSeq::new(value.as_bytes()));
-    value.transpose().map_err(|e| invalid(&WRITER_SEQ, &e))
+    value
+        .transpose()
+        .map_err(|error| invalid(&WRITER_SEQ, &error))
 }
 
 /// The ETags in `if-match` or `if-none-match`.

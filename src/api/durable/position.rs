@@ -29,7 +29,10 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     if text == ZERO {
         return Some(0);
     }
-    let is_valid = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    let is_valid = text.len() == 16
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     if is_valid {
         u64::from_str_radix(text, 16).ok()
     } else {

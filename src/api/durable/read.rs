@@ -193,10 +193,12 @@ fn range_tag(
     let from = messages
         .first()
         .map_or(reader.next(), |first| first.seq_num);
-    let reach = match (reader.is_at_tail(), properties.is_closed) {
-        (false, _) => Reach::Part,
-        (true, false) => Reach::Tail,
-        (true, true) => Reach::End,
+    let reach = if !reader.is_at_tail() {
+        Reach::Part
+    } else if properties.is_closed {
+        Reach::End
+    } else {
+        Reach::Tail
     };
     position::range_tag(properties.incarnation, epoch, from..reader.next(), reach)
 }
@@ -218,11 +220,11 @@ async fn catch_up(
     }
     let is_at_tail = reader.is_at_tail();
     let tag = range_tag(&properties, epoch, &reader, &messages);
-    let caching = match (is_at_tail, &api.options.auth) {
+    let caching = match &api.options.auth {
         // New messages can arrive at any time.
-        (true, _) => "no-cache",
-        (false, Auth::Open) => "public, max-age=60, stale-while-revalidate=300",
-        (false, Auth::Token(_)) => "private, max-age=60, stale-while-revalidate=300",
+        _ if is_at_tail => "no-cache",
+        Auth::Open => "public, max-age=60, stale-while-revalidate=300",
+        Auth::Token(_) => "private, max-age=60, stale-while-revalidate=300",
     };
     let response =
         if headers::tags(headers, &header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag)) {

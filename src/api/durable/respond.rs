@@ -87,7 +87,9 @@ impl ResponseBuilder {
 
 /// Joins messages into one body: a JSON array, or the concatenated bytes.
 pub(crate) fn body(content_type: &ContentType, messages: &[SequencedRecord]) -> Bytes {
-    if let ([only], false) = (messages, content_type.is_json()) {
+    if let [only] = messages
+        && !content_type.is_json()
+    {
         return only.body.clone();
     }
     let bytes: usize = messages.iter().map(|message| message.body.len() + 1).sum();

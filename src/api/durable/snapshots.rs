@@ -161,7 +161,7 @@ pub(crate) async fn bootstrap(
     let is_at_tail = reader.is_at_tail();
     let at = snapshot.map_or_else(|| NONE.to_owned(), |snapshot| position::offset(snapshot.at));
     let content_type = ContentType::new(&format!("multipart/mixed; boundary={}", parts.boundary));
-    let content_type = content_type.map_err(|e| Error::bad_request(e.to_string()))?;
+    let content_type = content_type.map_err(|error| Error::bad_request(error.to_string()))?;
     Ok(
         ResponseBuilder::with_body(&content_type, parts.out.freeze())
             .next_offset(reader.next())
@@ -205,8 +205,9 @@ async fn parts(
     body_bytes_max: Option<usize>,
 ) -> Result<Multipart> {
     let empty = (ContentType::octet_stream(), Bytes::new());
-    let (content_type, first) =
-        snapshot.map_or(empty, |s| (s.content_type.clone(), s.bytes.clone()));
+    let (content_type, first) = snapshot.map_or(empty, |snapshot| {
+        (snapshot.content_type.clone(), snapshot.bytes.clone())
+    });
     // A gateway receives the body as base64.
     let left = body_bytes_max.map_or(u64::MAX, |max| {
         (max as u64 / 4 * 3).saturating_sub(first.len() as u64)

@@ -44,7 +44,8 @@ pub(crate) async fn create(
     };
     let (service, stream) = authorize(&access, operations, stream)?;
     if let Some(fork) = &mut creation.fork {
-        (_, fork.source) = authorize(&access, &[Operation::Read], fork.source.clone())?;
+        let (_, source) = authorize(&access, &[Operation::Read], fork.source.clone())?;
+        fork.source = source;
     }
     creation.body = body::read(
         &headers,
@@ -83,14 +84,15 @@ pub(crate) async fn create(
 
 /// The state of the stream that `if-match` and `if-none-match` require.
 fn expected_state(headers: &HeaderMap) -> Expected {
-    match (
-        headers::tags(headers, &header::IF_MATCH).map(|tags| tags.states()),
-        headers::tags(headers, &header::IF_NONE_MATCH),
-    ) {
-        (Some(None), _) => Expected::Something,
-        (Some(Some(states)), _) => Expected::In(states),
-        (None, Some(Tags::Any)) => Expected::Nothing,
-        (None, _) => Expected::Anything,
+    if let Some(tags) = headers::tags(headers, &header::IF_MATCH) {
+        return match tags.states() {
+            Some(states) => Expected::In(states),
+            None => Expected::Something,
+        };
+    }
+    match headers::tags(headers, &header::IF_NONE_MATCH) {
+        Some(Tags::Any) => Expected::Nothing,
+        Some(Tags::Listed(_)) | None => Expected::Anything,
     }
 }
 
@@ -132,10 +134,16 @@ pub(crate) async fn append(
 ) -> Result<Response> {
     let transfer = Transfer::Complete(api.options.body_limits(DURABLE_APPEND_BYTES_MAX));
     let forwarder = api.options.forwarder.as_ref();
-    let names = (&stream.bucket, &stream.name);
-    if let Some(response) =
-        forward::forward(forwarder, &access, names, transfer, &mut request).await
-    {
+    let forwarded = forward::forward(
+        forwarder,
+        &access,
+        &stream.bucket,
+        &stream.name,
+        transfer,
+        &mut request,
+    )
+    .await;
+    if let Some(response) = forwarded {
         return Ok(response);
     }
     let (Parts { headers, .. }, body) = request.into_parts();

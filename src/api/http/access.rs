@@ -437,9 +437,11 @@ impl Access {
         if let Some((operation, container)) = self.called.get()
             && let Some(counter) = Counter::of_operation(*operation, is_streamed)
         {
-            let container = container
-                .as_ref()
-                .filter(|_| !counter.is_account_operation());
+            let container = if counter.is_account_operation() {
+                None
+            } else {
+                container.as_ref()
+            };
             self.service.count_operation(counter, container);
         }
     }
@@ -536,11 +538,13 @@ impl Visible<'_> {
 
     /// The name under which the client knows a stored one; `None` if it may not see it.
     pub(crate) fn shown(self, stored: &str) -> Option<&str> {
-        let is_visible = self.names.is_none_or(|names| names.contain(stored));
-        stored.strip_prefix(self.prefix).filter(|_| is_visible)
+        if self.names.is_some_and(|names| !names.contain(stored)) {
+            return None;
+        }
+        stored.strip_prefix(self.prefix)
     }
 
-    /// The same for a stream.
+    /// The name under which the client knows a stored stream; `None` if it may not see it.
     pub(crate) fn stream(self, stored: &StreamName) -> Option<StreamName> {
         StreamName::try_from(self.shown(stored.as_str())?).ok()
     }

@@ -59,9 +59,12 @@ pub(crate) async fn read(
     let sent = within(limits.total_timeout, collect(body, limits))
         .await
         .ok_or(BodyError::TimedOut)??;
-    let Some(coding) = coding.filter(|_| !sent.is_empty()) else {
+    let Some(coding) = coding else {
         return Ok(sent);
     };
+    if sent.is_empty() {
+        return Ok(sent);
+    }
     let size = sent.len();
     let plain = cpu::run(size, move || {
         compression::decompress(coding, &sent, limits.bytes_max)
@@ -79,15 +82,16 @@ fn content_encoding(headers: &HeaderMap) -> Result<Option<Coding>, BodyError> {
         let text = String::from_utf8_lossy(value.as_bytes())
             .trim()
             .to_ascii_lowercase();
-        let known = match text.as_str() {
-            "" | "identity" => Some(None),
-            "gzip" | "x-gzip" => Some(Some(Coding::Gzip)),
-            "zstd" => Some(Some(Coding::Zstd)),
-            _ => None,
+        let unknown = || BodyError::UnknownEncoding(echo(&text).into_owned());
+        if index > 0 {
+            return Err(unknown());
+        }
+        found = match text.as_str() {
+            "" | "identity" => None,
+            "gzip" | "x-gzip" => Some(Coding::Gzip),
+            "zstd" => Some(Coding::Zstd),
+            _ => return Err(unknown()),
         };
-        found = known
-            .filter(|_coding| index == 0)
-            .ok_or_else(|| BodyError::UnknownEncoding(echo(&text).into_owned()))?;
     }
     Ok(found)
 }
@@ -253,7 +257,7 @@ mod tests {
             .block_on(async {
                 // The only other thread waits until the end of the test.
                 let (_end, is_over) = std::sync::mpsc::channel::<()>();
-                drop(tokio::task::spawn_blocking(move || is_over.recv()));
+                tokio::task::spawn_blocking(move || is_over.recv());
                 // It cannot be compressed.
                 let noise = random::<40_000>();
                 let is_done_at_once =

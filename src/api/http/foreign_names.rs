@@ -88,12 +88,12 @@ impl Advice {
                 "use `body`, which is a string, or append events at `/v1/streams/{stream}/events`",
             ));
         }
-        let attribute = Write::Records
-            .attributes()
-            .filter(|_| is_one_of(name, &ATTRIBUTES));
-        attribute
-            .map(Self::Content)
-            .or_else(|| Self::in_append(name))
+        if is_one_of(name, &ATTRIBUTES)
+            && let Some(advice) = Write::Records.attributes()
+        {
+            return Some(Self::Content(advice));
+        }
+        Self::in_append(name)
     }
 
     /// Fails unless the value asks for nothing, so that it is right to ignore it. `kind` and `name` describe its place.

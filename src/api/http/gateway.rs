@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn batch_and_list_limits_follow_from_the_response_limit() {
-        let of = |bytes_max| {
+        let derived_limits = |bytes_max| {
             let limits = limits(bytes_max);
             (
                 limits.json_batch_bytes_max(),
@@ -209,9 +209,15 @@ mod tests {
                 limits.list_entries_max(),
             )
         };
-        assert_eq!(of(None), (None, None, 1_000));
-        assert_eq!(of(Some(6 << 20)), (Some(753_664), Some(1_507_328), 1_000));
-        assert_eq!(of(Some(1 << 20)), (Some(98_304), Some(196_608), 192));
+        assert_eq!(derived_limits(None), (None, None, 1_000));
+        assert_eq!(
+            derived_limits(Some(6 << 20)),
+            (Some(753_664), Some(1_507_328), 1_000)
+        );
+        assert_eq!(
+            derived_limits(Some(1 << 20)),
+            (Some(98_304), Some(196_608), 192)
+        );
     }
 
     #[test]

@@ -122,13 +122,10 @@ impl RequestLog {
                 let duration_ms = milliseconds(elapsed);
                 traces::record_status(&trace, code);
                 span.in_scope(|| {
-                    match is_public || response.status() == StatusCode::UNAUTHORIZED {
-                        true => {
-                            tracing::debug!(method, route, code, duration_ms, "request finished");
-                        }
-                        false => {
-                            tracing::info!(method, route, code, duration_ms, "request finished");
-                        }
+                    if is_public || response.status() == StatusCode::UNAUTHORIZED {
+                        tracing::debug!(method, route, code, duration_ms, "request finished");
+                    } else {
+                        tracing::info!(method, route, code, duration_ms, "request finished");
                     }
                 });
                 self.count(code, method, route, elapsed);
@@ -141,12 +138,9 @@ impl RequestLog {
             series.requests.increment(1);
             series.durations.record(elapsed);
         };
-        if let Some(series) = self
-            .series
-            .read()
-            .iter()
-            .find(|of| (of.code, of.method, &*of.route) == (code, method, route))
-        {
+        if let Some(series) = self.series.read().iter().find(|series| {
+            series.code == code && series.method == method && &*series.route == route
+        }) {
             return count(series);
         }
         let labels = [

@@ -41,9 +41,9 @@ pub(crate) fn compress_response(
                 .headers_mut()
                 .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
-        match coding.filter(|_| is_suitable) {
-            Some(coding) => Box::pin(compressed(coding, response)).right_future(),
-            None => answer(response),
+        match coding {
+            Some(coding) if is_suitable => Box::pin(compressed(coding, response)).right_future(),
+            _ => answer(response),
         }
     })
 }

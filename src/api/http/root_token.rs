@@ -31,7 +31,7 @@ pub(crate) struct TokenText(Arc<[u8]>);
 impl TokenText {
     pub(crate) fn new(text: &str) -> Result<Self, InvalidToken> {
         let is_valid =
-            TOKEN_BYTES.contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic());
+            TOKEN_BYTES.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if is_valid {
             Ok(Self(text.as_bytes().into()))
         } else {
@@ -137,7 +137,8 @@ impl RootToken {
             && cache.age() >= cache.source.age_max()
         {
             // In a task, so that clients who disconnect cannot cause one read after the other.
-            drop(tokio::spawn(cache.clone().reload(cache.source.age_max())).await);
+            let reload = tokio::spawn(cache.clone().reload(cache.source.age_max()));
+            let _ = reload.await;
         }
         self.known()
     }

@@ -151,7 +151,8 @@ mod tests {
             ..key
         });
         assert_ne!(first.as_ptr(), other.as_ptr());
-        drop((first, second));
+        drop(first);
+        drop(second);
         assert_eq!(events.memory.held(), 100_000, "the last one stays");
         drop(other);
         let held = follower.try_take(0).expect("free");

@@ -46,7 +46,7 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, str>, String> {
     }
     percent_encoding::percent_decode_str(text)
         .decode_utf8()
-        .map_err(|e| format!("the decoded bytes must be UTF-8: {e}"))
+        .map_err(|error| format!("the decoded bytes must be UTF-8: {error}"))
 }
 
 /// Returns the address of this server as the client knows it, such as `https://example.com`.
@@ -65,7 +65,7 @@ pub(crate) fn origin(uri: &Uri, headers: &HeaderMap, default_scheme: &str) -> St
     };
     let has_only = |text: &str, signs: &str| {
         text.chars()
-            .all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+            .all(|character| character.is_ascii_alphanumeric() || signs.contains(character))
     };
     let scheme = first("x-forwarded-proto").or_else(|| forwarded("proto"));
     let scheme = scheme.filter(|scheme| matches!(*scheme, "http" | "https"));
@@ -234,7 +234,7 @@ fn decode_value(name: &str, raw: &str) -> Result<String, BadQuery> {
 
 /// Parses decimal digits. `FromStr` alone also accepts a leading `+`.
 pub(crate) fn decimal<T: FromStr>(text: &str) -> Option<T> {
-    if text.bytes().all(|b| b.is_ascii_digit()) {
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
         text.parse().ok()
     } else {
         None

@@ -34,8 +34,15 @@ const ACKS_BYTES_TARGET: usize = 16 * 1024;
 /// Memory that an input needs besides its records.
 const INPUT_OVERHEAD_BYTES: usize = 256;
 
-/// A pending acknowledgement and the bytes of its input.
-type Ack = BoxFuture<'static, (service::Result<AppendAck>, usize)>;
+/// A pending acknowledgement.
+type Ack = BoxFuture<'static, Answered>;
+
+/// The outcome of an input.
+struct Answered {
+    outcome: service::Result<AppendAck>,
+    /// What the input has added to the bytes in flight.
+    bytes: usize,
+}
 
 /// An input that waits for memory, or is being checked or encrypted.
 type Waiting = BoxFuture<'static, Prepared>;
@@ -51,7 +58,8 @@ struct Prepared {
 /// Starts a session: answers 200 at once, then sends one frame for each input.
 pub(crate) fn respond(
     api: &Api,
-    (session, access): (AppendSession, Access),
+    session: AppendSession,
+    access: Access,
     trims: Audit,
     body: Body,
     coding: Option<Coding>,
@@ -145,10 +153,10 @@ impl Exchange {
     }
 
     /// Encodes this acknowledgement and others that are ready: one commit acknowledges many inputs.
-    fn acks_from(&mut self, first: (service::Result<AppendAck>, usize)) -> Bytes {
+    fn acks_from(&mut self, first: Answered) -> Bytes {
         let mut out = BytesMut::new();
         let mut next = Some(first);
-        while let Some((outcome, bytes)) = next {
+        while let Some(Answered { outcome, bytes }) = next {
             self.bytes_in_flight -= bytes;
             match outcome {
                 Ok(ack) => out.put(frame::encode(&proto::encode_ack(ack), self.coding)),
@@ -157,10 +165,10 @@ impl Exchange {
                     break;
                 }
             }
-            next = match out.len() < ACKS_BYTES_TARGET {
-                true => self.acks.next().now_or_never().flatten(),
-                false => None,
-            };
+            if out.len() >= ACKS_BYTES_TARGET {
+                break;
+            }
+            next = self.acks.next().now_or_never().flatten();
         }
         out.freeze()
     }
@@ -245,7 +253,7 @@ impl Exchange {
     ) {
         self.bytes_in_flight += bytes;
         let outcome = self.session.append(batch, Some(held));
-        let with_bytes = move |outcome| (outcome, bytes);
+        let with_bytes = move |outcome| Answered { outcome, bytes };
         self.acks.push_back(match trim_point {
             Some(seq_num) => self
                 .trims
@@ -278,7 +286,7 @@ fn cost(input: &AppendInput) -> usize {
     let of_records: usize = input
         .records()
         .iter()
-        .map(|r| size_of::<Record>() + r.headers.len() * size_of::<Header>())
+        .map(|record| size_of::<Record>() + record.headers.len() * size_of::<Header>())
         .sum();
     let bytes = usize::try_from(input.metered_bytes()).unwrap_or(usize::MAX);
     bytes

@@ -97,10 +97,11 @@ impl EarlyEnd {
             };
             return Ok(());
         }
-        match content.has_records {
-            true => Err(response_ends()),
+        if content.has_records {
+            Err(response_ends())
+        } else {
             // The part is too large even for a response of its own.
-            false => Err(response_too_large(*bytes, *bytes_max)),
+            Err(response_too_large(*bytes, *bytes_max))
         }
     }
 }

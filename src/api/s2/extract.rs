@@ -42,9 +42,10 @@ impl FromRequestParts<Api> for BasinHeader {
         headers::check_spelling(&parts.headers)?;
         // `EventSource` cannot send headers.
         let query = uri::Query::new(parts.uri.query().unwrap_or_default());
-        let name = match parts.headers.contains_key(headers::BASIN) {
-            true => None,
-            false => query.text("basin")?,
+        let name = if parts.headers.contains_key(headers::BASIN) {
+            None
+        } else {
+            query.text("basin")?
         };
         match name {
             Some(name) => BasinName::try_from(&*name)
@@ -101,7 +102,7 @@ pub(crate) async fn body_bytes(
     let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
     body::read(headers, body, limits)
         .await
-        .map_err(|e| Error::from_body(&e, malformed))
+        .map_err(|error| Error::from_body(&error, malformed))
 }
 
 impl<T: DeserializeOwned> FromRequest<Api> for Json<T> {

@@ -33,10 +33,10 @@ pub(crate) async fn set_default(
     access.account(Operation::SetDefaultLocation)?;
     headers::check_json_content_type(&headers)?;
     let json_name = body_bytes(&api, &headers, body, Code::BadJson).await?;
-    let name: String = parse_json(&json_name).map_err(|e| {
+    let name: String = parse_json(&json_name).map_err(|error| {
         Error::new(
             Code::BadJson,
-            format!("the body must be the name of a location as a JSON string: {e}"),
+            format!("the body must be the name of a location as a JSON string: {error}"),
         )
     })?;
     check(&api, &name)?;

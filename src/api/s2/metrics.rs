@@ -227,7 +227,7 @@ pub(crate) async fn account(
 ) -> Result<Response> {
     let service = access.account(Operation::AccountMetrics)?;
     let request = Request::parse(&query, OF_ACCOUNT, now_secs(&api))?;
-    usage((&access, service), Scope::Store, request, now_secs(&api)).await
+    usage(&access, service, Scope::Store, request, now_secs(&api)).await
 }
 
 /// `GET /v1/metrics/{basin}`
@@ -241,7 +241,8 @@ pub(crate) async fn basin(
     let service = access.basin(Operation::BasinMetrics, name.clone())?;
     let request = Request::parse(&query, OF_BASIN, now_secs(&api))?;
     usage(
-        (&access, service),
+        &access,
+        service,
         Scope::Container(name.as_str().to_owned()),
         request,
         now_secs(&api),
@@ -287,7 +288,8 @@ fn container(uri: &Uri) -> Result<ContainerName> {
 }
 
 async fn usage(
-    (access, service): (&Access, &Service),
+    access: &Access,
+    service: &Service,
     scope: Scope,
     request: Request,
     now_secs: u64,
@@ -331,8 +333,9 @@ fn sums(history: &History, selects: fn(Counter) -> bool, unit: Unit) -> Vec<Metr
         .filter(|counter| selects(*counter))
         .map(|counter| {
             let amounts = history.amounts().iter();
-            let points = amounts
-                .filter_map(|(start_secs, of)| Some((*start_secs, *of.get(&counter)? as f64)));
+            let points = amounts.filter_map(|(start_secs, counts)| {
+                Some((*start_secs, *counts.get(&counter)? as f64))
+            });
             let points: Points = points.filter(|(_, amount)| *amount > 0.0).collect();
             Metric::sums(counter.as_str(), unit, history.interval(), points)
         });

@@ -43,7 +43,8 @@ const NO_START: HeaderValue = HeaderValue::from_static(
 async fn forward(
     api: &Api,
     access: &Access,
-    stream: (&BasinName, &StreamName),
+    basin: &BasinName,
+    name: &StreamName,
     request: &mut Request,
 ) -> Option<Response> {
     let transfer = match headers::body_kind(request.headers()) {
@@ -63,7 +64,8 @@ async fn forward(
     forward::forward(
         api.options.forwarder.as_ref(),
         access,
-        stream,
+        basin,
+        name,
         transfer,
         request,
     )
@@ -78,7 +80,7 @@ pub(crate) async fn check_tail(
     InPath(name): InPath<StreamName>,
     mut request: Request,
 ) -> Result<Response> {
-    if let Some(response) = forward(&api, &access, (&basin, &name), &mut request).await {
+    if let Some(response) = forward(&api, &access, &basin, &name, &mut request).await {
         return Ok(response);
     }
     let (service, name) = access
@@ -96,7 +98,7 @@ pub(crate) async fn append(
     InPath(name): InPath<StreamName>,
     mut request: Request,
 ) -> Result<Response> {
-    if let Some(response) = forward(&api, &access, (&basin, &name), &mut request).await {
+    if let Some(response) = forward(&api, &access, &basin, &name, &mut request).await {
         return Ok(response);
     }
     let (
@@ -124,11 +126,7 @@ pub(crate) async fn append(
             let coding = compression::accepted_coding(&headers);
             let trims = trims();
             return Ok(append_session::respond(
-                &api,
-                (session, access),
-                trims,
-                body,
-                coding,
+                &api, session, access, trims, body, coding,
             ));
         }
         BodyKind::Proto => {
@@ -146,8 +144,10 @@ pub(crate) async fn append(
         check_query_in(&stream.basin, &uri, &[])?;
     }
     let response_kind = headers::response_kind(&headers);
-    // Before the wait, so that the next request reuses memory that is still in the processor's cache. The response gets the table.
-    drop((uri, extensions));
+    // The parts of the request are freed before the wait, so that the next request reuses memory
+    // that is still in the processor's cache. The response reuses the table of the headers.
+    drop(uri);
+    drop(extensions);
     headers.clear();
     access.check_commands(&input)?;
     let audit = input
@@ -190,7 +190,7 @@ pub(crate) async fn read(
         .await?;
     let stream = stream_ref(basin, name, &parts.headers)?;
     let params = ReadParams::parse(&Query::new(parts.uri.query().unwrap_or_default()))?;
-    match read_stream((&api, &service), &stream, params, &parts).await {
+    match read_stream(&api, &service, &stream, params, &parts).await {
         Err(error @ Error::BeyondTail(_)) if !params.has_start() => {
             Ok(([(HINT, NO_START)], error).into_response())
         }
@@ -200,7 +200,8 @@ pub(crate) async fn read(
 
 /// Reads in the format that the headers ask for.
 async fn read_stream(
-    (api, service): (&Api, &Service),
+    api: &Api,
+    service: &Service,
     stream: &StreamRef,
     params: ReadParams,
     Parts {
@@ -245,7 +246,7 @@ async fn read_stream(
         ResponseKind::Proto => {
             let bytes_max = gateway.and_then(|gateway| gateway.proto_batch_bytes_max());
             let (batch, held) =
-                read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
+                read_once(api, service, memory, gateway, stream, params, bytes_max).await?;
             Ok(respond::proto(keep_until_sent(
                 held,
                 proto::encode_batch(&batch),
@@ -255,7 +256,7 @@ async fn read_stream(
             let format = headers::format(headers)?;
             let bytes_max = gateway.and_then(|gateway| gateway.json_batch_bytes_max());
             let (batch, held) =
-                read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
+                read_once(api, service, memory, gateway, stream, params, bytes_max).await?;
             Ok(json_bytes(
                 StatusCode::OK,
                 keep_until_sent(
@@ -272,7 +273,9 @@ async fn read_stream(
 
 /// Reads one batch of a stream, and also returns its memory.
 async fn read_once(
-    (api, service, memory): (&Api, &Service, Option<&Share>),
+    api: &Api,
+    service: &Service,
+    memory: Option<&Share>,
     gateway: Option<GatewayLimits>,
     stream: &StreamRef,
     params: ReadParams,

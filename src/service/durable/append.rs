@@ -71,9 +71,12 @@ pub(crate) async fn append_durable(
         closing,
         expected,
     } = append;
-    let parsed = match (content_type.clone(), body.clone()) {
-        (Some(of), body) => cpu::run(body.len(), move || messages(&of, &body)).await,
-        (None, _) => Ok(Vec::new()),
+    let parsed = match content_type.clone() {
+        Some(content_type) => {
+            let body = body.clone();
+            cpu::run(body.len(), move || messages(&content_type, &body)).await
+        }
+        None => Ok(Vec::new()),
     };
     let (records, malformed) = match parsed {
         Ok(records) if records.is_empty() && !body.is_empty() => (

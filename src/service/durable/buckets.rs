@@ -312,7 +312,11 @@ impl Buckets<'_> {
             .header
             .incarnation;
         let Page { items, has_more } = list_catalog(self.context, incarnation, &request).await?;
-        let last = items.last().map(|entry| entry.name.clone());
+        let next_after = if has_more {
+            items.last().map(|entry| entry.name.clone())
+        } else {
+            None
+        };
         let loads: Vec<_> = items
             .into_iter()
             .map(|entry| self.load_listed_stream(incarnation, entry))
@@ -329,13 +333,7 @@ impl Buckets<'_> {
                 Listed::Damaged(name) => damaged.push(name),
             }
         }
-        Ok((
-            StreamPage {
-                items,
-                next_after: last.filter(|_| has_more),
-            },
-            damaged,
-        ))
+        Ok((StreamPage { items, next_after }, damaged))
     }
 
     async fn load_listed_stream(

@@ -59,14 +59,12 @@ impl Creator<'_> {
     ) -> Result<(StreamProperties, Provision)> {
         let mut backoff = self.context.backoff();
         loop {
-            let bucket = match (
-                self.containers.open_container(&target.bucket).await,
-                target.missing_bucket,
-            ) {
-                (Err(Error::BucketNotFound(_)), MissingBucket::Create) => {
+            let creates_bucket = matches!(target.missing_bucket, MissingBucket::Create);
+            let bucket = match self.containers.open_container(&target.bucket).await {
+                Err(Error::BucketNotFound(_)) if creates_bucket => {
                     self.durable.buckets().ensure_bucket(&target.bucket).await?
                 }
-                (found, _) => found?,
+                found => found?,
             };
             let stream = self
                 .containers
@@ -203,9 +201,9 @@ impl Creator<'_> {
                 )
             }
         };
-        let of = content.durable.content_type.clone();
+        let content_type = content.durable.content_type.clone();
         let body = creation.body.clone();
-        let own = cpu::run(body.len(), move || messages(&of, &body)).await;
+        let own = cpu::run(body.len(), move || messages(&content_type, &body)).await;
         content.own = own.map_err(|why| refused(Refusal::Malformed(why)))?;
         if let Some(Producer {
             seq: received @ 1..,
@@ -302,9 +300,8 @@ impl Creator<'_> {
         {
             Ok(Some(manifest)) => manifest,
             failed => {
-                if let Some(fork_source) =
-                    fork_source.filter(|_| !matches!(&failed, Err(e) if e.is_indefinite()))
-                {
+                let may_exist = failed.as_ref().is_err_and(Error::is_indefinite);
+                if !may_exist && let Some(fork_source) = fork_source {
                     self.durable.forks().remove_fork(&fork_source, &id).await?;
                 }
                 return failed.map(|_| None);
@@ -413,7 +410,7 @@ impl Creator<'_> {
             let found = stream
                 .refresh()
                 .await
-                .map_err(|e| stream_error(&stream.identity.name, e))?;
+                .map_err(|error| stream_error(&stream.identity.name, error))?;
             let is_own = |found: &Arc<ManifestVersion>| {
                 let stage = found
                     .doc

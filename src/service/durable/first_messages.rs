@@ -103,8 +103,8 @@ impl Source {
     /// Metered bytes of the chunks that the manifest itself names and that are copied whole.
     pub(crate) fn chunk_bytes(&self) -> u64 {
         let refs = self.version.doc.levels.iter().flatten();
-        refs.filter(|r| r.end_seq() <= self.end)
-            .map(|r| r.metered_bytes)
+        refs.filter(|reference| reference.end_seq() <= self.end)
+            .map(|reference| reference.metered_bytes)
             .sum()
     }
 

@@ -294,14 +294,16 @@ impl Forks<'_> {
                         .log
                         .durable
                         .as_deref()
-                        .is_some_and(|it| it.forks.contains(&fork))
+                        .is_some_and(|durable| durable.forks.contains(&fork))
             }) {
                 source.incarnation = restored.doc.header.incarnation;
                 continue;
             }
             let has_no_use = |manifest: &Manifest| {
                 let durable = manifest.log.durable.as_deref();
-                durable.is_some_and(|of| of.stage == Stage::DeletedWithForks && of.forks.is_empty())
+                durable.is_some_and(|durable| {
+                    durable.stage == Stage::DeletedWithForks && durable.forks.is_empty()
+                })
             };
             let found = stream.known().filter(|found| {
                 found.doc.header.is_live()
@@ -315,7 +317,8 @@ impl Forks<'_> {
             let Some(next) = durable_state(&found.doc)?.fork_source.clone() else {
                 return Ok(());
             };
-            (fork, source) = (source, next.stream);
+            fork = source;
+            source = next.stream;
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
     if !content_type.is_json() {
         return Ok(vec![message(body.clone())]);
     }
-    let values = json_values(body).map_err(|e| format!("the body must be JSON: {e}"))?;
+    let values = json_values(body).map_err(|error| format!("the body must be JSON: {error}"))?;
     if values
         .iter()
         .any(|value| json_depth(value) > JSON_DEPTH_MAX)
@@ -37,7 +37,7 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
     }
     let mut messages: Vec<_> = values
         .iter()
-        .map(|v| message(body.slice_ref(v.get().as_bytes())))
+        .map(|value| message(body.slice_ref(value.get().as_bytes())))
         .collect();
     if let Some((_last, others)) = messages.split_last_mut() {
         for message in others {
@@ -102,7 +102,7 @@ mod tests {
         let records = messages(&content_type, &Bytes::copy_from_slice(text.as_bytes()))?;
         Ok(records
             .iter()
-            .map(|r| String::from_utf8(r.body.to_vec()).expect("text"))
+            .map(|record| String::from_utf8(record.body.to_vec()).expect("text"))
             .collect())
     }
 
@@ -160,7 +160,10 @@ mod tests {
         let more = |text: &'static str| -> Vec<bool> {
             let records =
                 messages(&content_type, &Bytes::from_static(text.as_bytes())).expect("valid");
-            records.into_iter().map(|r| !r.headers.is_empty()).collect()
+            records
+                .into_iter()
+                .map(|record| !record.headers.is_empty())
+                .collect()
         };
         assert_eq!(more("[1,2,3]"), [true, true, false]);
         assert_eq!(more("[1]"), [false]);
@@ -209,11 +212,11 @@ mod tests {
         ) {
             let elements: Vec<serde_json::Value> = texts
                 .into_iter()
-                .map(|t| if nested { serde_json::json!([{ "k": t }]) } else { serde_json::json!(t) })
+                .map(|text| if nested { serde_json::json!([{ "k": text }]) } else { serde_json::json!(text) })
                 .collect();
             let found = json(&serde_json::to_string_pretty(&elements).expect("json")).expect("valid");
             let parsed: Vec<serde_json::Value> =
-                found.iter().map(|t| serde_json::from_str(t).expect("each is whole")).collect();
+                found.iter().map(|text| serde_json::from_str(text).expect("each is whole")).collect();
             prop_assert_eq!(parsed, elements);
         }
 

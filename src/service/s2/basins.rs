@@ -181,14 +181,16 @@ impl Basins {
             stored.extend(stream_cipher.map(|cipher| cipher as u8));
             creation_digest(token.as_str(), &stored)
         });
-        let existing =
-            |basin: &BasinRecord| match digest.is_some() && basin.creation_digest == digest {
-                true => Ok(None),
-                false => Err(Error::AlreadyExists {
-                    kind: "basin",
-                    name: name.to_string(),
-                }),
-            };
+        let existing = |basin: &BasinRecord| {
+            let is_repeated = digest.is_some() && basin.creation_digest == digest;
+            if is_repeated {
+                return Ok(None);
+            }
+            Err(Error::AlreadyExists {
+                kind: "basin",
+                name: name.to_string(),
+            })
+        };
         self.provision_basin(name, config, digest, existing).await
     }
 

@@ -444,12 +444,12 @@ mod tests {
 
     #[test]
     fn a_record_belongs_to_its_key_cipher_and_stream() {
-        for of in CIPHERS {
-            let records = stored(&cipher(of).encrypt(&batch(&["body"], None)), 0);
+        for algorithm in CIPHERS {
+            let records = stored(&cipher(algorithm).encrypt(&batch(&["body"], None)), 0);
             for other in [
-                RecordCipher::new(of, STREAM, &[8; 32]),
-                RecordCipher::new(of, Incarnation::from_bytes([2; 16]), &[7; 32]),
-                cipher(if of == Cipher::Aegis256 {
+                RecordCipher::new(algorithm, STREAM, &[8; 32]),
+                RecordCipher::new(algorithm, Incarnation::from_bytes([2; 16]), &[7; 32]),
+                cipher(if algorithm == Cipher::Aegis256 {
                     Cipher::Aes256Gcm
                 } else {
                     Cipher::Aegis256
@@ -528,11 +528,11 @@ mod tests {
     )]
     fn measure_encryption() {
         const BATCHES: u32 = 32;
-        for (of, bytes) in CIPHERS
+        for (algorithm, bytes) in CIPHERS
             .into_iter()
-            .flat_map(|of| [100, 1_024, 64 * 1_024].map(|bytes| (of, bytes)))
+            .flat_map(|algorithm| [100, 1_024, 64 * 1_024].map(|bytes| (algorithm, bytes)))
         {
-            let cipher = cipher(of);
+            let cipher = cipher(algorithm);
             let record = Record {
                 body: vec![7; bytes - 8].into(),
                 ..Record::default()
@@ -553,7 +553,7 @@ mod tests {
             let encryption = ms(encryption);
             let decryption = ms(began.elapsed());
             println!(
-                "{of}, records of {bytes} bytes: {encryption:.2} ms/MiB, and {decryption:.2} ms/MiB to decrypt"
+                "{algorithm}, records of {bytes} bytes: {encryption:.2} ms/MiB, and {decryption:.2} ms/MiB to decrypt"
             );
         }
     }

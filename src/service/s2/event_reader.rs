@@ -258,12 +258,11 @@ impl Opened {
         let events = engine::Events(self.reader.stream());
         let version = self.reader.version();
         let all = Query::all();
-        let Some(selection) = self
-            .feed
-            .as_ref()
-            .and_then(|feed| feed.selection())
-            .filter(|_| limit.count > 0)
-        else {
+        let selection = match &self.feed {
+            Some(feed) if limit.count > 0 => feed.selection(),
+            _ => None,
+        };
+        let Some(selection) = selection else {
             return events
                 .read(
                     version,
@@ -299,7 +298,8 @@ impl Opened {
                     whole,
                 )
                 .await?;
-            (page.rest, page.oldest) = (found.rest, found.oldest);
+            page.rest = found.rest;
+            page.oldest = found.oldest;
             let matches = |record: &&SequencedRecord| {
                 Header::terms(&record.headers, Source::Feed)
                     .is_some_and(|terms| read.query.matches(&terms))

@@ -185,7 +185,9 @@ impl ReadSession {
     }
 
     async fn step(&mut self) -> Result<Option<ReadEvent>> {
-        if let Some(feed) = self.feed.as_mut().filter(|_| !self.limits.is_zero()) {
+        if let Some(feed) = &mut self.feed
+            && !self.limits.is_zero()
+        {
             feed.advance(&mut self.reader, self.limits).await?;
         }
         if self.limits.is_zero() {

@@ -274,9 +274,10 @@ impl Streams {
             let change = |manifest: &Manifest| {
                 let settings = apply(manifest);
                 let config = settings.config;
-                allowed = match manifest.is_feed() {
-                    true => Err(Error::read_only(name)),
-                    false => check_stream_config(basin, manifest.config, config),
+                allowed = if manifest.is_feed() {
+                    Err(Error::read_only(name))
+                } else {
+                    check_stream_config(basin, manifest.config, config)
                 };
                 let needs_visit = !config.expires_like(&manifest.config);
                 let due = due
@@ -286,7 +287,11 @@ impl Streams {
                 if settings == Settings::of(manifest) || lacks_due || allowed.is_err() {
                     return None;
                 }
-                let due = due.filter(|_| needs_visit).map(|(_, due)| due.clone());
+                let due = if needs_visit {
+                    due.map(|(_, due)| due.clone())
+                } else {
+                    None
+                };
                 replaced.clone_from(&manifest.due);
                 // A client sees no change if it only names the retention that the stream had by default.
                 provision = if config == manifest.config {

@@ -183,7 +183,12 @@ impl<'a> Attempt<'a> {
         let (body, span) = self.body(bytes_max).await?;
         let bytes = body.len() as u64;
         if large.is_some() || bytes <= SMALL_BODY_BYTES {
-            return Ok((body, span, large.filter(|_| bytes > SMALL_BATCH_BYTES)));
+            let permit = if bytes > SMALL_BATCH_BYTES {
+                large
+            } else {
+                None
+            };
+            return Ok((body, span, permit));
         }
         let permits = u32::try_from(bytes).unwrap_or(OVERSIZED_BYTES_MAX);
         if let Ok(memory) = shared.oversized_bytes.try_acquire_many(permits) {

@@ -134,7 +134,9 @@ impl Change {
         if let Some(stream) = &self.remove {
             match progress.links.get_mut(stream) {
                 Some(link) if settings.matches(stream) => link.is_named = false,
-                _ => drop(progress.links.remove(stream)),
+                _ => {
+                    progress.links.remove(stream);
+                }
             }
         }
         if let Some(position) = self.position {

@@ -57,11 +57,12 @@ impl Management<'_> {
     ) -> Result<(Status, Provision)> {
         check_named(container.as_str(), &settings, &settings.streams, 0)?;
         self.check_receiver(settings.url.as_deref()).await?;
-        let check_is_same = |found: &Subscription| match found.container == *container
-            && found.settings.is_repeated_by(&settings)
-        {
-            true => Ok(()),
-            false => Err(Error::Taken(name.clone())),
+        let check_is_same = |found: &Subscription| {
+            if found.container == *container && found.settings.is_repeated_by(&settings) {
+                Ok(())
+            } else {
+                Err(Error::Taken(name.clone()))
+            }
         };
         if let ContainerName::Bucket(bucket) = container
             && self
@@ -262,9 +263,10 @@ impl Management<'_> {
         entries.retain(|entry| {
             entry.name.as_str() > after && (entry.stream.is_some() || feed.is_some())
         });
-        let feed = &match feed.filter(|_| entries.iter().any(|entry| entry.stream.is_none())) {
-            Some(feed) => Some(feed.collected().await?),
-            None => None,
+        let needs_feed = entries.iter().any(|entry| entry.stream.is_none());
+        let feed = &match feed {
+            Some(feed) if needs_feed => Some(feed.collected().await?),
+            _ => None,
         };
         let loads = futures::stream::iter(entries).map(|entry: Entry| async move {
             match Box::pin(self.listed_status(&entry, feed.clone())).await {
@@ -317,7 +319,7 @@ impl Management<'_> {
             .collect();
         let has_more = entries.len() > SEARCHED_MAX;
         entries.truncate(SEARCHED_MAX);
-        entries.dedup_by(|a, b| a.container == b.container);
+        entries.dedup_by(|entry, previous| entry.container == previous.container);
         let loads = futures::stream::iter(entries).map(|first: Entry| async move {
             let listed =
                 match Box::pin(self.list_subscriptions(&first.container, "", SEARCHED_MAX)).await {
@@ -385,12 +387,14 @@ impl Management<'_> {
         position: Option<u64>,
     ) -> Result<()> {
         let mut new = Subscription::decode_any(saved)
-            .map_err(|e| crate::storage::Error::damaged("backup", e))?;
+            .map_err(|error| crate::storage::Error::damaged("backup", error))?;
         let source = self.required_source(container, &new.settings).await?;
         if new.settings.wake_bucket == new.container.as_str() {
             new.settings.wake_bucket = container.as_str().to_owned();
         }
-        (new.container, new.feed, new.stream) = (container.clone(), source.id, source.topic.stream);
+        new.container = container.clone();
+        new.feed = source.id;
+        new.stream = source.topic.stream;
         new.progress.history = source.history()?;
         new.progress.end_wake();
         // The receiver may have quoted an event that the restore has erased.

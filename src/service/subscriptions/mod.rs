@@ -199,7 +199,7 @@ impl Subscriptions {
 
     /// Sets how webhooks are sent. Only the first call counts, and `api::router` makes one, for public addresses.
     pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
-        drop(self.shared.webhooks.set(webhooks));
+        let _ = self.shared.webhooks.set(webhooks);
     }
 
     /// Sets where this process asks for deliveries. Only the first call counts.
@@ -240,7 +240,9 @@ impl Subscriptions {
         let mut appends = BTreeSet::new();
         loop {
             match self.shared.appends.lock().try_recv() {
-                Ok(append) => drop(appends.insert(append)),
+                Ok(append) => {
+                    appends.insert(append);
+                }
                 Err(broadcast::error::TryRecvError::Lagged(_)) => {}
                 Err(_) => break,
             }

@@ -73,12 +73,12 @@ impl Event {
     /// The JSON, without the two characters that SQS refuses.
     fn to_json(&self) -> String {
         let json = serde_json::to_string(self).expect("all keys are text");
-        match json.as_bytes().contains(&0xef) {
-            true => json
-                .replace('\u{fffe}', r"\ufffe")
-                .replace('\u{ffff}', r"\uffff"),
-            false => json,
+        // In UTF-8, both characters begin with this byte.
+        if !json.as_bytes().contains(&0xef) {
+            return json;
         }
+        json.replace('\u{fffe}', r"\ufffe")
+            .replace('\u{ffff}', r"\uffff")
     }
 }
 
@@ -136,9 +136,12 @@ impl<'a> Fields<'a> {
             .flatten()
             .chain([&record.body])
             .all(|part| std::str::from_utf8(part).is_ok());
-        let encode = |part: &'a Bytes| match is_text {
-            true => String::from_utf8_lossy(part),
-            false => BASE64_STANDARD.encode(part).into(),
+        let encode = |part: &'a Bytes| {
+            if is_text {
+                String::from_utf8_lossy(part)
+            } else {
+                BASE64_STANDARD.encode(part).into()
+            }
         };
         Self::Change {
             position: record.seq_num,

@@ -136,8 +136,9 @@ fn group_of(doc: &Subscription, event: &Event) -> String {
             chosen.unwrap_or(event.stream.as_str().as_bytes())
         }
     };
-    match group.len() <= GROUP_BYTES_MAX && group.iter().all(u8::is_ascii_graphic) {
-        true => String::from_utf8_lossy(group).into_owned(),
-        false => short_id(group),
+    if group.len() <= GROUP_BYTES_MAX && group.iter().all(u8::is_ascii_graphic) {
+        String::from_utf8_lossy(group).into_owned()
+    } else {
+        short_id(group)
     }
 }

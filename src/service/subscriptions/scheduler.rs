@@ -143,15 +143,14 @@ pub(crate) async fn deliver_topic(
 
 impl Scheduler {
     pub(super) fn new(subscriptions: Subscriptions, topic: Topic) -> Self {
-        let (slots, running) = Default::default();
         Self {
             subscriptions,
             topic,
             source: None,
             listed: None,
             revised: None,
-            slots,
-            running,
+            slots: BTreeMap::new(),
+            running: JoinSet::new(),
             next_round: Some(monotonic()),
             tail: 0,
         }
@@ -279,7 +278,12 @@ impl Scheduler {
             self.subscriptions.source(&self.topic).await?
         };
         let mut former = std::mem::take(&mut self.slots);
-        for entry in entries.into_iter().filter(|_| self.source.is_some()) {
+        let entries = if self.source.is_some() {
+            entries
+        } else {
+            Vec::new()
+        };
+        for entry in entries {
             let slot = match former.remove(&entry.incarnation) {
                 // One that seemed to have ended may have been listed before its document existed.
                 Some(slot) if *revised == self.revised && slot.next != Next::OnChange => slot,
@@ -296,15 +300,16 @@ impl Scheduler {
             };
             self.slots.insert(slot.entry.incarnation, slot);
         }
-        (self.listed, self.revised) = (changed.clone(), revised.clone());
+        self.listed = changed.clone();
+        self.revised = revised.clone();
         Ok(())
     }
 
     /// The feed, if a subscription waits for its events.
     fn active_source(&self) -> Option<&Source> {
-        self.source
-            .as_ref()
-            .filter(|_| self.slots.values().any(|slot| slot.next != Next::OnChange))
+        let source = self.source.as_ref()?;
+        let is_awaited = self.slots.values().any(|slot| slot.next != Next::OnChange);
+        is_awaited.then_some(source)
     }
 
     fn next_sender(&self) -> Option<Instant> {
@@ -319,12 +324,14 @@ impl Scheduler {
         while let Some(ran) = self.running.try_join_next() {
             self.note(ran);
         }
-        let (Some(source), now) = (&self.source, monotonic()) else {
+        let Some(source) = &self.source else {
             return;
         };
+        let now = monotonic();
         for (&subscription, slot) in &mut self.slots {
             if !slot.is_running && slot.due.take_if(|due| *due <= now).is_some() {
-                (slot.is_running, slot.next) = (true, Next::OnEvent);
+                slot.is_running = true;
+                slot.next = Next::OnEvent;
                 let new = || Box::new(Sender::new(source.clone(), slot.entry.clone()));
                 let mut sender = slot.sender.take().unwrap_or_else(new);
                 let listed = self.listed.clone();
@@ -370,7 +377,8 @@ impl Scheduler {
         slot.is_running = false;
         // Otherwise a client has changed something that the sender may not have seen.
         if revised == self.revised && (listed == self.listed || next != Next::OnChange) {
-            (slot.sender, slot.next) = (Some(sender), next);
+            slot.sender = Some(sender);
+            slot.next = next;
         }
         if let Next::After(pause) | Next::Retry(pause) = next {
             slot.due.get_or_insert(monotonic() + pause);

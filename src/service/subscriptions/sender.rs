@@ -250,9 +250,10 @@ impl Sender {
                 && position >= doc.progress.position;
             is_next.then_some(position)
         };
-        let (Some(position), subscriptions) = (due(doc), &self.source.subscriptions) else {
+        let Some(position) = due(doc) else {
             return Ok(());
         };
+        let subscriptions = &self.source.subscriptions;
         let copy = subscriptions
             .parking()
             .copy(&self.source, doc, position)

@@ -67,11 +67,11 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
     subscriptions.set_delivery_queue(requests.clone());
     let mut changes = subscriptions.context.engine.feed_changes();
     let mut appends = subscriptions.context.engine.followed_appends();
-    let (signals, tasks) = Default::default();
+
     let mut schedulers = Schedulers {
         subscriptions: subscriptions.clone(),
-        signals,
-        tasks,
+        signals: BTreeMap::new(),
+        tasks: JoinSet::new(),
     };
     let unknown_change = Notify::new();
     let mut search = std::pin::pin!(search_subscriptions(subscriptions, &unknown_change));

@@ -92,7 +92,8 @@ impl FormerKeys {
         let own: Vec<_> = keys.all().map(public).collect();
         if list.own != own || list.loaded_ms.abs_diff(now_ms) > LIST_AGE_MS_MAX {
             let updated = list.update(&own, context).await;
-            (list.own, list.loaded_ms) = (own, context.now_ms());
+            list.own = own;
+            list.loaded_ms = context.now_ms();
             if let Err(error) = updated {
                 tracing::warn!(
                     error = describe(&error),

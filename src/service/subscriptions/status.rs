@@ -65,11 +65,10 @@ impl Status {
             Err(error @ Error::Other(durable::Error::Other(_))) => {
                 (None, Some(format!("feed: {error}")))
             }
-            // An earlier failure of the receiver comes first.
-            since_ms => (
-                since_ms?,
-                blocked.filter(|_| scanned.progress.failures == 0),
-            ),
+            Err(error) => return Err(error),
+            // An earlier failure of the receiver comes before that of the feed.
+            Ok(since_ms) if scanned.progress.failures > 0 => (since_ms, None),
+            Ok(since_ms) => (since_ms, blocked),
         };
         if let Some(message) = problem {
             scanned.progress.failures += 1;

@@ -80,7 +80,7 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
         .collect();
     entries.sort_by_cached_key(|(entry, _)| entry.topic().prefix());
     let mut visits = Vec::new();
-    for entries in entries.chunk_by(|a, b| a.0.topic() == b.0.topic()) {
+    for entries in entries.chunk_by(|(entry, _), (next, _)| entry.topic() == next.topic()) {
         let Some((first @ Entry { container, .. }, _)) = entries.first() else {
             continue;
         };

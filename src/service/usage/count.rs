@@ -59,7 +59,8 @@ async fn count_streams(
             Err(error) if error.is_damage() => return Ok(None),
             found => found.map_err(|error| stream_error(&identity.name, error))?,
         };
-        let existed = found.filter(|of| of.doc.header.is_live() && of.doc.created_at_ms < at_ms);
+        let existed =
+            found.filter(|found| found.doc.header.is_live() && found.doc.created_at_ms < at_ms);
         let bytes = existed.map(|found| Arrivals::of_held(&found.doc).arrived_before(at_ms));
         Ok::<_, ServiceError>(bytes)
     });

@@ -103,7 +103,7 @@ impl History {
         let bytes = known
             .map(|(_, contents)| contents.bytes)
             .reduce(|sum, bytes| sum + bytes);
-        if let (true, Some(bytes)) = (is_within, bytes) {
+        if is_within && let Some(bytes) = bytes {
             self.sizes
                 .insert(Interval::Hour.start_of(written_secs), bytes);
         }
@@ -187,7 +187,7 @@ mod tests {
         history
             .amounts()
             .iter()
-            .map(|(start, of)| (start - DAY, of[&Counter::StandardAppends]))
+            .map(|(start, counts)| (start - DAY, counts[&Counter::StandardAppends]))
             .collect()
     }
 
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn amounts_are_summed_up_by_intervals() {
         let scope = || Scope::Container("first-basin".to_owned());
-        let of = |period: Range<u64>, interval| {
+        let appends_in = |period: Range<u64>, interval| {
             appends(&fill(History::new(
                 scope(),
                 &(DAY + period.start..DAY + period.end),
@@ -210,22 +210,22 @@ mod tests {
             )))
         };
         assert_eq!(
-            of(0..HOUR, Interval::Minute),
+            appends_in(0..HOUR, Interval::Minute),
             [(0, 1), (60, 2), (HOUR - 60, 4)]
         );
-        assert_eq!(of(59..60, Interval::Minute), [(0, 1)]);
+        assert_eq!(appends_in(59..60, Interval::Minute), [(0, 1)]);
         assert_eq!(
-            of(60..60, Interval::Minute),
+            appends_in(60..60, Interval::Minute),
             [(60, 2)],
             "the interval of a moment"
         );
         assert_eq!(
-            of(HOUR / 2..HOUR + 1, Interval::Hour),
+            appends_in(HOUR / 2..HOUR + 1, Interval::Hour),
             [(0, 7), (HOUR, 8)],
             "whole intervals"
         );
         assert_eq!(
-            of(0..25 * HOUR + 1, Interval::Day),
+            appends_in(0..25 * HOUR + 1, Interval::Day),
             [(0, 15), (24 * HOUR, 16)]
         );
         let all = fill(History::new(

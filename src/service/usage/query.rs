@@ -115,7 +115,9 @@ impl UsageQuery<'_> {
             Ok(basin) => self.find_stream::<BasinRecord>(&basin, stream).await?,
             Err(_) => None,
         };
-        if let (None, Ok(bucket)) = (&found, BucketName::try_from(container)) {
+        if found.is_none()
+            && let Ok(bucket) = BucketName::try_from(container)
+        {
             found = self.find_stream::<BucketRecord>(&bucket, stream).await?;
         }
         let Some(manifest) = found else {

@@ -167,7 +167,7 @@ impl Sums {
             let with_streams = self
                 .containers
                 .iter()
-                .filter(|(_, (_, of))| of.streams > 0 || of.bytes > 0);
+                .filter(|(_, (_, contents))| contents.streams > 0 || contents.bytes > 0);
             for (incarnation, (name, contents)) in with_streams {
                 let name = name.clone();
                 let contents = Some(*contents);

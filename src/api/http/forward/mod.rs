@@ -39,11 +39,15 @@ pub struct Forwarder {
 pub(crate) async fn forward(
     forwarder: Option<&Forwarder>,
     access: &Access,
-    (container, name): (impl Into<ContainerName>, &StreamName),
+    container: impl Into<ContainerName>,
+    name: &StreamName,
     transfer: Transfer,
     request: &mut Request,
 ) -> Option<Response> {
-    let forwarder = forwarder.filter(|_| !request.headers().contains_key(FORWARDED))?;
+    let forwarder = forwarder?;
+    if request.headers().contains_key(FORWARDED) {
+        return None;
+    }
     let container = container.into();
     let operation = if request.method() == Method::POST {
         Operation::Append
@@ -55,16 +59,11 @@ pub(crate) async fn forward(
         .await
         .unwrap_or_default();
     let peer = forwarder.choose(writers, &format!("{container} {name}"))?;
-    let outcome = match Box::pin(peer.confirm()).await {
-        true => {
-            Box::pin(
-                forwarder
-                    .relay
-                    .send(&peer, transfer, std::mem::take(request)),
-            )
-            .await
-        }
-        false => Outcome::Refused(std::mem::take(request)),
+    let outcome = if Box::pin(peer.confirm()).await {
+        let request = std::mem::take(request);
+        Box::pin(forwarder.relay.send(&peer, transfer, request)).await
+    } else {
+        Outcome::Refused(std::mem::take(request))
     };
     let (label, response) = match outcome {
         Outcome::Answered(response) => ("answered", Some(response)),

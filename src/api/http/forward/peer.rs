@@ -110,7 +110,8 @@ impl Peer {
     /// Notes a response.
     pub(super) fn note_answer(&self) {
         let mut state = self.state.lock();
-        (state.seen, state.has_answered) = (monotonic(), true);
+        state.seen = monotonic();
+        state.has_answered = true;
     }
 
     /// Notes that a response was lost. Perhaps only this request has failed.

@@ -71,9 +71,10 @@ impl Receivers {
 
     /// Checks a host with an optional port, and spells it as URLs do.
     fn parse_host(text: &str) -> Option<String> {
-        let url = Url::parse(&format!("http://{text}"))
-            .ok()
-            .filter(|_| !text.contains(['/', '\\', '@', '?', '#', '*']))?;
+        if text.contains(['/', '\\', '@', '?', '#', '*']) {
+            return None;
+        }
+        let url = Url::parse(&format!("http://{text}")).ok()?;
         match text
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse::<u16>().ok())

@@ -50,7 +50,7 @@ impl HttpWebhooks {
     fn client(&self, reach: Reach) -> reqwest::Result<Arc<Client>> {
         let build = move || {
             // A program that embeds Leat may not have installed a provider.
-            drop(rustls::crypto::ring::default_provider().install_default());
+            let _ = rustls::crypto::ring::default_provider().install_default();
             let builder = Client::builder()
                 .dns_resolver(Arc::new(reach))
                 .redirect(redirect::Policy::none())
@@ -165,7 +165,7 @@ impl Webhooks for HttpWebhooks {
         if needs_answer && status.is_success() {
             read.await.map_err(failed)?;
         } else {
-            drop(tokio::time::timeout(BODY_TIMEOUT, read).await);
+            let _ = tokio::time::timeout(BODY_TIMEOUT, read).await;
         }
         Ok(Answer {
             status: status.as_u16(),

@@ -39,13 +39,21 @@ pub(super) struct Follow {
 /// Decides what a client gets next.
 struct Follower {
     pages: Pages,
-    /// The `next` of the last page; `None` before the first one.
-    reached: Option<Option<u64>>,
+    reached: Reached,
     /// A page without events that the client has not got yet.
     progress: Option<EventPage>,
     progress_at: Deadline,
     /// Time without events after which the read is complete, and when that is.
     idle: Option<(Duration, Deadline)>,
+}
+
+/// How far a follower has read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reached {
+    /// It has not read a page yet.
+    Nothing,
+    /// The last page had this `next`.
+    Page { next: Option<u64> },
 }
 
 enum Step {
@@ -89,7 +97,7 @@ impl Follow {
     fn new(api: &Api, request: &PagesRequest, pages: Pages) -> Self {
         let follower = Follower {
             pages,
-            reached: None,
+            reached: Reached::Nothing,
             progress: None,
             progress_at: Deadline::after(Duration::ZERO),
             idle: request
@@ -155,9 +163,8 @@ impl Follower {
             let idle_end = self.idle.map(|(_, end)| end);
             let is_idle = self.pages.is_at_end() && idle_end.is_some_and(|end| end.has_passed());
             let is_done = is_idle || self.pages.is_complete();
-            if let Some(page) = self
-                .progress
-                .take_if(|_| is_done || self.progress_at.has_passed())
+            if (is_done || self.progress_at.has_passed())
+                && let Some(page) = self.progress.take()
             {
                 return Ok(self.send(page));
             }
@@ -179,7 +186,9 @@ impl Follower {
             let Some(page) = self.pages.next_until(Deadline::after(longest)).await? else {
                 continue;
             };
-            let has_moved = self.reached.replace(page.next) != Some(page.next);
+            let reached = Reached::Page { next: page.next };
+            let has_moved = reached != self.reached;
+            self.reached = reached;
             if !page.events.is_empty() {
                 self.idle = self.idle.map(|(wait, _)| (wait, Deadline::after(wait)));
                 return Ok(self.send(page));
@@ -191,7 +200,8 @@ impl Follower {
     }
 
     fn send(&mut self, page: EventPage) -> Step {
-        (self.progress, self.progress_at) = (None, Deadline::after(PROGRESS_INTERVAL));
+        self.progress = None;
+        self.progress_at = Deadline::after(PROGRESS_INTERVAL);
         Step::Page(page)
     }
 }

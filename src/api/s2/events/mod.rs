@@ -46,8 +46,7 @@ pub(crate) async fn append(
 ) -> Result<Response> {
     let transfer = Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX));
     let forwarder = api.options.forwarder.as_ref();
-    if let Some(response) =
-        forward(forwarder, &access, (&basin, &name), transfer, &mut request).await
+    if let Some(response) = forward(forwarder, &access, &basin, &name, transfer, &mut request).await
     {
         return Ok(response);
     }

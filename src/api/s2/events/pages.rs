@@ -79,7 +79,8 @@ impl Pages {
     /// The next page, which is empty at the end of the stream.
     pub(super) async fn next(&mut self) -> Result<EventPage> {
         // Readers wait here, while they hold nothing. They cannot keep this memory, because the search takes its own.
-        drop(self.take(PAGE_BYTES).await?);
+        let memory = self.take(PAGE_BYTES).await?;
+        drop(memory);
         let page = Box::pin(self.reader.try_next_page(self.limit)).await??;
         self.has_more = page.has_more;
         Ok(page)

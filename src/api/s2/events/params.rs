@@ -123,11 +123,12 @@ fn selection(query: &Query) -> Result<query::Query> {
         tags: query.texts("tag")?,
         stream: query.text("stream")?,
     };
-    match (query.text("query")?, item == QueryItem::default()) {
-        (None, true) => Ok(query::Query::all()),
-        (None, false) => Ok(item.into()),
-        (Some(json), true) => parse_query(&json),
-        (Some(_), false) => Err(Error::invalid(
+    let has_item = item != QueryItem::default();
+    match query.text("query")? {
+        None if has_item => Ok(item.into()),
+        None => Ok(query::Query::all()),
+        Some(json) if !has_item => parse_query(&json),
+        Some(_) => Err(Error::invalid(
             "`query` cannot be combined with `tag`, `type` or `stream`: put them into its items",
         )),
     }

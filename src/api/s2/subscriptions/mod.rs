@@ -42,9 +42,10 @@ fn segment<T: for<'a> TryFrom<&'a str, Error = Invalid>>(uri: &Uri, index: usize
 }
 
 fn container(uri: &Uri) -> Result<ContainerName> {
-    match uri.path().starts_with("/v1/basins/") {
-        true => segment(uri, 2).map(ContainerName::Basin),
-        false => segment(uri, 2).map(ContainerName::Bucket),
+    if uri.path().starts_with("/v1/basins/") {
+        segment(uri, 2).map(ContainerName::Basin)
+    } else {
+        segment(uri, 2).map(ContainerName::Bucket)
     }
 }
 
@@ -109,10 +110,10 @@ async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response>
         .list_subscriptions(&container, &after, limit)
         .await?;
     let mut items: Vec<_> = page.items.iter().map(describe).collect();
-    // Each may have 1,000 of them.
-    items
-        .iter_mut()
-        .for_each(|item| drop(item.remove("streams")));
+    // A list leaves out the streams, because each subscription may have 1,000.
+    for item in &mut items {
+        item.remove("streams");
+    }
     Ok(respond::json(
         StatusCode::OK,
         &json!({"subscriptions": items, "has_more": page.has_more}),

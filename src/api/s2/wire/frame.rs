@@ -41,10 +41,15 @@ pub(crate) fn encode_with(coding: Option<Coding>, write: impl FnOnce(&mut BytesM
     out.put_bytes(0, LENGTH_BYTES + 1);
     write(&mut out);
     let message = out.get(LENGTH_BYTES + 1..).unwrap_or_default();
-    let compressed = coding
-        .filter(|_| message.len() >= COMPRESSED_BYTES_MIN)
-        .map(|coding| (coding, compression::compress(coding, message)))
-        .filter(|(_, compressed)| compressed.len() < message.len());
+    let mut compressed = None;
+    if let Some(coding) = coding
+        && message.len() >= COMPRESSED_BYTES_MIN
+    {
+        let payload = compression::compress(coding, message);
+        if payload.len() < message.len() {
+            compressed = Some((coding, payload));
+        }
+    }
     match &compressed {
         Some((Coding::Zstd, payload)) => frame(ZSTD, &[payload]),
         Some((Coding::Gzip, payload)) => frame(GZIP, &[payload]),
@@ -120,7 +125,9 @@ impl Decoder {
             _ => return Ok(Some(frame)),
         };
         let message = compression::decompress(coding, &frame, PAYLOAD_BYTES_MAX);
-        message.map(Some).map_err(|e| bad_frame(e.to_string()))
+        message
+            .map(Some)
+            .map_err(|error| bad_frame(error.to_string()))
     }
 
     /// Whether the body can end here.
@@ -177,7 +184,10 @@ mod tests {
         let messages: Vec<Vec<u8>> =
             vec![vec![], b"a".to_vec(), vec![7; 5_000], (0..=255).collect()];
         for coding in [None, Some(Coding::Zstd), Some(Coding::Gzip)] {
-            let bytes: Vec<u8> = messages.iter().flat_map(|m| encode(m, coding)).collect();
+            let bytes: Vec<u8> = messages
+                .iter()
+                .flat_map(|message| encode(message, coding))
+                .collect();
             for piece in [1, 2, 3, 5, 4_096, bytes.len()] {
                 assert_eq!(
                     decode_all(&bytes, piece).unwrap(),

@@ -77,25 +77,37 @@ pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
     let json =
         without_bom(json).map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
     let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let Object(value) = serde_path_to_error::deserialize(&mut deserializer).map_err(|e| {
-        let path = e.path().to_string();
-        // `?` stands for a name that could not be read.
-        let path = path.trim_end_matches(['?', '.']);
-        let why = explain_json(json, e.inner());
-        let message = if path.is_empty() { format!("body: {why}") } else { format!("`{path}`: {why}") };
-        let advice = match path.rsplit('.').next().filter(|_| e.inner().is_data()) {
-            Some("body") => {
-                "; send JSON as a string, or as the `data` of an event at `/v1/streams/{stream}/events`"
-            }
-            Some("headers") => r#"; headers are pairs, such as `[["type","placed"]]`"#,
-            _ => "",
-        };
-        Error::new(Code::BadJson, message + advice)
+    let parsed = serde_path_to_error::deserialize(&mut deserializer);
+    let Object(value) = parsed.map_err(|error| bad_json(json, &error))?;
+    deserializer.end().map_err(|error| {
+        let why = explain_json(json, &error);
+        Error::new(Code::BadJson, format!("body: {why}"))
     })?;
-    deserializer
-        .end()
-        .map_err(|e| Error::new(Code::BadJson, format!("body: {}", explain_json(json, &e))))?;
     Ok(value)
+}
+
+/// The error for a body that cannot be parsed, with the path of the field.
+fn bad_json(json: &[u8], error: &serde_path_to_error::Error<serde_json::Error>) -> Error {
+    let path = error.path().to_string();
+    // `?` stands for a name that could not be read.
+    let path = path.trim_end_matches(['?', '.']);
+    let why = explain_json(json, error.inner());
+    let message = if path.is_empty() {
+        format!("body: {why}")
+    } else {
+        format!("`{path}`: {why}")
+    };
+    let has_wrong_value = error.inner().is_data();
+    let advice = match path.rsplit('.').next() {
+        Some("body") if has_wrong_value => {
+            "; send JSON as a string, or as the `data` of an event at `/v1/streams/{stream}/events`"
+        }
+        Some("headers") if has_wrong_value => {
+            r#"; headers are pairs, such as `[["type","placed"]]`"#
+        }
+        _ => "",
+    };
+    Error::new(Code::BadJson, message + advice)
 }
 
 /// What an object may contain besides its known fields.

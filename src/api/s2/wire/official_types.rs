@@ -40,7 +40,7 @@ const CODINGS: [(Option<Coding>, CompressionAlgorithm); 3] = [
 /// Encodes with one type and decodes with the other.
 fn through_json<T: DeserializeOwned>(value: &impl Serialize) -> T {
     let json = serde_json::to_string(value).unwrap();
-    serde_json::from_str(&json).unwrap_or_else(|e| panic!("{e}: {json}"))
+    serde_json::from_str(&json).unwrap_or_else(|error| panic!("{error}: {json}"))
 }
 
 fn blob() -> impl Strategy<Value = Bytes> {
@@ -124,45 +124,45 @@ fn their_position(p: record::StreamPosition) -> theirs::StreamPosition {
     }
 }
 
-fn their_sequenced(r: &record::SequencedRecord) -> theirs::SequencedRecord {
-    let headers = r.headers.iter();
+fn their_sequenced(record: &record::SequencedRecord) -> theirs::SequencedRecord {
+    let headers = record.headers.iter();
     theirs::SequencedRecord {
-        seq_num: r.seq_num,
-        timestamp: r.timestamp,
+        seq_num: record.seq_num,
+        timestamp: record.timestamp,
         headers: headers
-            .map(|h| theirs::Header {
-                name: h.name.clone(),
-                value: h.value.clone(),
+            .map(|header| theirs::Header {
+                name: header.name.clone(),
+                value: header.value.clone(),
             })
             .collect(),
-        body: r.body.clone(),
+        body: record.body.clone(),
     }
 }
 
 /// The same batch in the domain types of S2.
 fn their_batch(batch: &record::ReadBatch) -> s2_common::stream::ReadBatch {
-    let records = batch.records.iter().map(|r| {
-        let headers = r.headers.iter();
+    let records = batch.records.iter().map(|sequenced| {
+        let headers = sequenced.headers.iter();
         let headers = headers
-            .map(|h| their_record::Header {
-                name: h.name.clone(),
-                value: h.value.clone(),
+            .map(|header| their_record::Header {
+                name: header.name.clone(),
+                value: header.value.clone(),
             })
             .collect();
-        let record =
-            their_record::Record::try_from_parts(headers, r.body.clone()).expect("no command");
+        let record = their_record::Record::try_from_parts(headers, sequenced.body.clone())
+            .expect("no command");
         let at = their_record::StreamPosition {
-            seq_num: r.seq_num,
-            timestamp: r.timestamp,
+            seq_num: sequenced.seq_num,
+            timestamp: sequenced.timestamp,
         };
         record.metered().sequenced(at)
     });
     let tail = batch.tail;
     s2_common::stream::ReadBatch {
         records: records.collect(),
-        tail: tail.map(|t| their_record::StreamPosition {
-            seq_num: t.seq_num,
-            timestamp: t.timestamp,
+        tail: tail.map(|tail| their_record::StreamPosition {
+            seq_num: tail.seq_num,
+            timestamp: tail.timestamp,
         }),
     }
 }
@@ -224,11 +224,11 @@ proptest! {
         prop_assert_eq!(ours.is_ok(), checked.is_ok(), "{:?} {:?}", ours, checked);
         if let Ok(ours) = ours {
             prop_assert_eq!(ours.match_seq_num, input.match_seq_num);
-            prop_assert_eq!(ours.fencing_token.as_ref().map(|t| t.as_str()), input.fencing_token.as_deref());
-            let records: Vec<_> = ours.records().iter().map(|r| theirs::AppendRecord {
-                timestamp: r.timestamp,
-                headers: r.headers.iter().map(|h| theirs::Header { name: h.name.clone(), value: h.value.clone() }).collect(),
-                body: r.body.clone(),
+            prop_assert_eq!(ours.fencing_token.as_ref().map(|token| token.as_str()), input.fencing_token.as_deref());
+            let records: Vec<_> = ours.records().iter().map(|record| theirs::AppendRecord {
+                timestamp: record.timestamp,
+                headers: record.headers.iter().map(|header| theirs::Header { name: header.name.clone(), value: header.value.clone() }).collect(),
+                body: record.body.clone(),
             }).collect();
             prop_assert_eq!(records, input.records);
         }
@@ -268,7 +268,7 @@ proptest! {
     #[test]
     fn official_frames_of_every_coding_are_decoded_in_pieces(inputs in prop::collection::vec(their_input(), 0..4), piece in 1..2_000_usize) {
         for (_, coding) in CODINGS {
-            let bytes: Vec<u8> = inputs.iter().flat_map(|i| SessionMessage::regular(coding, i).unwrap().encode()).collect();
+            let bytes: Vec<u8> = inputs.iter().flat_map(|input| SessionMessage::regular(coding, input).unwrap().encode()).collect();
             let mut decoder = Decoder::default();
             let mut messages = Vec::new();
             for piece in bytes.chunks(piece) {

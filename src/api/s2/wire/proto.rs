@@ -37,7 +37,7 @@ const RECORDS_TAG: u32 = 1;
 
 /// Decodes the body of an append.
 pub(crate) fn decode_append(body: Bytes) -> Result<record::AppendInput> {
-    let malformed = |e| Error::new(Code::BadProto, format!("AppendInput: {e}"));
+    let malformed = |error| Error::new(Code::BadProto, format!("AppendInput: {error}"));
     let invalid = |Invalid(why)| Error::invalid(why);
     record::check_record_count(count_records(&body).map_err(malformed)?).map_err(invalid)?;
     let AppendInput {

@@ -60,8 +60,10 @@ impl AppendRecord<'_> {
         } = self;
         let decode = |text: Text<'_>, field: &str| {
             let decoded = text.decode(format, json);
-            decoded.map_err(|e| {
-                Error::invalid(format!("record {index}: the {field} is not base64: {e}"))
+            decoded.map_err(|error| {
+                Error::invalid(format!(
+                    "record {index}: the {field} is not base64: {error}"
+                ))
             })
         };
         let headers = headers.into_iter().map(|(name, value)| {

@@ -47,7 +47,8 @@ impl TryFrom<CreateBasin> for (BasinName, config::BasinConfig) {
             location: _,
         }: CreateBasin,
     ) -> Result<Self> {
-        let name = BasinName::try_from(basin.as_str()).map_err(|e| bad_name("basin", &e))?;
+        let name =
+            BasinName::try_from(basin.as_str()).map_err(|error| bad_name("basin", &error))?;
         Ok((
             name,
             EnsureBasin {
@@ -77,7 +78,8 @@ impl TryFrom<CreateStream> for (StreamName, config::StreamConfigLayer) {
     type Error = Error;
 
     fn try_from(CreateStream { stream, config }: CreateStream) -> Result<Self> {
-        let name = StreamName::try_from(stream.as_str()).map_err(|e| bad_name("stream", &e))?;
+        let name =
+            StreamName::try_from(stream.as_str()).map_err(|error| bad_name("stream", &error))?;
         let Object(config) = config.unwrap_or_default();
         Ok((name, config.try_into()?))
     }
