@@ -18,7 +18,7 @@ pub(crate) const COMMENT: Bytes = Bytes::from_static(b": waiting for the object 
 const COMMENT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which the response ends, so that the client reconnects.
 const WINDOW: Duration = Duration::from_secs(50);
-/// The same for a buffered response, which the client receives only at its end.
+/// Time after which a buffered response ends. The client receives it only at its end.
 const BUFFERED_WINDOW: Duration = Duration::from_millis(1_200);
 /// Pause between two attempts to read from the store.
 const PAUSE: Duration = Duration::from_secs(1);

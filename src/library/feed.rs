@@ -136,7 +136,8 @@ impl Feed {
         let service = leat.open_service()?.with_feed_filter(self.filter.clone());
         let matches = Matches::open(leat, &service, target, read, at_end).await?;
         // A feed that is current after the read has begun is the one that is being read.
-        self.check_is_current().await.map(|()| matches)
+        self.check_is_current().await?;
+        Ok(matches)
     }
 
     async fn check_is_current(&self) -> Result<()> {

@@ -152,7 +152,8 @@ impl Leat {
         Ok(api::router(self.service().clone(), options).layer(Extension(self.clone())))
     }
 
-    /// The same without authentication, for tests. Serve it on a loopback address only. It refuses web pages of other machines.
+    /// Like [`Leat::router`], but without authentication, for tests. Serve it on a loopback address
+    /// only. It refuses web pages of other machines.
     pub fn local_router(&self) -> Router {
         self.allow_receivers(&Auth::Open, Vec::new(), Loopback::Allowed);
         let local = Allowed::LocalAnd(Vec::new());

@@ -332,7 +332,7 @@ impl Records {
         }
     }
 
-    /// The same, but it also returns when a follower has reached the end.
+    /// The next record, or `Poll::Pending` when a follower has reached the end.
     pub(super) async fn next_or_pending(&mut self) -> Result<Poll<Option<SequencedRecord>>> {
         loop {
             if let Some(record) = self.batch.next() {

@@ -35,7 +35,10 @@ fn describe(manifest: &Manifest, now_ms: u64) -> StreamDetails {
 }
 
 fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetails {
-    let bucket = manifest.identity.as_ref().map(|own| own.container);
+    let bucket = manifest
+        .identity
+        .as_ref()
+        .map(|identity| identity.container);
     let related = |stream: &StreamId| RelatedStream {
         name: stream.name.clone(),
         is_in_same_bucket: bucket == Some(stream.bucket),

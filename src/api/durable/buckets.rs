@@ -40,7 +40,7 @@ struct StreamBody {
     content_type: String,
     /// Number of messages.
     tail_offset: u64,
-    /// The same as an offset.
+    /// The number of messages, written as an offset.
     next_offset: String,
     created_at_ms: u64,
     last_write_at_ms: u64,

@@ -29,7 +29,7 @@ use crate::types::{record::SequencedRecord, time::Deadline};
 
 /// Duration of a connection.
 const CONNECTION_DURATION: Duration = Duration::from_secs(50);
-/// The same for a buffered response. Clients treat a connection of less than a second as broken.
+/// Duration of a buffered response. Clients treat a connection of less than a second as broken.
 const BUFFERED_DURATION: Duration = Duration::from_millis(1_200);
 /// Time without messages after which a comment keeps the connection alive.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);

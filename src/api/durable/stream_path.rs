@@ -37,7 +37,7 @@ pub(crate) fn authorize<'a>(
     Ok((service, DurableRef { name, ..stream }))
 }
 
-/// The same for a request that reads, and whose query may filter a feed.
+/// Like [`authorize`], for a request that reads, and whose query may filter a feed.
 pub(crate) async fn authorize_read<'a>(
     access: &'a Access,
     operation: Operation,

@@ -123,7 +123,8 @@ impl Audit {
         futures::FutureExt::inspect(call, |result| audit.end(result))
     }
 
-    /// The same for a call whose result has the detail. If `change` yields none, the call has changed nothing.
+    /// Like [`Audit::run`], for a call whose result has the detail. If `change` yields none, the
+    /// call has changed nothing.
     pub(crate) fn run_change<T, E: Failure>(
         self,
         call: impl Future<Output = Result<T, E>>,

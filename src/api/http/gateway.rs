@@ -22,9 +22,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const OVERHEAD_BYTES: usize = 256 * 1024;
 /// Most bytes of a buffered JSON response for one metered byte: `\u0001` with its backslash escaped has 7 bytes.
 const JSON_BYTES_PER_METERED_BYTE: usize = 8;
-/// The same for protobuf in base64: a header with a name of one byte.
+/// Most bytes of protobuf in base64 for one metered byte. The worst case is a header with a name of
+/// one byte.
 const PROTO_BYTES_PER_METERED_BYTE: usize = 4;
-/// The same for one entry of a list.
+/// Most bytes of a buffered response for one entry of a list.
 const BYTES_PER_LIST_ENTRY: usize = 4_096;
 
 /// Limits of one request.

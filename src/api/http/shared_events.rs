@@ -38,13 +38,13 @@ pub(crate) struct EventKey {
 pub(crate) enum Encoding {
     /// Server-sent event of the S2 API, with text.
     Event,
-    /// The same with base64.
+    /// Server-sent event of the S2 API, with base64.
     Base64Event,
     /// Frame of an S2 session.
     Frame,
-    /// The same, compressed with gzip.
+    /// Frame of an S2 session, compressed with gzip.
     GzipFrame,
-    /// The same, compressed with zstd.
+    /// Frame of an S2 session, compressed with zstd.
     ZstdFrame,
     /// Server-sent event of the Durable Streams API.
     DurableEvent {

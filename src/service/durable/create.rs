@@ -290,7 +290,9 @@ impl Creator<'_> {
                 manifest.log.next_seq_num = commit.count;
                 manifest.log.last_timestamp = commit.last_timestamp;
                 manifest.log.last_arrival_ms = commit.arrival_ms;
-                manifest.tail.0.extend((commit.count > 0).then_some(commit));
+                if commit.count > 0 {
+                    manifest.tail.0.push(commit);
+                }
             }
         };
         let manifest = match self

@@ -120,7 +120,7 @@ fn durable_state(manifest: &Manifest) -> Result<&DurableState> {
         manifest
             .identity
             .as_ref()
-            .map(|own| own.name.to_string())
+            .map(|identity| identity.name.to_string())
             .unwrap_or_default()
     };
     manifest

@@ -146,7 +146,7 @@ impl Stages<'_> {
         index: usize,
         deadline: Deadline,
     ) -> Result<()> {
-        // The first part is that of the origin. All others are those of streams with copies.
+        // The first part is that of the origin. The others are searched for copies.
         let copies = if index == 0 {
             None
         } else {
@@ -165,7 +165,7 @@ impl Stages<'_> {
         let erased_before = part.erased;
         let done = Eraser::new(&stream, &rule, task, part).run(deadline).await;
         if part.erased != erased_before {
-            // The objects that had these records cannot be removed yet, so the cleanup must wait again.
+            // The objects with these records cannot be removed yet, so the cleanup waits again.
             erasure.is_cleaning = false;
         }
         done.map_err(|error| stream_error(&stream.identity.name, error))

@@ -42,9 +42,9 @@ pub(crate) struct Scanned {
 /// Events that a reader does not get, with the timestamp to report for them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Notice {
-    /// They do not match.
+    /// The events do not match the filter.
     Progress(u64),
-    /// They have expired. The scan has found nothing else.
+    /// The events have expired. The scan has found nothing else.
     Expired(u64),
 }
 

@@ -25,7 +25,7 @@ pub(super) struct ListedMarker {
 pub(super) struct ChangeHints {
     /// Oldest first.
     pub(super) markers: Vec<ListedMarker>,
-    /// Its newest entry in a journal.
+    /// The newest entry of the stream in a journal.
     pub(super) entry: Option<u64>,
 }
 

@@ -15,7 +15,7 @@ const UNFINISHED_MAX: usize = 2_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Journaled {
     pub(super) hash: StreamHash,
-    /// Its newest entry.
+    /// The newest entry of the stream in the journal.
     pub(super) entry: u64,
     /// Time before which none of these changes has arrived.
     pub(super) from_ms: u64,

@@ -53,7 +53,7 @@ impl Members<'_> {
         if first
             .identity
             .as_ref()
-            .is_some_and(|own| is_parked(&feed.container, &own.name))
+            .is_some_and(|identity| is_parked(&feed.container, &identity.name))
         {
             return Ok(true);
         }

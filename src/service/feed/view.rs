@@ -29,7 +29,10 @@ impl View {
         match self {
             Self::Refused(error) if manifest.is_feed() => Err(Error::clone(error)),
             Self::OnlyFeed(_) if !manifest.is_feed() => {
-                let name = manifest.identity.as_ref().map(|own| own.name.to_string());
+                let name = manifest
+                    .identity
+                    .as_ref()
+                    .map(|identity| identity.name.to_string());
                 Err(Error::StreamNotFound(name.unwrap_or_default()))
             }
             _ => Ok(()),

@@ -265,10 +265,9 @@ fn decrypt_record<const NONCE_BYTES: usize>(
     };
     let mut first = [0; AEGIS_NONCE_BYTES];
     let nonce = nonce_after(*nonce, prefix.index.wrapping_neg());
-    first
-        .iter_mut()
-        .zip(nonce)
-        .for_each(|(to, from)| *to = from);
+    for (to, from) in first.iter_mut().zip(nonce) {
+        *to = from;
+    }
     let place = BatchPlace {
         nonce: first,
         start,
@@ -318,7 +317,7 @@ mod tests {
         (start..).zip(batch.records()).map(stored).collect()
     }
 
-    /// The same content in other places.
+    /// These records with other sequence numbers.
     fn renumbered(
         records: impl IntoIterator<Item = SequencedRecord>,
         start: u64,

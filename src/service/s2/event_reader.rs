@@ -37,7 +37,7 @@ pub(super) struct Opened {
 pub struct EventReader {
     events: Events,
     target: StreamRef,
-    /// Its bounds are those of the next page.
+    /// The read, with the bounds of its next page.
     read: EventRead,
     /// `None` until the stream exists.
     opened: Option<Opened>,
@@ -198,7 +198,9 @@ impl EventReader {
             }
             return Ok(self.opened.is_some());
         };
-        feed.iter_mut().for_each(|feed| feed.follow());
+        if let Some(feed) = feed {
+            feed.follow();
+        }
         reader
             .wait_for_change(longest)
             .await

@@ -243,7 +243,10 @@ impl Records {
             .streams
             .try_create_in(basin, new, target.config, fill)
             .await?;
-        Ok(created.and(ack))
+        if created.is_none() {
+            return Ok(None);
+        }
+        Ok(ack)
     }
 
     /// Opens a session of appends.

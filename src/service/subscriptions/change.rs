@@ -219,11 +219,9 @@ impl Change {
         }
         if let Some(chosen) = &self.resend {
             let positions = chosen.among(doc)?;
-            doc.progress
-                .batches
-                .parked
-                .iter_mut()
-                .for_each(|(position, copy)| copy.is_due |= positions.contains(position));
+            for (position, copy) in &mut doc.progress.batches.parked {
+                copy.is_due |= positions.contains(position);
+            }
         }
         Ok(())
     }
@@ -274,7 +272,7 @@ pub(super) fn check_named(
         && settings
             .wake_stream
             .as_ref()
-            .is_some_and(|own| streams.contains(own))
+            .is_some_and(|wake_stream| streams.contains(wake_stream))
     {
         return Err(Error::invalid(
             "`streams` must not contain the `wake_stream`: each wake would cause another",

@@ -222,7 +222,10 @@ impl Documents<'_> {
                 .await?
                 .is_empty();
             let mark = |now: &Manifest| {
-                let mut next = (now.header.is_followed() != has_entries).then(|| now.next())?;
+                if now.header.is_followed() == has_entries {
+                    return None;
+                }
+                let mut next = now.next();
                 next.header.toggle_followed();
                 Some(next)
             };

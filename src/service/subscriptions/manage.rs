@@ -400,9 +400,9 @@ impl Management<'_> {
         // The receiver may have quoted an event that the restore has erased.
         new.progress.batches.forget_answer_before(u64::MAX);
         new.progress.is_paused = true;
-        position
-            .into_iter()
-            .for_each(|position| new.progress.move_to(position));
+        if let Some(position) = position {
+            new.progress.move_to(position);
+        }
         new.progress.position = new.progress.position.min(source.refresh().await?);
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         if stored.container == *container {

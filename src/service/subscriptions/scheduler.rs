@@ -243,10 +243,11 @@ impl Scheduler {
         let tail = source.tail();
         let now = monotonic();
         // Also after a part of a collection.
-        self.slots
-            .values_mut()
-            .filter(|slot| matches!(slot.next, Next::After(_) | Next::OnEvent))
-            .for_each(|slot| slot.due = Some(now));
+        for slot in self.slots.values_mut() {
+            if matches!(slot.next, Next::After(_) | Next::OnEvent) {
+                slot.due = Some(now);
+            }
+        }
         match tail {
             Ok(tail) => self.tail = tail,
             // The feed may have been removed.

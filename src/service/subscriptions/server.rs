@@ -81,7 +81,9 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
             () = &mut search => {}
             () = requests.arrived.notified() => {
                 let topics = std::mem::take(&mut *requests.topics.lock());
-                topics.into_values().for_each(|topic| schedulers.signal(topic));
+                for topic in topics.into_values() {
+                    schedulers.signal(topic);
+                }
             }
             Some(_) = schedulers.tasks.join_next() => schedulers.signals.retain(|_, signal| !signal.is_closed()),
             changed = changes.recv() => match changed.ok().and_then(|container| subscriptions.topic_of(container, None)) {

@@ -149,11 +149,12 @@ async fn visit_topic(
         });
     }
     let found = Found::sum(visits).await;
-    let lacks_mark = topic.stream.and(source).is_some_and(|source| {
-        source
-            .version()
-            .is_ok_and(|known| !known.doc.header.is_followed())
-    });
+    let lacks_mark = topic.stream.is_some()
+        && source.is_some_and(|source| {
+            source
+                .version()
+                .is_ok_and(|known| !known.doc.header.is_followed())
+        });
     if found.needs_delivery || lacks_mark {
         Documents(subscriptions).announce_revision(topic).await;
     }
@@ -171,7 +172,8 @@ async fn visit(
 ) -> Result<Found> {
     let documents = Documents(subscriptions);
     let Some(source) = source else {
-        return documents.end(entry).await.map(|()| Found::default());
+        documents.end(entry).await?;
+        return Ok(Found::default());
     };
     let base = match documents.load(&entry.document()).await? {
         Some(base) if base.doc.is_live_as(entry) && base.doc.feed == source.id => base,

@@ -150,7 +150,7 @@ impl Forwarder {
     ///
     /// Usually that is the owner. But if two servers get many appends to a stream, each has some under way when the other
     /// takes the stream, and takes it back. So as long as several servers write a stream, a hash decides between all servers.
-    /// They come to the same result, and a new server gets its share of the streams.
+    /// All servers come to the same result, and a new server gets its share of the streams.
     fn choose(&self, writers: Writers, stream: &str) -> Option<Arc<Peer>> {
         let owner = writers.owner.and_then(|owner| self.peer(&owner));
         if !writers.are_several {

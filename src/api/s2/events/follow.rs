@@ -50,7 +50,7 @@ struct Follower {
 /// How far a follower has read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reached {
-    /// It has not read a page yet.
+    /// No page was read yet.
     Nothing,
     /// The last page had this `next`.
     Page { next: Option<u64> },

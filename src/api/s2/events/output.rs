@@ -125,11 +125,11 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     let start = event.len();
     write_json(&Page::from(page), &mut event);
     // `data` can have line breaks between its values, which would end the field.
-    event
-        .iter_mut()
-        .skip(start)
-        .filter(|byte| matches!(**byte, b'\n' | b'\r'))
-        .for_each(|byte| *byte = b' ');
+    for byte in event.iter_mut().skip(start) {
+        if matches!(*byte, b'\n' | b'\r') {
+            *byte = b' ';
+        }
+    }
     event.extend(b"\n\n");
     event
 }

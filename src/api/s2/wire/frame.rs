@@ -35,7 +35,7 @@ pub(crate) fn encode(message: &[u8], coding: Option<Coding>) -> Bytes {
     encode_with(coding, |out| out.put_slice(message))
 }
 
-/// The same for a message that is encoded directly into the frame, which avoids a copy.
+/// Like [`encode`], for a message that `write` puts directly into the frame, which avoids a copy.
 pub(crate) fn encode_with(coding: Option<Coding>, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     out.put_bytes(0, LENGTH_BYTES + 1);

@@ -46,7 +46,7 @@ const CONDITIONS: [&str; 2] = ["match_seq_num", "fencing_token"];
 #[serde(transparent)]
 pub(crate) struct Object<T>(pub(crate) T);
 
-/// The same for an object that must be empty or have at least one known field.
+/// Like [`Object`], for an object that must be empty or have at least one known field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Strict<T>(pub(crate) T);
 

@@ -139,7 +139,7 @@ fn their_sequenced(record: &record::SequencedRecord) -> theirs::SequencedRecord 
     }
 }
 
-/// The same batch in the domain types of S2.
+/// A batch in the domain types of S2.
 fn their_batch(batch: &record::ReadBatch) -> s2_common::stream::ReadBatch {
     let records = batch.records.iter().map(|sequenced| {
         let headers = sequenced.headers.iter();
