@@ -35,7 +35,10 @@ fn describe(manifest: &Manifest, now_ms: u64) -> StreamDetails {
 }
 
 fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetails {
-    let bucket = manifest.identity.as_ref().map(|own| own.container);
+    let bucket = manifest
+        .identity
+        .as_ref()
+        .map(|identity| identity.container);
     let related = |stream: &StreamId| RelatedStream {
         name: stream.name.clone(),
         is_in_same_bucket: bucket == Some(stream.bucket),
@@ -50,7 +53,7 @@ fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetai
             .producers
             .newest
             .iter()
-            .map(|p| (p.last.clone(), p.at_ms))
+            .map(|producer| (producer.last.clone(), producer.at_ms))
             .collect(),
         has_older_producers: durable.producers.page.is_some(),
         forked_from: durable

@@ -32,8 +32,8 @@ pub(crate) struct Protected {
 
 impl Protected {
     pub(crate) fn new(service: Service) -> Self {
-        let without_feeds =
-            service.with_view(View::Refused(Arc::new(service::Error::feed_denied())));
+        let denied = service::Error::from(service::Denial::FeedNotCovered);
+        let without_feeds = service.with_view(View::Refused(Arc::new(denied)));
         Self {
             all: Arc::new(service),
             without_feeds: Arc::new(without_feeds),
@@ -291,7 +291,7 @@ impl Access {
         let service = match feed_filter::parse(query) {
             Ok(Some(filter)) if has_all => Cow::Owned(service.with_feed_filter(filter)),
             Err(why) if has_all => {
-                Cow::Owned(service.with_view(View::Refused(Arc::new(service::Error::Invalid(why)))))
+                Cow::Owned(service.with_view(View::Refused(Arc::new(service::Error::invalid(why)))))
             }
             _ => Cow::Borrowed(service),
         };
@@ -437,9 +437,11 @@ impl Access {
         if let Some((operation, container)) = self.called.get()
             && let Some(counter) = Counter::of_operation(*operation, is_streamed)
         {
-            let container = container
-                .as_ref()
-                .filter(|_| !counter.is_account_operation());
+            let container = if counter.is_account_operation() {
+                None
+            } else {
+                container.as_ref()
+            };
             self.service.count_operation(counter, container);
         }
     }
@@ -536,11 +538,13 @@ impl Visible<'_> {
 
     /// The name under which the client knows a stored one; `None` if it may not see it.
     pub(crate) fn shown(self, stored: &str) -> Option<&str> {
-        let is_visible = self.names.is_none_or(|names| names.contain(stored));
-        stored.strip_prefix(self.prefix).filter(|_| is_visible)
+        if self.names.is_some_and(|names| !names.contain(stored)) {
+            return None;
+        }
+        stored.strip_prefix(self.prefix)
     }
 
-    /// The same for a stream.
+    /// The name under which the client knows a stored stream; `None` if it may not see it.
     pub(crate) fn stream(self, stored: &StreamName) -> Option<StreamName> {
         StreamName::try_from(self.shown(stored.as_str())?).ok()
     }

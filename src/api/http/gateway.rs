@@ -22,9 +22,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const OVERHEAD_BYTES: usize = 256 * 1024;
 /// Most bytes of a buffered JSON response for one metered byte: `\u0001` with its backslash escaped has 7 bytes.
 const JSON_BYTES_PER_METERED_BYTE: usize = 8;
-/// The same for protobuf in base64: a header with a name of one byte.
+/// Most bytes of protobuf in base64 for one metered byte. The worst case is a header with a name of
+/// one byte.
 const PROTO_BYTES_PER_METERED_BYTE: usize = 4;
-/// The same for one entry of a list.
+/// Most bytes of a buffered response for one entry of a list.
 const BYTES_PER_LIST_ENTRY: usize = 4_096;
 
 /// Limits of one request.
@@ -201,7 +202,7 @@ mod tests {
 
     #[test]
     fn batch_and_list_limits_follow_from_the_response_limit() {
-        let of = |bytes_max| {
+        let derived_limits = |bytes_max| {
             let limits = limits(bytes_max);
             (
                 limits.json_batch_bytes_max(),
@@ -209,9 +210,15 @@ mod tests {
                 limits.list_entries_max(),
             )
         };
-        assert_eq!(of(None), (None, None, 1_000));
-        assert_eq!(of(Some(6 << 20)), (Some(753_664), Some(1_507_328), 1_000));
-        assert_eq!(of(Some(1 << 20)), (Some(98_304), Some(196_608), 192));
+        assert_eq!(derived_limits(None), (None, None, 1_000));
+        assert_eq!(
+            derived_limits(Some(6 << 20)),
+            (Some(753_664), Some(1_507_328), 1_000)
+        );
+        assert_eq!(
+            derived_limits(Some(1 << 20)),
+            (Some(98_304), Some(196_608), 192)
+        );
     }
 
     #[test]

@@ -38,13 +38,13 @@ pub(crate) struct EventKey {
 pub(crate) enum Encoding {
     /// Server-sent event of the S2 API, with text.
     Event,
-    /// The same with base64.
+    /// Server-sent event of the S2 API, with base64.
     Base64Event,
     /// Frame of an S2 session.
     Frame,
-    /// The same, compressed with gzip.
+    /// Frame of an S2 session, compressed with gzip.
     GzipFrame,
-    /// The same, compressed with zstd.
+    /// Frame of an S2 session, compressed with zstd.
     ZstdFrame,
     /// Server-sent event of the Durable Streams API.
     DurableEvent {
@@ -151,7 +151,8 @@ mod tests {
             ..key
         });
         assert_ne!(first.as_ptr(), other.as_ptr());
-        drop((first, second));
+        drop(first);
+        drop(second);
         assert_eq!(events.memory.held(), 100_000, "the last one stays");
         drop(other);
         let held = follower.try_take(0).expect("free");

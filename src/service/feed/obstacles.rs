@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::runtime::telemetry::FEED_OBSTACLES;
-use crate::service::error::Error;
+use crate::service::error::{Cause, Error};
 use crate::service::feed::Feed;
 use crate::service::feed::hints::NewestHint;
 use crate::storage::frame::Place;
@@ -48,27 +48,30 @@ pub(super) enum Naming {
     Anonymous,
 }
 
-/// The way out.
+/// What the operator can do about an obstacle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
     Wait,
     WaitOrRecover,
     GrantAccess,
     Repair,
-    /// The message of the cause names it.
+    /// Run `leat recover`, as the message of the cause says.
     Recover,
-    /// The message of the cause names it.
+    /// Update the server or change its flags, as the message of the cause says.
     Reconfigure,
 }
 
 impl Remedy {
-    fn of(cause: &Error, place: Place) -> Self {
-        let (Error::Unavailable { source, .. } | Error::Storage { source, .. }) = cause else {
-            return Self::Wait;
+    /// The remedy for an error. `place` is the store that has the unreadable stream or journal.
+    fn of(error: &Error, place: Place) -> Self {
+        let storage_error = match error.typed_cause() {
+            None => return Self::Wait,
+            Some(Cause::Storage(cause)) => Some(cause),
+            Some(Cause::Unfinished | Cause::LostStream | Cause::Other) => None,
         };
-        match source.downcast_ref() {
-            Some(storage::Error::Store(error)) if is_lost(error) => Self::Recover,
-            Some(storage::Error::Store(error)) if error.is_out_of_space() => Self::Wait,
+        match storage_error {
+            Some(storage::Error::Store(cause)) if is_lost(cause) => Self::Recover,
+            Some(storage::Error::Store(cause)) if cause.is_out_of_space() => Self::Wait,
             Some(storage::Error::Store(store::Error::Refused { .. })) => Self::GrantAccess,
             Some(storage::Error::Store(store::Error::Indefinite { key, .. }))
                 if key.starts_with(key::EXPRESS) =>
@@ -76,8 +79,8 @@ impl Remedy {
                 Self::WaitOrRecover
             }
             Some(storage::Error::NewerFormat { .. }) => Self::Reconfigure,
-            Some(storage::Error::Damaged { .. }) if cause.is_outage() => Self::Reconfigure,
-            _ if !cause.is_outage() => Self::Repair,
+            Some(storage::Error::Damaged { .. }) if error.is_outage() => Self::Reconfigure,
+            _ if !error.is_outage() => Self::Repair,
             _ if place == Place::Express => Self::WaitOrRecover,
             _ => Self::Wait,
         }
@@ -93,6 +96,41 @@ impl Remedy {
             Self::Recover => "recover",
             Self::Reconfigure => "reconfigure",
         }
+    }
+}
+
+/// Why a step of a collection has failed.
+#[derive(Debug)]
+pub(super) enum StepError {
+    /// An obstacle that the feed has noted.
+    Obstacle(Arc<Obstacle>),
+    /// Any other error.
+    Other(Error),
+}
+
+impl StepError {
+    /// Turns a failure of the store into an obstacle of the whole feed, and notes that obstacle.
+    pub(super) fn noted(self, feed: &Feed) -> Self {
+        let Self::Other(cause @ (Error::Unavailable { .. } | Error::Storage { .. })) = self else {
+            return self;
+        };
+        let obstacle = Obstacle::new(feed, Subject::Feed, None, cause);
+        feed.obstacles.note(feed, &obstacle, NewestHint::default());
+        Self::Obstacle(obstacle)
+    }
+
+    /// The public error, whose message names streams only if the caller may see them.
+    pub(super) fn into_error(self, naming: Naming) -> Error {
+        match self {
+            Self::Obstacle(obstacle) => obstacle.error(naming),
+            Self::Other(error) => error,
+        }
+    }
+}
+
+impl From<Error> for StepError {
+    fn from(error: Error) -> Self {
+        Self::Other(error)
     }
 }
 
@@ -131,44 +169,20 @@ impl Obstacle {
         })
     }
 
-    /// Notes the error of a step as an obstacle, unless it is one already or no failure of the store.
-    pub(super) fn of_step(feed: &Feed, error: Error) -> Error {
-        match &error {
-            Error::Unavailable { source, .. } | Error::Storage { source, .. }
-                if !source.is::<Self>() =>
-            {
-                let obstacle = Self::new(feed, Subject::Feed, None, error);
-                feed.obstacles.note(feed, &obstacle, NewestHint::default());
-                obstacle.error()
-            }
-            _ => error,
-        }
-    }
-
     /// Whether all later changes wait.
     pub(super) fn blocks(&self) -> bool {
         self.subject == Subject::Feed || self.cause.is_outage()
     }
 
-    /// The error of a collection. Its message names no stream.
-    pub(super) fn error(self: &Arc<Self>) -> Error {
-        let message = self.message(Naming::Anonymous);
+    /// The public error, whose message names streams only if the caller may see them.
+    pub(super) fn error(self: &Arc<Self>, naming: Naming) -> Error {
+        let message = self.message(naming);
         let source = self.clone();
-        match self.cause.is_outage() {
-            true => Error::Unavailable { message, source },
-            false => Error::Storage { message, source },
+        if self.cause.is_outage() {
+            Error::Unavailable { message, source }
+        } else {
+            Error::Storage { message, source }
         }
-    }
-
-    /// Rewrites the message of an error, so that it names streams only if the caller may see them.
-    pub(super) fn reword(mut error: Error, naming: Naming) -> Error {
-        if let Error::Unavailable { message, source } | Error::Storage { message, source } =
-            &mut error
-            && let Some(obstacle) = source.downcast_ref::<Self>()
-        {
-            *message = obstacle.message(naming);
-        }
-        error
     }
 
     pub(super) fn message(&self, naming: Naming) -> String {
@@ -182,16 +196,19 @@ impl Obstacle {
             Remedy::Repair => "stored data is damaged or missing; run `leat repair`",
             Remedy::Wait | Remedy::Recover | Remedy::Reconfigure => &self.cause.to_string(),
         };
-        let subject = match (self.subject, &self.name) {
-            (Subject::Feed, _) => return format!("the feed gets no new events: {advice}"),
-            (Subject::Journal(id), _) => format!("the streams in journal {id}"),
-            (Subject::Stream(_), _) if naming == Naming::Anonymous => "a stream".to_owned(),
-            (Subject::Stream(_), Some(name)) => format!("stream `{name}`"),
-            (Subject::Stream(hash), None) => format!("the stream with the hash {hash}"),
+        let subject = match self.subject {
+            Subject::Feed => return format!("the feed gets no new events: {advice}"),
+            Subject::Journal(id) => format!("the streams in journal {id}"),
+            Subject::Stream(_) if naming == Naming::Anonymous => "a stream".to_owned(),
+            Subject::Stream(hash) => match &self.name {
+                Some(name) => format!("stream `{name}`"),
+                None => format!("the stream with the hash {hash}"),
+            },
         };
-        match self.blocks() {
-            true => format!("the feed gets no new events until it can read {subject}: {advice}"),
-            false => format!("the feed lacks the changes of {subject}: {advice}"),
+        if self.blocks() {
+            format!("the feed gets no new events until it can read {subject}: {advice}")
+        } else {
+            format!("the feed lacks the changes of {subject}: {advice}")
         }
     }
 }
@@ -217,7 +234,7 @@ impl Drop for Noted {
 }
 
 impl Obstacles {
-    /// Remembers an obstacle. One that blocks replaces any other that does.
+    /// Remembers an obstacle. A blocking obstacle replaces every other blocking one.
     pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, hint: NewestHint) {
         let mut all = self.0.lock();
         let container = feed.container().as_str();
@@ -272,18 +289,16 @@ impl Obstacles {
 
     /// Ends the pause of one subject.
     pub(super) fn retry_now(&self, subject: Subject) {
-        self.0
-            .lock()
-            .entry(subject)
-            .and_modify(|noted| noted.until = Deadline::after(Duration::ZERO));
+        if let Some(noted) = self.0.lock().get_mut(&subject) {
+            noted.until = Deadline::after(Duration::ZERO);
+        }
     }
 
     /// Ends all pauses.
     pub(super) fn retry_all_now(&self) {
-        self.0
-            .lock()
-            .values_mut()
-            .for_each(|noted| noted.until = Deadline::after(Duration::ZERO));
+        for noted in self.0.lock().values_mut() {
+            noted.until = Deadline::after(Duration::ZERO);
+        }
     }
 
     /// What has stopped the last step, if anything.
@@ -297,13 +312,10 @@ impl Obstacles {
 
     /// The stream that has stopped the last step, if any.
     pub(super) fn blocking_stream(&self) -> Option<StreamHash> {
-        self.blocking().and_then(|found| {
-            if let Subject::Stream(hash) = found.subject {
-                Some(hash)
-            } else {
-                None
-            }
-        })
+        match self.blocking()?.subject {
+            Subject::Stream(hash) => Some(hash),
+            Subject::Journal(_) | Subject::Feed => None,
+        }
     }
 
     /// Whether the last step was stopped a moment ago.
@@ -319,7 +331,7 @@ impl Obstacles {
         let all = self.0.lock();
         all.values()
             .map(|noted| &noted.obstacle)
-            .filter(|of| !of.blocks())
+            .filter(|obstacle| !obstacle.blocks())
             .take(count_max)
             .cloned()
             .collect()
@@ -338,9 +350,10 @@ impl Obstacles {
 
 /// The name of the stream, or else its hash. Empty for other subjects, and after too many streams.
 fn stream_label(obstacle: &Obstacle) -> String {
-    let (Subject::Stream(hash), mut named) = (obstacle.subject, NAMED_SERIES.lock()) else {
+    let Subject::Stream(hash) = obstacle.subject else {
         return String::new();
     };
+    let mut named = NAMED_SERIES.lock();
     if named.len() >= NAMED_SERIES_MAX && !named.contains(&hash) {
         return String::new();
     }

@@ -10,6 +10,7 @@ use crate::service::error::{Error, Result, durable};
 use crate::service::feed::cleanup::Cleanup;
 use crate::service::feed::collector::Collector;
 use crate::service::feed::markers::{PAGE_KEYS, is_of_feed};
+use crate::service::feed::obstacles::Naming;
 use crate::service::feed::{Feeds, has_events_of};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_marker::Marked;
@@ -45,17 +46,16 @@ impl FeedSweep<'_> {
         });
         let mut ids = Vec::new();
         while let Some(page) = pages.next(self.context.store()).await? {
-            ids.extend(
-                page.iter()
-                    .filter_map(|listed| Some(Marked::parse(&listed.key)?.0)),
-            );
+            let markers = page.iter().filter_map(|listed| Marked::parse(&listed.key));
+            ids.extend(markers.map(|(feed_id, _)| feed_id));
             ids.dedup();
             // The other markers of the last feed are not needed.
             if let Some((id, _)) = page.last().and_then(|last| Marked::parse(&last.key)) {
                 pages.skip_past(Marked::prefix(id) + "z");
             }
         }
-        // If the time is not enough, it is not always the same ones that wait.
+        // The order is random, so that a sweep without enough time does not always leave out the
+        // same feeds.
         ids.sort_by_cached_key(|_| random_below(u64::MAX));
         let sweep = |id| async move {
             match self.sweep_feed(id, deadline).await {
@@ -103,15 +103,17 @@ impl FeedSweep<'_> {
         let number = feed.collector.next_number();
         let is_needed = || !feed.collector.covers(number) && !deadline.has_passed();
         while is_needed() {
-            Collector::step(self.feeds, &feed, is_needed).await?;
+            Collector::step(self.feeds, &feed, is_needed)
+                .await
+                .map_err(|error| error.into_error(Naming::Anonymous))?;
         }
         feed.collector.wait_for_cleanups().await;
         Cleanup::new(self.feeds, &feed).save_oldest().boxed().await;
         feed.ledger.write_checkpoint(&feed).await?;
-        feed.obstacles
-            .damaged(1)
-            .first()
-            .map_or(Ok(()), |obstacle| Err(obstacle.error().into()))
+        match feed.obstacles.damaged(1).first() {
+            Some(obstacle) => Err(obstacle.error(Naming::Anonymous).into()),
+            None => Ok(()),
+        }
     }
 
     /// Lets the sweeper remove the records of a stream that no collector needs any more.
@@ -125,8 +127,10 @@ impl FeedSweep<'_> {
         self.feeds.catch_up(&feed).await?;
         let end = feed.ledger.write_checkpoint(&feed).await?;
         let released = |now: &Manifest| {
-            let mut next =
-                (has_events_of(now, named) && kept_from(now) < end).then(|| now.next())?;
+            if !has_events_of(now, named) || kept_from(now) >= end {
+                return None;
+            }
+            let mut next = now.next();
             next.header.set_feed_role(Some(FeedRole::Events {
                 feed: named.clone(),
                 kept_from: end,

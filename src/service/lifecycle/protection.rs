@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::service::context::Context;
-use crate::service::error::{Error, Result};
+use crate::service::error::{Denial, Error, Result};
 use crate::service::lifecycle::container::ContainerRecord;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::basin::BasinRecord;
-use crate::storage::key::StreamKind;
 use crate::store::Store;
 use crate::types::config::{BasinConfig, StorageClass, StreamConfig};
 use crate::types::display::duration;
@@ -43,34 +42,19 @@ pub(crate) enum Removal {
 impl Removal {
     /// Fails if this record of a container is protected.
     pub(crate) fn check<C: ContainerRecord>(self, record: &C, name: &C::Id) -> Result<()> {
-        self.refuse(
-            record.header(),
-            if C::KIND == StreamKind::S2 {
-                "basin"
-            } else {
-                "bucket"
-            },
-            name,
-        )
+        self.check_header(record.header(), &C::container_name(name))
     }
 
     /// Fails if this header of a container record is protected.
     pub(crate) fn check_header(self, header: &DocumentHeader, name: &ContainerName) -> Result<()> {
-        self.refuse(header, name.kind(), name.as_str())
-    }
-
-    fn refuse(
-        self,
-        header: &DocumentHeader,
-        kind: &str,
-        name: impl std::fmt::Display,
-    ) -> Result<()> {
         if !header.is_protected() {
             return Ok(());
         }
-        Err(Error::protected(&format!(
-            "{kind} `{name}` is protected: {self}"
-        )))
+        let denial = Denial::Protected {
+            container: name.clone(),
+            refusal: self.to_string(),
+        };
+        Err(denial.into())
     }
 
     /// Fails if a container is protected, by a request sent now.
@@ -79,9 +63,10 @@ impl Removal {
         store: &dyn Store,
         name: &C::Id,
     ) -> Result<()> {
-        load::<C>(store, name)
-            .await?
-            .map_or(Ok(()), |found| self.check(&found.doc, name))
+        match load::<C>(store, name).await? {
+            Some(found) => self.check(&found.doc, name),
+            None => Ok(()),
+        }
     }
 }
 
@@ -103,18 +88,20 @@ pub(crate) fn check_stream_config(
     old: StreamConfig,
     new: StreamConfig,
 ) -> Result<()> {
-    // `None` is never.
-    let sooner =
-        |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
-    let empty_secs =
-        |config: StreamConfig| Some(config.delete_on_empty_min_age_secs).filter(|secs| *secs > 0);
-    let removal = sooner(
-        old.retention_policy.age_secs(),
-        new.retention_policy.age_secs(),
-    )
-    .map(Removal::Retention)
-    .or(sooner(empty_secs(old), empty_secs(new)).map(|_| Removal::DeleteOnEmpty));
-    removal.map_or(Ok(()), |removal| removal.check(basin, &basin.name))
+    let old_retention_secs = old.retention_policy.age_secs();
+    if let Some(secs) = new.retention_policy.age_secs()
+        && old_retention_secs.is_none_or(|old_secs| secs < old_secs)
+    {
+        return Removal::Retention(secs).check(basin, &basin.name);
+    }
+
+    // An age of 0 means that an empty stream is never deleted.
+    let old_age_secs = old.delete_on_empty_min_age_secs;
+    let new_age_secs = new.delete_on_empty_min_age_secs;
+    if new_age_secs > 0 && (old_age_secs == 0 || new_age_secs < old_age_secs) {
+        return Removal::DeleteOnEmpty.check(basin, &basin.name);
+    }
+    Ok(())
 }
 
 /// Fails if a basin is protected, and its new defaults for streams remove anything sooner than the old ones.
@@ -167,10 +154,10 @@ impl SessionGuard {
     /// Takes the results of the checks in the order of the session, and refuses every batch after a refused one. Ending the
     /// session instead would also drop earlier batches that are still queued.
     pub(crate) fn admit(&self, checked: Result<()>) -> Result<()> {
-        if self
+        let has_refused_earlier = self
             .has_refused
-            .fetch_or(checked.is_err(), Ordering::Relaxed)
-        {
+            .fetch_or(checked.is_err(), Ordering::Relaxed);
+        if has_refused_earlier {
             return Err(Error::session_ended());
         }
         checked

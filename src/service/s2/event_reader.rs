@@ -37,7 +37,7 @@ pub(super) struct Opened {
 pub struct EventReader {
     events: Events,
     target: StreamRef,
-    /// Its bounds are those of the next page.
+    /// The read, with the bounds of its next page.
     read: EventRead,
     /// `None` until the stream exists.
     opened: Option<Opened>,
@@ -198,7 +198,9 @@ impl EventReader {
             }
             return Ok(self.opened.is_some());
         };
-        feed.iter_mut().for_each(|feed| feed.follow());
+        if let Some(feed) = feed {
+            feed.follow();
+        }
         reader
             .wait_for_change(longest)
             .await
@@ -258,12 +260,11 @@ impl Opened {
         let events = engine::Events(self.reader.stream());
         let version = self.reader.version();
         let all = Query::all();
-        let Some(selection) = self
-            .feed
-            .as_ref()
-            .and_then(|feed| feed.selection())
-            .filter(|_| limit.count > 0)
-        else {
+        let selection = match &self.feed {
+            Some(feed) if limit.count > 0 => feed.selection(),
+            _ => None,
+        };
+        let Some(selection) = selection else {
             return events
                 .read(
                     version,
@@ -299,7 +300,8 @@ impl Opened {
                     whole,
                 )
                 .await?;
-            (page.rest, page.oldest) = (found.rest, found.oldest);
+            page.rest = found.rest;
+            page.oldest = found.oldest;
             let matches = |record: &&SequencedRecord| {
                 Header::terms(&record.headers, Source::Feed)
                     .is_some_and(|terms| read.query.matches(&terms))

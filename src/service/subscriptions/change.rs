@@ -134,7 +134,9 @@ impl Change {
         if let Some(stream) = &self.remove {
             match progress.links.get_mut(stream) {
                 Some(link) if settings.matches(stream) => link.is_named = false,
-                _ => drop(progress.links.remove(stream)),
+                _ => {
+                    progress.links.remove(stream);
+                }
             }
         }
         if let Some(position) = self.position {
@@ -217,11 +219,9 @@ impl Change {
         }
         if let Some(chosen) = &self.resend {
             let positions = chosen.among(doc)?;
-            doc.progress
-                .batches
-                .parked
-                .iter_mut()
-                .for_each(|(position, copy)| copy.is_due |= positions.contains(position));
+            for (position, copy) in &mut doc.progress.batches.parked {
+                copy.is_due |= positions.contains(position);
+            }
         }
         Ok(())
     }
@@ -272,7 +272,7 @@ pub(super) fn check_named(
         && settings
             .wake_stream
             .as_ref()
-            .is_some_and(|own| streams.contains(own))
+            .is_some_and(|wake_stream| streams.contains(wake_stream))
     {
         return Err(Error::invalid(
             "`streams` must not contain the `wake_stream`: each wake would cause another",
