@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::storage::cas::features::Features;
 use crate::storage::event_index::{EventIndex, EventIndexProto};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
-use crate::storage::frame::{Damaged, INDEXED_WRITER, PROTECTED_WRITER, WRITER};
+use crate::storage::frame::{Damaged, WRITER};
 use crate::storage::key;
 use crate::types::config::Protection;
 use crate::types::event::History;
@@ -85,22 +86,7 @@ pub struct DocumentHeader {
     pub min_writer: u8,
     /// Ids of recent commits, oldest first; the last one is the id of this version.
     ring: Vec<CommitId>,
-    /// Protection of this incarnation of a basin or bucket.
-    protection: Protection,
-    /// Whether a subscription follows this stream, so that its appends must be announced.
-    is_followed: bool,
-    /// First incarnation of an encrypted stream that was restored from a backup.
-    origin: Option<Incarnation>,
-    /// Part of this incarnation in a feed.
-    feed_role: Option<Arc<FeedRole>>,
-    /// Only manifests have one, and not those that an earlier release has written.
-    lineage: Option<Lineage>,
-    /// Index of the events of this incarnation of a stream.
-    event_index: Option<EventIndex>,
-    /// Repairs after which positions may have got other records.
-    shortenings: u32,
-    /// Whether a stream has the built-in retention, because neither a request nor its basin has named one.
-    has_default_retention: bool,
+    features: Features,
 }
 
 /// Stored form: field 1 of every document.
@@ -146,18 +132,11 @@ impl DocumentHeader {
             state,
             min_writer: WRITER,
             ring: vec![CommitId::fresh()],
-            protection: Protection::default(),
-            is_followed: false,
-            origin: None,
-            feed_role: None,
-            lineage: None,
-            event_index: None,
-            shortenings: 0,
-            has_default_retention: false,
+            features: Features::default(),
         }
     }
 
-    /// Header of the next version, with a fresh commit id. An incarnation keeps its protection.
+    /// Header of the next version, with a fresh commit id. `Features` says which features continue in it.
     #[must_use]
     pub fn next(&self, incarnation: Incarnation, state: State) -> Self {
         let skip = (self.ring.len() + 1).saturating_sub(RING_COMMITS_MAX);
@@ -168,59 +147,49 @@ impl DocumentHeader {
             .copied()
             .chain([CommitId::fresh()])
             .collect();
-        let origin = self.origin.filter(|_| state != State::Tombstone);
-        let feed_role = self.feed_role.clone().filter(|_| state != State::Tombstone);
-        let event_index = self.event_index.filter(|_| state != State::Tombstone);
-        let next = Self {
+        let mut features = self.features.clone();
+        if state == State::Tombstone {
+            features = features.for_tombstone();
+        }
+        if incarnation != self.incarnation {
+            features = features.for_new_incarnation();
+        }
+        Self {
             version: self.version + 1,
-            is_followed: self.is_followed && state != State::Tombstone,
-            has_default_retention: self.has_default_retention && state != State::Tombstone,
             incarnation,
             state,
+            min_writer: features.writer(),
             ring,
-            origin,
-            feed_role,
-            event_index,
-            ..*self
-        };
-        next.with_protection(if incarnation == self.incarnation {
-            self.protection
-        } else {
-            Protection::default()
-        })
+            features,
+        }
     }
 
     /// Whether the basin or bucket refuses requests that remove records.
     #[must_use]
     pub fn is_protected(&self) -> bool {
-        self.protection.protected
+        self.features.protection.protected
     }
 
     pub(crate) fn protection(&self) -> Protection {
-        self.protection
+        self.features.protection
     }
 
     /// This header, protected if and only if `other` is.
     #[must_use]
     pub fn with_protection_of(self, other: &Self) -> Self {
-        self.with_protection(other.protection)
+        self.with_protection(other.features.protection)
     }
 
     /// This header with another protection.
     pub(crate) fn with_protection(mut self, protection: Protection) -> Self {
-        self.protection = protection;
+        self.features.protection = protection;
         self.min_writer = self.writer();
         self
     }
 
     /// Writer version of this process for a document with this header.
     pub(crate) fn writer(&self) -> u8 {
-        match self.event_index {
-            Some(_) => INDEXED_WRITER,
-            None if self.is_followed => INDEXED_WRITER,
-            None if self.is_protected() => WRITER.max(PROTECTED_WRITER),
-            None => WRITER,
-        }
+        self.features.writer()
     }
 
     /// Header of a new incarnation, over nothing or over the tombstone of an earlier one.
@@ -240,96 +209,104 @@ impl DocumentHeader {
     /// find out by it what became of its commit. Its positions may get other records, so an event index begins again (I-34).
     #[must_use]
     pub fn restored(&self) -> Self {
-        let event_index = self.event_index.map(EventIndex::renewed);
+        let features = Features {
+            event_index: self.features.event_index.map(EventIndex::renewed),
+            ..self.features.clone()
+        };
         Self {
             version: self.version + LOST_VERSIONS_MAX,
             ring: vec![CommitId::fresh()],
-            event_index,
-            ..self.clone()
+            features,
+            ..*self
         }
     }
 
     /// What the positions of a stream mean. It changes with the incarnation, and whenever versions were lost.
     pub(crate) fn history(&self) -> History {
-        let lineage = self.lineage.as_ref().map_or(&[][..], Lineage::as_bytes);
+        let lineage = self
+            .features
+            .lineage
+            .as_ref()
+            .map_or(&[][..], Lineage::as_bytes);
         let losses = (self.version / LOST_VERSIONS_MAX).to_le_bytes();
         History(key::short_hash(&[
             self.incarnation.as_bytes(),
             lineage,
             &losses,
-            &self.shortenings.to_le_bytes(),
+            &self.features.shortenings.to_le_bytes(),
         ]))
     }
 
     pub(crate) fn event_index(&self) -> Option<EventIndex> {
-        self.event_index
+        self.features.event_index
     }
 
     /// Gives a stream its event index. Earlier releases cannot change it afterwards (I-37).
     pub(crate) fn set_event_index(&mut self, index: Option<EventIndex>) {
-        self.event_index = index;
+        self.features.event_index = index;
         self.min_writer = self.writer();
     }
 
     /// Begins another history, because the newest records may be lost, and their positions will be used again (I-34).
     pub(crate) fn begin_history(&mut self) {
-        self.shortenings = self.shortenings.wrapping_add(1);
+        self.features.shortenings = self.features.shortenings.wrapping_add(1);
         self.renew_event_index();
     }
 
     /// Lets an event index begin again, because records have been replaced (I-34).
     pub(crate) fn renew_event_index(&mut self) {
-        self.event_index = self.event_index.map(EventIndex::renewed);
+        self.features.event_index = self.features.event_index.map(EventIndex::renewed);
     }
 
     /// Whether nobody has chosen the retention of the stream. Its first event then makes the retention infinite.
     pub(crate) fn has_default_retention(&self) -> bool {
-        self.has_default_retention
+        self.features.has_default_retention
     }
 
     pub(crate) fn set_has_default_retention(&mut self, has_default_retention: bool) {
-        self.has_default_retention = has_default_retention;
+        self.features.has_default_retention = has_default_retention;
     }
 
     pub(crate) fn is_followed(&self) -> bool {
-        self.is_followed
+        self.features.is_followed
     }
 
     /// Begins or ends the announcement of appends. Earlier releases would not announce theirs, so they cannot change the stream.
     pub(crate) fn toggle_followed(&mut self) {
-        self.is_followed = !self.is_followed;
+        self.features.is_followed = !self.features.is_followed;
         self.min_writer = self.writer();
     }
 
     /// Incarnation from which the key of an encrypted stream is derived: its own, unless it comes from a backup.
     pub(crate) fn origin(&self) -> Incarnation {
-        self.origin.unwrap_or(self.incarnation)
+        self.features.origin.unwrap_or(self.incarnation)
     }
 
     pub(crate) fn set_origin(&mut self, origin: Incarnation) {
-        self.origin = Some(origin);
+        self.features.origin = Some(origin);
     }
 
     /// This header with another lineage.
-    pub(crate) fn with_lineage(self, lineage: Option<Lineage>) -> Self {
-        Self { lineage, ..self }
+    pub(crate) fn with_lineage(mut self, lineage: Option<Lineage>) -> Self {
+        self.features.lineage = lineage;
+        self
     }
 
     pub(crate) fn has_lineage_of(&self, other: &Self) -> bool {
-        self.lineage == other.lineage
+        self.features.lineage == other.features.lineage
     }
 
     /// Whether the manifest is known to have been lost since this earlier version of it (I-28).
     pub(crate) fn was_lost_since(&self, earlier: &Self) -> bool {
-        self.lineage.is_some() && !self.has_lineage_of(earlier)
+        self.features.lineage.is_some() && !self.has_lineage_of(earlier)
     }
 
     pub(crate) fn feed_role(&self) -> Option<&FeedRole> {
-        self.feed_role.as_deref()
+        self.features.feed_role.as_deref()
     }
 
     pub(crate) fn set_feed_role(&mut self, role: Option<FeedRole>) {
-        self.feed_role = role.map(Arc::new);
+        self.features.feed_role = role.map(Arc::new);
     }
 
     /// The feed of a basin or bucket.
@@ -352,7 +329,7 @@ impl DocumentHeader {
 
     /// Format of a document with this header, if its content needs the format `of_content`.
     pub(crate) fn format(&self, of_content: u8) -> u8 {
-        if self.feed_role.is_some() {
+        if self.features.feed_role.is_some() {
             of_content.max(6)
         } else {
             of_content
@@ -361,15 +338,15 @@ impl DocumentHeader {
 
     /// This header without what each commit changes.
     pub(crate) fn without_history(&self) -> Self {
-        let event_index = self.event_index.map(|mut index| {
+        let mut features = self.features.clone();
+        if let Some(index) = &mut features.event_index {
             index.is_incomplete = false;
-            index
-        });
+        }
         Self {
             version: 1,
             ring: vec![CommitId::from_bytes([0; CommitId::BYTES])],
-            event_index,
-            ..self.clone()
+            features,
+            ..*self
         }
     }
 
@@ -435,18 +412,20 @@ impl DocumentHeader {
                 .iter()
                 .flat_map(|id| id.as_bytes().iter().copied())
                 .collect(),
-            is_protected: self.protection.protected,
-            allows_erasure: self.protection.allows_erasure,
-            is_followed: self.is_followed,
+            is_protected: self.features.protection.protected,
+            allows_erasure: self.features.protection.allows_erasure,
+            is_followed: self.features.is_followed,
             feed_role: self.feed_role().map(FeedRole::to_proto),
             origin: self
+                .features
                 .origin
                 .map(|origin| Bytes::copy_from_slice(origin.as_bytes()))
                 .unwrap_or_default(),
-            event_index: self.event_index.map(EventIndex::to_proto),
-            shortenings: self.shortenings,
-            has_default_retention: self.has_default_retention,
+            event_index: self.features.event_index.map(EventIndex::to_proto),
+            shortenings: self.features.shortenings,
+            has_default_retention: self.features.has_default_retention,
             lineage: self
+                .features
                 .lineage
                 .map(|id| Bytes::copy_from_slice(id.as_bytes()))
                 .unwrap_or_default(),
@@ -481,30 +460,39 @@ impl DocumentHeader {
         let ring = ring
             .filter(|ring| !ring.is_empty())
             .ok_or_else(|| damaged("invalid commit ids"))?;
+        let event_index = event_index
+            .as_ref()
+            .map(|index| {
+                EventIndex::from_proto(index).ok_or_else(|| damaged("invalid event index"))
+            })
+            .transpose()?;
+        let incarnation =
+            Incarnation::from_slice(incarnation).ok_or_else(|| damaged("invalid incarnation"))?;
+        let state = State::from_number(*state).ok_or_else(|| damaged("unknown state"))?;
         let feed_role = feed_role
             .as_ref()
-            .map(|role| FeedRole::from_proto(role).ok_or_else(|| damaged("invalid feed")));
-        let event_index = event_index.as_ref().map(|index| {
-            EventIndex::from_proto(index).ok_or_else(|| damaged("invalid event index"))
-        });
-        Ok(Self {
-            event_index: event_index.transpose()?,
+            .map(|role| FeedRole::from_proto(role).ok_or_else(|| damaged("invalid feed")))
+            .transpose()?;
+        let features = Features {
+            lineage: Lineage::from_slice(lineage),
             shortenings: *shortenings,
-            has_default_retention: *has_default_retention,
-            version: *version,
-            incarnation: Incarnation::from_slice(incarnation)
-                .ok_or_else(|| damaged("invalid incarnation"))?,
-            state: State::from_number(*state).ok_or_else(|| damaged("unknown state"))?,
-            min_writer,
-            ring,
             protection: Protection {
                 protected: *is_protected,
                 allows_erasure: *allows_erasure,
             },
             is_followed: *is_followed,
             origin: Incarnation::from_slice(origin),
-            feed_role: feed_role.transpose()?.map(Arc::new),
-            lineage: Lineage::from_slice(lineage),
+            feed_role: feed_role.map(Arc::new),
+            event_index,
+            has_default_retention: *has_default_retention,
+        };
+        Ok(Self {
+            version: *version,
+            incarnation,
+            state,
+            min_writer,
+            ring,
+            features,
         })
     }
 }
@@ -512,6 +500,9 @@ impl DocumentHeader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::feed_role::FeedRef;
+    use crate::storage::frame::{INDEXED_WRITER, PROTECTED_WRITER};
+    use crate::types::name::ContainerName;
 
     #[test]
     fn the_ring_holds_the_last_128_commit_ids() {
@@ -530,6 +521,51 @@ mod tests {
             DocumentHeader::from_proto(Some(&header.to_proto()), WRITER),
             Ok(header)
         );
+    }
+
+    #[test]
+    fn each_feature_lasts_as_long_as_its_key_its_incarnation_or_its_content() {
+        let feed = FeedRef {
+            id: Incarnation::fresh(),
+            container: ContainerName::Basin("some-basin".try_into().expect("valid")),
+            since_version: 1,
+        };
+        let of_key = Features {
+            lineage: Some(Lineage::fresh()),
+            shortenings: 2,
+            ..Features::default()
+        };
+        let of_incarnation = Features {
+            protection: Protection {
+                protected: true,
+                allows_erasure: true,
+            },
+            ..of_key.clone()
+        };
+        let all = Features {
+            is_followed: true,
+            origin: Some(Incarnation::fresh()),
+            feed_role: Some(Arc::new(FeedRole::Events { feed, kept_from: 0 })),
+            event_index: Some(EventIndex::new(0)),
+            has_default_retention: true,
+            ..of_incarnation.clone()
+        };
+        let mut live = DocumentHeader::first(Incarnation::fresh(), State::Live);
+        live.features = all.clone();
+
+        for state in [State::Live, State::Deleting] {
+            let next = live.next(live.incarnation, state);
+            assert_eq!(next.features, all);
+            assert_eq!(next.min_writer, INDEXED_WRITER);
+        }
+
+        let tombstone = live.next(live.incarnation, State::Tombstone);
+        assert_eq!(tombstone.features, of_incarnation);
+        assert_eq!(tombstone.min_writer, PROTECTED_WRITER);
+
+        let created_again = tombstone.next(Incarnation::fresh(), State::Live);
+        assert_eq!(created_again.features, of_key);
+        assert_eq!(created_again.min_writer, WRITER);
     }
 
     #[test]

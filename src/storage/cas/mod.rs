@@ -6,4 +6,5 @@
 pub mod backoff;
 pub mod commit;
 pub mod document;
+mod features;
 pub mod header;

@@ -1,0 +1,76 @@
+//! The fields that features keep in the header of a document (*pure*).
+
+use std::sync::Arc;
+
+use crate::storage::event_index::EventIndex;
+use crate::storage::feed_role::FeedRole;
+use crate::storage::frame::{INDEXED_WRITER, PROTECTED_WRITER, WRITER};
+use crate::types::config::Protection;
+use crate::types::id::{Incarnation, Lineage};
+
+/// The part of a header that the commit protocol passes on from version to version.
+///
+/// Each field lasts for one of three spans:
+///
+/// | Span | The tombstone of the incarnation | The next incarnation |
+/// |---|---|---|
+/// | key | keeps the field | keeps the field |
+/// | incarnation | keeps the field | resets the field |
+/// | content | resets the field | starts with the reset field of the tombstone |
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Features {
+    /// Changes when a manifest is lost. Only manifests have one, and not those that an earlier release has written.
+    pub(super) lineage: Option<Lineage>,
+    /// Number of repairs after which positions may have got other records.
+    pub(super) shortenings: u32,
+    /// Protection of a basin or bucket.
+    pub(super) protection: Protection,
+    /// Whether a subscription follows this stream, so that its appends must be announced.
+    pub(super) is_followed: bool,
+    /// First incarnation of an encrypted stream that was restored from a backup.
+    pub(super) origin: Option<Incarnation>,
+    /// Part that this basin, bucket or stream has in a feed.
+    pub(super) feed_role: Option<Arc<FeedRole>>,
+    /// Index of the events of a stream.
+    pub(super) event_index: Option<EventIndex>,
+    /// Whether a stream has the built-in retention, because neither a request nor its basin has named one.
+    pub(super) has_default_retention: bool,
+}
+
+impl Features {
+    /// The features of a tombstone: those of the key and of the incarnation.
+    pub(super) fn for_tombstone(self) -> Self {
+        Self {
+            // The span of these fields is the key.
+            lineage: self.lineage,
+            shortenings: self.shortenings,
+            // The span of this field is the incarnation.
+            protection: self.protection,
+            // The span of these fields is the content.
+            is_followed: false,
+            origin: None,
+            feed_role: None,
+            event_index: None,
+            has_default_retention: false,
+        }
+    }
+
+    /// The features with which a new incarnation begins, if these are the features of the tombstone before it.
+    pub(super) fn for_new_incarnation(self) -> Self {
+        Self {
+            protection: Protection::default(),
+            ..self
+        }
+    }
+
+    /// Oldest writer version that knows all features in use.
+    pub(super) fn writer(&self) -> u8 {
+        if self.event_index.is_some() || self.is_followed {
+            INDEXED_WRITER
+        } else if self.protection.protected {
+            WRITER.max(PROTECTED_WRITER)
+        } else {
+            WRITER
+        }
+    }
+}
