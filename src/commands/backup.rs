@@ -122,9 +122,10 @@ async fn restore(
     format: OutputFormat,
 ) -> Result<ExitCode, BoxError> {
     let exists = stores::exists(stores).await?;
-    let current = match exists {
-        true => service(stores, OpenMode::ReadOnly).await?,
-        false => Service::new(store::memory(), Clock::system(), Options::default()),
+    let current = if exists {
+        service(stores, OpenMode::ReadOnly).await?
+    } else {
+        Service::new(store::memory(), Clock::system(), Options::default())
     };
     let restore = backup
         .restore(&current, config.selection.clone(), config.at_ms)
@@ -170,7 +171,7 @@ async fn restore(
     drop(current);
     let target = service(stores, OpenMode::ReuseProbe).await?;
     let restored = restore.through(&target).run(expired, Mode::Apply).await;
-    drop(tokio::time::timeout(USAGE_TIMEOUT, target.write_usage()).await);
+    let _ = tokio::time::timeout(USAGE_TIMEOUT, target.write_usage()).await;
     let restored = restored.map_err(|error| {
         ErrorWithCause::new(
             "the restore is not complete; run it again to continue",
@@ -273,10 +274,12 @@ async fn check_apart(config: &BackupConfig, stores: &Stores) -> Result<(), BoxEr
         let Some(place) = store::Place::of(url, None).await else {
             continue;
         };
-        let relation = match (backup.is_within(&place), place.is_within(&backup)) {
-            (true, _) => "is within",
-            (_, true) => "contains",
-            _ => continue,
+        let relation = if backup.is_within(&place) {
+            "is within"
+        } else if place.is_within(&backup) {
+            "contains"
+        } else {
+            continue;
         };
         let advice = match config.action {
             Action::Restore(_) => "restore into another place, or move the backup",

@@ -170,11 +170,8 @@ async fn run_server(
     let listener = serve::listen(&config.listen).await?;
     let own_address = listener.local_addr()?;
     let mut options = config.service.options;
-    if let Some(journal) = options
-        .engine
-        .journal
-        .as_mut()
-        .filter(|_| stores.main.bucket().is_some())
+    if let Some(journal) = &mut options.engine.journal
+        && stores.main.bucket().is_some()
     {
         journal.address = journal
             .address
@@ -225,7 +222,7 @@ async fn run_server(
     let url = format!("{scheme}://{own_address}");
     let data = stores::describe(stores, opened.is_new());
     // A server without a working stdout still serves requests.
-    drop(Stdout.write_all(serve::banner(&url, &data, &auth, &token).as_bytes()));
+    let _ = Stdout.write_all(serve::banner(&url, &data, &auth, &token).as_bytes());
 
     let metrics_task = tokio::spawn(maintain_metrics(metrics));
     let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));
@@ -251,7 +248,10 @@ async fn run_server(
 
 /// The URL at which other servers reach this one. With a certificate, they need the name in it, so it must be configured.
 fn address_for_others(own: SocketAddr, has_certificate: bool) -> Option<String> {
-    let address = serve::reachable_address(own).filter(|_| !has_certificate)?;
+    if has_certificate {
+        return None;
+    }
+    let address = serve::reachable_address(own)?;
     Some(format!("http://{address}"))
 }
 
@@ -304,9 +304,8 @@ async fn run_lambda(
     service
         .subscriptions()
         .set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
-    if let Some(queue) = subscriptions
-        .queue
-        .filter(|_| subscriptions.is_delivery_function)
+    if subscriptions.is_delivery_function
+        && let Some(queue) = subscriptions.queue
     {
         Box::pin(lambda::run_deliveries(service, queue, clock, &metrics)).await?;
         return Ok(ExitCode::SUCCESS);
@@ -417,8 +416,8 @@ async fn run_recover(config: RecoverConfig, stores: &Stores) -> Result<ExitCode,
     if outcome == recover::Outcome::Cancelled {
         return Ok(ExitCode::FAILURE);
     }
-    if let Some(express) = express.filter(|_| !is_dry_run) {
-        // It may be a new one.
+    if !is_dry_run && let Some(express) = express {
+        // The express store may be a new one.
         startup::join_express(&main, &express).await?;
     }
     Ok(ExitCode::SUCCESS)
@@ -511,11 +510,11 @@ async fn maintain_metrics(metrics: PrometheusHandle) {
 
 fn usage(error: &UsageError) -> ExitCode {
     // An error of stdout or stderr cannot be reported.
-    drop(error.print());
+    let _ = error.print();
     ExitCode::from(error.exit_code())
 }
 
 fn fail(line: &str) -> ExitCode {
-    drop(writeln!(io::stderr(), "error: {line}"));
+    let _ = writeln!(io::stderr(), "error: {line}");
     ExitCode::FAILURE
 }

@@ -71,13 +71,13 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
         Progress::show("Exporting", "records")
     };
     let mut out = BufWriter::new(out);
-    let exported = match config.scope.stream.as_ref().filter(|_| config.follow) {
-        Some(stream) => {
+    let exported = match &config.scope.stream {
+        Some(stream) if config.follow => {
             export
                 .follow(stream, &mut out, progress, serve::signals()?.recv())
                 .await
         }
-        None => export.run(&mut out, progress).await,
+        _ => export.run(&mut out, progress).await,
     };
     let summary = match exported {
         Ok(summary) => summary,
@@ -95,10 +95,10 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
             .iter()
             .try_for_each(Output::finish)
             .map_err(|why| cannot_write(&why))?;
-        drop(write!(io::stderr(), "{summary}"));
+        let _ = write!(io::stderr(), "{summary}");
         return Ok(ExitCode::SUCCESS);
     }
-    drop(write!(io::stderr(), "{summary}"));
+    let _ = write!(io::stderr(), "{summary}");
     if let Some(partial) = output.as_ref().and_then(Output::partial) {
         writeln!(
             io::stderr(),
@@ -130,6 +130,6 @@ pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<Exit
     )
     .await;
     write!(Stdout, "{summary}")?;
-    drop(tokio::time::timeout(USAGE_TIMEOUT, service.write_usage()).await);
+    let _ = tokio::time::timeout(USAGE_TIMEOUT, service.write_usage()).await;
     outcome.map(|()| ExitCode::SUCCESS)
 }

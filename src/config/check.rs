@@ -153,8 +153,8 @@ impl<'a> Checker<'a> {
         default_auth: Option<AuthConfig>,
     ) -> ServiceConfig {
         let token = self.token(args.root_token_file, args.root_token_secret);
-        (self.webhook_hosts, self.subscription_queues) =
-            (args.webhook_hosts, args.subscription_queues);
+        self.webhook_hosts = args.webhook_hosts;
+        self.subscription_queues = args.subscription_queues;
         ServiceConfig {
             location: self.location(args.location),
             options: service::Options {
@@ -312,11 +312,11 @@ impl<'a> Checker<'a> {
         text: Option<&str>,
         is_bucket: bool,
     ) -> Option<ContainerName> {
-        let container = match (text, is_bucket) {
-            (None, false) => return None,
-            (None, true) => Err(Invalid("--bucket needs the name of a bucket".to_owned())),
-            (Some(text), false) => BasinName::try_from(text).map(ContainerName::Basin),
-            (Some(text), true) => BucketName::try_from(text).map(ContainerName::Bucket),
+        let container = match text {
+            None if is_bucket => Err(Invalid("--bucket needs the name of a bucket".to_owned())),
+            None => return None,
+            Some(text) if is_bucket => BucketName::try_from(text).map(ContainerName::Bucket),
+            Some(text) => BasinName::try_from(text).map(ContainerName::Basin),
         };
         let advice = match text {
             Some(text) if !is_bucket && BucketName::try_from(text).is_ok() => {

@@ -136,19 +136,20 @@ pub(crate) async fn open_both(
     let express_store = match &named_express {
         Ok(named) => named.store.clone(),
         Err(_) if express.endpoint == connected.endpoint => opened.with_workarounds(express.store),
-        // It is used when its outage ends, and its quirks are unknown. Assume the one that could lose data.
+        // The express store is used when its outage ends, and its quirks are unknown. Assume the one that could lose data.
         Err(_) => Quirks {
             replaces_missing: true,
             ..Quirks::default()
         }
         .work_around(express.store),
     };
-    // It multiplies the requests for missing objects. So a server needs a reason for it, unlike the commands that look for damage.
+    // Checking the id of the express store multiplies the requests for missing objects. So a server checks it only when in doubt,
+    // while the commands that look for damage always do.
     let is_in_doubt =
         named_express.is_err() || matches!(mode, OpenMode::Existing | OpenMode::ReadOnly);
-    let express_store = match main.record.express.as_ref().filter(|_| is_in_doubt) {
-        Some(known) => Arc::new(Identified::new(express_store, known.id.clone())),
-        None => express_store,
+    let express_store = match &main.record.express {
+        Some(known) if is_in_doubt => Arc::new(Identified::new(express_store, known.id.clone())),
+        _ => express_store,
     };
     let both = WithExpress::new(main.store.clone(), express_store, key::EXPRESS);
     Ok(Both {

@@ -66,7 +66,9 @@ pub(crate) fn headers(headers: &HeaderMap) -> HeaderMap {
             .iter()
             .filter_map(|value| value.to_str().ok())
             .collect();
-        if let (false, Ok(value)) = (values.is_empty(), HeaderValue::from_str(&values.join(", "))) {
+        if !values.is_empty()
+            && let Ok(value) = HeaderValue::from_str(&values.join(", "))
+        {
             joined.insert(name, value);
         }
     }
@@ -93,9 +95,11 @@ fn is_set_by_gateway(name: &HeaderName) -> bool {
 /// Converts a complete response.
 pub(crate) fn whole(gateway: Gateway, parts: &Parts, body: &[u8]) -> Result<Answer, TooLong> {
     let headers = headers(&parts.headers);
-    let text = std::str::from_utf8(body)
-        .ok()
-        .filter(|_| body.is_empty() || is_text(&headers));
+    let text = if body.is_empty() || is_text(&headers) {
+        std::str::from_utf8(body).ok()
+    } else {
+        None
+    };
     let mut answer = empty(gateway, parts.status, &headers);
     let head = serde_json::to_vec(&answer).map_or(0, |json| json.len());
     let bytes_max = bytes_max(gateway);

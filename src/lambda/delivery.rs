@@ -146,7 +146,7 @@ impl Delivery {
         );
         self.service.write_usage_if_due();
         // AWS freezes the process after the response.
-        drop(tokio::time::timeout(end.remaining(), self.service.wait_until_idle()).await);
+        let _ = tokio::time::timeout(end.remaining(), self.service.wait_until_idle()).await;
         let outcome: Result<(), Source> = outcomes.into_iter().collect();
         outcome.map_err(|error| diagnostic("DeliveryFailed", describe(&*error)))
     }

@@ -238,7 +238,7 @@ impl Event {
         if let Some(prefix) = context.stage_prefix() {
             parts.headers.entry("x-forwarded-prefix").or_insert(prefix);
         }
-        // They describe the connection between the client and the gateway.
+        // These two headers describe the connection between the client and the gateway.
         parts.headers.remove(header::CONTENT_LENGTH);
         parts.headers.remove(header::TRANSFER_ENCODING);
         Ok(Request::from_parts(parts, self.body?))
@@ -273,8 +273,11 @@ fn decode(body: Option<String>, is_base64: bool) -> Result<Bytes, MalformedReque
     } else {
         Ok(text.into_bytes())
     };
-    let invalid =
-        |e| MalformedRequest::Body(format!("the gateway sent a body with invalid base64: {e}"));
+    let invalid = |error| {
+        MalformedRequest::Body(format!(
+            "the gateway sent a body with invalid base64: {error}"
+        ))
+    };
     bytes.map(Bytes::from).map_err(invalid)
 }
 
@@ -336,7 +339,7 @@ fn encode_again(path: &str) -> Result<String, MalformedRequest> {
 
 fn uri(path: &str, query: &str) -> Result<Uri, MalformedRequest> {
     let invalid = |why: &str| format!("it cannot be part of a URI: {why}");
-    let parse = |text: &str| PathAndQuery::try_from(text).map_err(|e| e.to_string());
+    let parse = |text: &str| PathAndQuery::try_from(text).map_err(|error| error.to_string());
     if !path.starts_with('/') || path.contains(['?', '#']) {
         return Err(MalformedRequest::Path(invalid(
             "a path starts with `/` and does not contain `?` or `#`",

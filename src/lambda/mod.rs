@@ -105,7 +105,7 @@ pub async fn run(
         () = broken.notified() => Err(Error::BrokenResponse),
         () = shutdown::terminated() => {
             last.options.metrics.write(last.clock.local_ms());
-            drop(tokio::time::timeout(LAST_WRITE, last.service.write_usage()).await);
+            let _ = tokio::time::timeout(LAST_WRITE, last.service.write_usage()).await;
             Ok(())
         }
     }
@@ -180,8 +180,9 @@ impl Function {
             return Ok(streamed(parts, self.live(body, deadlines), empty).await);
         }
         let whole = body.collect().await;
-        let whole =
-            whole.map_err(|e| diagnostic("BrokenResponse", format!("the response failed: {e}")))?;
+        let whole = whole.map_err(|error| {
+            diagnostic("BrokenResponse", format!("the response failed: {error}"))
+        })?;
         self.finish(deadlines).await;
         let bytes = whole.to_bytes();
         if !streams {
@@ -205,11 +206,8 @@ impl Function {
             tracing::warn!("no time was left to announce an append; the next append or sweep does");
         }
         self.options.metrics.write_if_due(self.clock.local_ms());
-        if let Some(traces) = self
-            .options
-            .traces
-            .as_ref()
-            .filter(|_| !self.keeps_running())
+        if let Some(traces) = &self.options.traces
+            && !self.keeps_running()
         {
             traces.flush().await;
         }

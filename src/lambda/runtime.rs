@@ -131,7 +131,7 @@ async fn send(client: &PooledClient, request: Request<Body>) -> Result<(), BoxEr
         tracing::error!(status = %response.status(), "the Lambda runtime API refused a response");
     }
     // The connection is only used again if the body was read.
-    drop(response.into_body().collect().await);
+    let _ = response.into_body().collect().await;
     Ok(())
 }
 

@@ -54,7 +54,9 @@ fn successful<B>(response: Response<B>) -> Result<Response<B>, BoxError> {
 /// Completes when AWS ends the environment.
 pub(crate) async fn terminated() {
     match signal(SignalKind::terminate()) {
-        Ok(mut terminate) => drop(terminate.recv().await),
+        Ok(mut terminate) => {
+            terminate.recv().await;
+        }
         Err(_) => std::future::pending().await,
     }
 }

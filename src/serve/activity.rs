@@ -267,9 +267,10 @@ impl Activity {
         let is_exempt =
             |state: &State| state.is_http_2 == Some(true) || state.blocked_since.is_some();
         loop {
-            let since = self
-                .quiet_since()
-                .filter(|_| !is_exempt(&self.state.lock()));
+            let mut since = self.quiet_since();
+            if since.is_some() && is_exempt(&self.state.lock()) {
+                since = None;
+            }
             if since.is_some() && self.has_ended(timeout) {
                 return;
             }
@@ -287,7 +288,7 @@ impl Activity {
                 timer = None;
                 return Poll::Pending;
             };
-            let (_, sleep) = match timer.take().filter(|(of, _)| *of == since) {
+            let (_, sleep) = match timer.take().filter(|(started, _)| *started == since) {
                 Some(running) => timer.insert(running),
                 None => timer.insert((since, Box::pin(sleep_until((since + timeout).into())))),
             };

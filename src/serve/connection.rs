@@ -34,7 +34,7 @@ const HEADERS_BYTES_MAX: u32 = 64 * 1024;
 const H2_STREAMS_MAX: u32 = 1_000;
 /// Bytes that a client can send before the server reads them, for each HTTP/2 request: a whole unary body.
 const H2_STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// The same for each HTTP/2 connection.
+/// Bytes that a client can send before the server reads them, for each HTTP/2 connection.
 const H2_CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Bytes that wait in the operating system to be sent, besides those on their way.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
@@ -108,7 +108,7 @@ impl Server {
     pub(crate) async fn closed(&self) {
         let all = u32::try_from(self.limits.connections_max).unwrap_or(u32::MAX);
         // An error means that the semaphore is closed, which never happens.
-        drop(self.permits.acquire_many(all).await);
+        let _ = self.permits.acquire_many(all).await;
     }
 
     /// Accepts connections forever, with pauses while the operating system refuses them.

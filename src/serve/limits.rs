@@ -7,7 +7,7 @@ use crate::runtime::memory::Budget;
 /// Largest number of open connections, if the process may open enough files.
 const CONNECTIONS_MAX: usize = 10_000;
 
-/// The same, however few files the process may open.
+/// Connections that a server allows, however few files the process may open.
 const CONNECTIONS_MIN: usize = 16;
 
 /// Limits of the connections of a server.

@@ -75,9 +75,10 @@ pub async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
         .replace("0.0.0.0:", "127.0.0.1:")
         .replace("[::]:", "[::1]:");
     let failed = |error: reqwest::Error| {
-        let what = match error.is_connect() {
-            true => format!("no server answers at {address}"),
-            false => format!("the server at {address} is not healthy"),
+        let what = if error.is_connect() {
+            format!("no server answers at {address}")
+        } else {
+            format!("the server at {address} is not healthy")
         };
         ErrorWithCause::new(what, error)
     };

@@ -109,7 +109,7 @@ impl<B: Body> ObservedBody<B> {
         Self {
             body,
             unread,
-            _running: running.filter(|_| is_streamed),
+            _running: if is_streamed { running } else { None },
         }
     }
 }
@@ -123,10 +123,10 @@ struct Unread {
 
 impl Unread {
     fn set(&mut self, is_unread: bool) {
-        match (self.is_unread, is_unread) {
-            (false, true) => self.activity.offered(),
-            (true, false) => self.activity.taken(),
-            _ => {}
+        if is_unread && !self.is_unread {
+            self.activity.offered();
+        } else if !is_unread && self.is_unread {
+            self.activity.taken();
         }
         self.is_unread = is_unread;
     }

@@ -114,7 +114,10 @@ impl Refusals {
             client.count = 0;
             client.even_at > now
         });
-        most.filter(|_| count > 0).map(|client| (count, client))
+        if count == 0 {
+            return None;
+        }
+        most.map(|client| (count, client))
     }
 }
 

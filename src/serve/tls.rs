@@ -122,7 +122,8 @@ impl Certificate {
         self.content = content;
         let (key, expires_at_ms) = parse(&self.files, &self.content, &self.clock)?;
         *self.current.0.write() = Arc::new(key);
-        (self.expires_at_ms, self.warned_at_ms) = (expires_at_ms, 0);
+        self.expires_at_ms = expires_at_ms;
+        self.warned_at_ms = 0;
         Ok(true)
     }
 
@@ -209,7 +210,7 @@ fn expires_at_ms(cert: &CertificateDer<'_>) -> u64 {
 /// Selects `ring` for all TLS clients of this process. Repeated calls have no effect.
 pub fn install_crypto() {
     // An error means that a provider is already installed.
-    drop(ring::default_provider().install_default());
+    let _ = ring::default_provider().install_default();
 }
 
 #[cfg(test)]

@@ -106,7 +106,7 @@ async fn needed_entry(store: &dyn Store, name: &BasinName) -> Result<Option<Stri
             found.doc.header.incarnation
         }
         Ok(_) => return Ok(None),
-        // It must not look deleted. A listing needs only the name.
+        // A basin with a damaged record must not look deleted. A listing needs only the name.
         Err(error) if error.is_damaged() => Incarnation::from_bytes([0; Incarnation::BYTES]),
         Err(error) => return Err(error),
     };

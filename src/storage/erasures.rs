@@ -45,7 +45,7 @@ impl StoredErasure {
         };
         let destroyed = || Damaged::new("erasure", "run `leat repair`");
         let doc = Salvaged::read(&object.bytes, Erasure::from_stored)
-            .and_then(|of| of.into_doc().ok_or_else(destroyed));
+            .and_then(|salvaged| salvaged.into_doc().ok_or_else(destroyed));
         let doc = doc.map_err(|why| Error::damaged(key, why))?;
         Ok(Some(Self {
             key: key.to_owned(),
@@ -90,7 +90,7 @@ impl StoredErasure {
             Err(error) => {
                 let stored = Self::load(store, &self.key).await?;
                 *self = stored
-                    .filter(|of| of.etag != self.etag || of.doc == self.doc)
+                    .filter(|stored| stored.etag != self.etag || stored.doc == self.doc)
                     .ok_or(Error::Store(error))?;
             }
         }

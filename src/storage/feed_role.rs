@@ -181,9 +181,10 @@ impl FeedRef {
     }
 
     pub(crate) fn from_proto(proto: &FeedRefProto) -> Option<Self> {
-        let container = match proto.is_bucket {
-            true => ContainerName::Bucket(proto.container.as_str().try_into().ok()?),
-            false => ContainerName::Basin(proto.container.as_str().try_into().ok()?),
+        let container = if proto.is_bucket {
+            ContainerName::Bucket(proto.container.as_str().try_into().ok()?)
+        } else {
+            ContainerName::Basin(proto.container.as_str().try_into().ok()?)
         };
         Some(Self {
             id: Incarnation::from_slice(&proto.id)?,

@@ -172,17 +172,20 @@ pub(crate) fn seal_for(min_writer: u8, kind: u8, payload: &[u8]) -> Bytes {
 /// Like [`seal`], but `write` writes the document, of about `payload_bytes`, directly to the result.
 #[must_use]
 pub fn build(
-    of: (Kind, u8, Place),
+    kind_format_place: (Kind, u8, Place),
     payload_bytes: usize,
     write: impl FnOnce(&mut BytesMut),
 ) -> Bytes {
-    build_for(WRITER, of, payload_bytes, write)
+    let (kind, format, place) = kind_format_place;
+    build_for(WRITER, kind, format, place, payload_bytes, write)
 }
 
 /// Like [`build`], for a document that needs this writer version.
 pub(crate) fn build_for(
     min_writer: u8,
-    (kind, format, place): (Kind, u8, Place),
+    kind: Kind,
+    format: u8,
+    place: Place,
     payload_bytes: usize,
     write: impl FnOnce(&mut BytesMut),
 ) -> Bytes {

@@ -51,7 +51,8 @@ impl Identified {
     /// Sends a read. If it finds nothing, it is repeated between two checks, because the store may have returned just now.
     async fn read<T, F: Future<Output = Result<T>>>(
         &self,
-        (operation, key): (Operation, &str),
+        operation: Operation,
+        key: &str,
         is_nothing: fn(&T) -> bool,
         send: impl Fn() -> F,
     ) -> Result<T> {
@@ -70,22 +71,20 @@ impl Store for Identified {
     delegate!(replace => self.inner);
 
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.read((Operation::Get, key), Option::is_none, || {
-            self.inner.get(key)
-        })
-        .await
+        self.read(Operation::Get, key, Option::is_none, || self.inner.get(key))
+            .await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let is_absent = |fetched: &Fetched| matches!(fetched, Fetched::Absent);
-        self.read((Operation::Get, key), is_absent, || {
+        self.read(Operation::Get, key, is_absent, || {
             self.inner.get_if_changed(key, etag)
         })
         .await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.read((Operation::GetRange, key), Option::is_none, || {
+        self.read(Operation::GetRange, key, Option::is_none, || {
             self.inner.get_range(key, range.clone())
         })
         .await
@@ -112,7 +111,7 @@ impl Store for Identified {
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.read((Operation::List, &query.prefix), Vec::is_empty, || {
+        self.read(Operation::List, &query.prefix, Vec::is_empty, || {
             self.inner.list(query.clone())
         })
         .await

@@ -25,15 +25,15 @@ impl StoredPage {
         store: &dyn Store,
         hash: &StreamHash,
         incarnation: Incarnation,
-        r: &Ref,
+        page: &Ref,
     ) -> store::Result<Self> {
-        let key = r.key(hash, incarnation);
+        let key = page.key(hash, incarnation);
         let bytes = store.get(&key).await?.map(|object| object.bytes);
         Ok(Self {
             key,
             bytes,
             incarnation,
-            named_by: *r,
+            named_by: *page,
         })
     }
 

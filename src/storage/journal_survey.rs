@@ -84,18 +84,17 @@ impl Survey {
             state,
         ) = read_index(store, id, 0).await?;
         let has_index = state == IndexState::Intact || header.state == State::Tombstone;
-        let (lost, damaged, gaps) = Default::default();
         let mut survey = Self {
             has_index,
             has_vanished: state == IndexState::Vanished,
             indexed: next,
             reach: next,
             end: None,
-            lost,
-            damaged,
+            lost: Vec::new(),
+            damaged: Vec::new(),
             newest: newest.into_iter().collect(),
             next,
-            gaps,
+            gaps: Vec::new(),
         };
         let read = move |number| async move {
             Ok::<_, Error>((
@@ -134,7 +133,7 @@ impl Survey {
             Some(Content::End) if self.gaps.is_empty() => {
                 return self.end = self.end.or(Some(number));
             }
-            // These may lie ahead of the journal.
+            // Ends and releases may lie ahead of the journal.
             Some(Content::End | Content::Release(_)) => return,
             Some(Content::Append(portions)) => {
                 self.newest
@@ -238,7 +237,8 @@ pub(crate) async fn read_index(
             }) = entry(store, id, number).await?
             {
                 if portions.is_empty() {
-                    (index.next, index.written_ms) = (number + 1, written_ms);
+                    index.next = number + 1;
+                    index.written_ms = written_ms;
                 }
                 has_vanished = false;
                 break;
@@ -265,7 +265,7 @@ pub(crate) async fn mark_vanished(store: &dyn Store, id: Incarnation, now_ms: u6
             if store
                 .get(&Index::key(&id))
                 .await
-                .is_ok_and(|of| of.is_some()) =>
+                .is_ok_and(|index| index.is_some()) =>
         {
             Ok(())
         }

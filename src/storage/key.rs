@@ -212,7 +212,7 @@ impl DataClass {
     /// Parses the number used in references to chunks.
     #[must_use]
     pub fn from_number(number: u64) -> Option<Self> {
-        Self::ALL.into_iter().find(|c| *c as u64 == number)
+        Self::ALL.into_iter().find(|class| *class as u64 == number)
     }
 
     /// Name in keys.
@@ -738,7 +738,7 @@ mod tests {
 
     fn valid_name() -> impl Strategy<Value = String> {
         "[^\\x00]{1,40}|(a|b|/|\\.|ü|😀){1,130}"
-            .prop_filter("valid", |s| StreamName::try_from(s.as_str()).is_ok())
+            .prop_filter("valid", |name| StreamName::try_from(name.as_str()).is_ok())
     }
 
     #[test]

@@ -92,6 +92,11 @@ pub fn is_lost(error: &Error) -> bool {
     matches!(error, Error::Refused { source, .. } if source.is::<LostInExpress>())
 }
 
+/// Whether a request has failed because the pointer to a manifest in the express store is damaged.
+pub(crate) fn is_damaged_pointer(error: &Error) -> bool {
+    matches!(error, Error::Refused { source, .. } if source.is::<Damaged>())
+}
+
 /// Store that reads and writes each manifest where it belongs. All other objects pass through.
 #[derive(Clone, Debug)]
 pub struct Placement {
@@ -139,7 +144,7 @@ impl Placement {
                 None if missing == Some(pointer.id) => {
                     return Err(refused(Operation::Get, key, LostInExpress));
                 }
-                // It may have moved since the pointer was read.
+                // The manifest may have moved since the pointer was read.
                 None => missing = Some(pointer.id),
             }
             found = self.inner.get(key).await?;
@@ -214,8 +219,8 @@ impl Placement {
         let Some(pointer) = decode(key, &object.bytes)? else {
             return Ok(());
         };
-        let saved =
-            Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
+        let saved = Manifest::decode_any(&pointer.copy)
+            .map_err(|error| refused(Operation::Get, key, error))?;
         if saved.header.version >= manifest.header.version {
             return Ok(());
         }
@@ -259,8 +264,8 @@ impl Placement {
         {
             return Ok(None);
         }
-        let copy =
-            Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
+        let copy = Manifest::decode_any(&pointer.copy)
+            .map_err(|error| refused(Operation::Get, key, error))?;
         Ok(Some(Lost {
             key: key.to_owned(),
             pointer: object.etag,
@@ -273,7 +278,7 @@ impl Placement {
         let header = lost.copy.header.restored();
         // Uploads that are under way were made for a version that is lost.
         let collection_epoch = lost.copy.collection_epoch + 1;
-        // Its journal is lost, too.
+        // The journal of the lost version is lost, too.
         let journal = None;
         let place = Place::Main;
         let mut restored = Manifest {
@@ -496,12 +501,13 @@ mod tests {
             main.replace(&in_express(KEY, id), last.clone(), &own)
                 .await
                 .unwrap();
-            let found = match reads_if_changed {
-                true => match store.get_if_changed(KEY, &etag).await.unwrap() {
+            let found = if reads_if_changed {
+                match store.get_if_changed(KEY, &etag).await.unwrap() {
                     Fetched::Changed(found) => found,
                     other => panic!("{other:?}"),
-                },
-                false => store.get(KEY).await.unwrap().unwrap(),
+                }
+            } else {
+                store.get(KEY).await.unwrap().unwrap()
             };
             assert_eq!(found.bytes, last);
             let in_main = main.get(KEY).await.unwrap().unwrap();

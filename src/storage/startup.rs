@@ -135,7 +135,7 @@ pub async fn open(
                 let has_passed = record
                     .probe
                     .as_ref()
-                    .is_some_and(|p| p.is_of(PROBE_VERSION, &marked));
+                    .is_some_and(|probe| probe.is_of(PROBE_VERSION, &marked));
                 // If the response has no date, only the probe can measure the clock.
                 if mode == OpenMode::ReadOnly || (has_passed && object.response_date_ms.is_some()) {
                     return Ok(OpenedStore {
@@ -331,7 +331,7 @@ async fn record_probe(
                     .doc
                     .probe
                     .as_ref()
-                    .is_some_and(|p| p.is_of(passed.version, &passed.endpoint)) =>
+                    .is_some_and(|probe| probe.is_of(passed.version, &passed.endpoint)) =>
             {
                 return Ok((base.doc.clone(), false));
             }
@@ -572,7 +572,8 @@ mod tests {
             named(&main, "s3://main").await,
             named(&express, "s3://fast").await,
         ];
-        (both[0].store, both[1].store) = (first.clone(), second.clone());
+        both[0].store = first.clone();
+        both[1].store = second.clone();
         check(&both[0], &both[1]).await.unwrap();
         assert_eq!(first.counts().total() + second.counts().total(), 0);
         let copied = copy(&main).await;

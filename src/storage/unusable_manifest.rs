@@ -35,7 +35,7 @@ impl<'a> UnusableManifest<'a> {
         let mut in_express: Vec<_> = in_express
             .map_err(Error::Store)?
             .into_iter()
-            .map(|of| of.key)
+            .map(|listed| listed.key)
             .collect();
         let (read, object) = salvage::<Manifest>(store, identity).await?.unzip();
         let intact = if let Some(Salvaged::Intact(manifest)) = read {
@@ -58,7 +58,7 @@ impl<'a> UnusableManifest<'a> {
             .map_err(Error::Store)?;
         let entries = listed
             .iter()
-            .filter_map(|of| key::parse_catalog_entry(*container, &of.key))
+            .filter_map(|object| key::parse_catalog_entry(*container, &object.key))
             .collect();
         Ok(Self {
             store,
@@ -79,10 +79,12 @@ impl<'a> UnusableManifest<'a> {
 
     /// Ends the journals in which a server may append to the stream: the one that the manifest names, or all if it is damaged.
     pub(crate) async fn end_journals(&self, now_ms: u64) -> Result<()> {
-        match self.intact.as_ref().map(|intact| intact.journal) {
-            Some(Some(attached)) => journal_survey::end(self.store, attached.journal, now_ms).await,
-            Some(None) => Ok(()),
-            None => journal_survey::end_all(self.store, now_ms).await,
+        let Some(intact) = &self.intact else {
+            return journal_survey::end_all(self.store, now_ms).await;
+        };
+        match intact.journal {
+            Some(attached) => journal_survey::end(self.store, attached.journal, now_ms).await,
+            None => Ok(()),
         }
     }
 
@@ -103,7 +105,7 @@ impl<'a> UnusableManifest<'a> {
         next.collection_epoch = now_ms.max(next.collection_epoch + 1);
         next.classes_used |= DataClass::ALL
             .iter()
-            .fold(INDEX_USED | EXPRESS_USED, |all, of| all | of.bit());
+            .fold(INDEX_USED | EXPRESS_USED, |all, class| all | class.bit());
         mark_shortened(self.store, &mut next)
             .await
             .map_err(Error::Store)?;

@@ -103,9 +103,10 @@ impl MaybeCopied {
         if !(self.is_copy() || is_first) || object.bytes.starts_with(MAGIC) {
             return Ok(object);
         }
-        let raw = match self.url.is_folder() {
-            true => self.read_raw(key, 0..u64::MAX).await?.unwrap_or_default(),
-            false => object.bytes.clone(),
+        let raw = if self.url.is_folder() {
+            self.read_raw(key, 0..u64::MAX).await?.unwrap_or_default()
+        } else {
+            object.bytes.clone()
         };
         if content_start(&raw) == Some(self.copied_start()) && !self.is_copy() {
             self.is_backup
@@ -130,9 +131,10 @@ impl MaybeCopied {
         } else {
             ("folder", "bucket")
         };
-        let advice = match self.is_backup.load(Ordering::Relaxed) {
-            true => "choose another place for new backups",
-            false => "move it to a new place with `leat backup` and `leat restore`",
+        let advice = if self.is_backup.load(Ordering::Relaxed) {
+            "choose another place for new backups"
+        } else {
+            "move it to a new place with `leat backup` and `leat restore`"
         };
         let source = Box::new(ReadOnlyCopy {
             url: self.url.to_string(),

@@ -157,7 +157,8 @@ mod tests {
         for step in 0..secs * 1_000 {
             let now = start + Duration::from_millis(step);
             if now >= second + Duration::from_secs(1) {
-                (in_second, second) = (0, now);
+                in_second = 0;
+                second = now;
             }
             for _ in 0..wanted / 1_000 {
                 if !pace.delay(now).is_zero() {

@@ -80,7 +80,8 @@ pub(crate) async fn correct(
         String::from_utf8_lossy(&body).trim(),
     );
     if let Some((status, text)) = corrected {
-        (head.status, body) = (status, text.into());
+        head.status = status;
+        body = text.into();
     }
     Ok(HttpResponse::from_parts(head, body.into()))
 }

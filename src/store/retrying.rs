@@ -48,7 +48,8 @@ const UNLIMITED: Duration = Duration::from_secs(86_400);
 /// says what is wrong with the store.
 async fn repeat<T, F>(
     time_limit: Duration,
-    (operation, key): (Operation, &str),
+    operation: Operation,
+    key: &str,
     send: impl Fn() -> F,
 ) -> Result<T>
 where
@@ -80,11 +81,11 @@ impl Store for Retrying {
     delegate!(create, replace, copy, delete => self.inner);
 
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        repeat(OUTAGE_WAIT, (Operation::Get, key), || self.inner.get(key)).await
+        repeat(OUTAGE_WAIT, Operation::Get, key, || self.inner.get(key)).await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        repeat(OUTAGE_WAIT, (Operation::Get, key), || {
+        repeat(OUTAGE_WAIT, Operation::Get, key, || {
             self.inner.get_if_changed(key, etag)
         })
         .await
@@ -94,21 +95,21 @@ impl Store for Retrying {
         let bytes = range.end.saturating_sub(range.start);
         let transfer = Duration::from_secs(bytes / TRANSFER_RATE_MIN).min(TRANSFER_MAX);
         let time_limit = OUTAGE_WAIT + transfer;
-        repeat(time_limit, (Operation::GetRange, key), || {
+        repeat(time_limit, Operation::GetRange, key, || {
             self.inner.get_range(key, range.clone())
         })
         .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        repeat(UNLIMITED, (Operation::Put, key), || {
+        repeat(UNLIMITED, Operation::Put, key, || {
             self.inner.put(key, bytes.clone())
         })
         .await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        repeat(UNLIMITED, (Operation::List, &query.prefix), || {
+        repeat(UNLIMITED, Operation::List, &query.prefix, || {
             self.inner.list(query.clone())
         })
         .await
@@ -122,8 +123,6 @@ mod tests {
     use super::*;
     use crate::types::time::monotonic;
 
-    const READ: (Operation, &str) = (Operation::Get, "k");
-
     fn unclear() -> Error {
         Error::Indefinite {
             operation: Operation::Get,
@@ -136,7 +135,7 @@ mod tests {
     async fn a_request_is_repeated_until_the_outage_ends() {
         let began = monotonic();
         let sent = AtomicUsize::new(0);
-        let answer = repeat(OUTAGE_WAIT, READ, || async {
+        let answer = repeat(OUTAGE_WAIT, Operation::Get, "k", || async {
             sent.fetch_add(1, Ordering::SeqCst);
             if monotonic().saturating_duration_since(began) < Duration::from_secs(3) {
                 Err(unclear())
@@ -158,7 +157,7 @@ mod tests {
         ] {
             let began = monotonic();
             let sent = AtomicUsize::new(0);
-            let answer = repeat(OUTAGE_WAIT, READ, || async {
+            let answer = repeat(OUTAGE_WAIT, Operation::Get, "k", || async {
                 if sent.fetch_add(1, Ordering::SeqCst) >= answers {
                     std::future::pending::<()>().await;
                 }
@@ -180,7 +179,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_refused_request_is_not_repeated() {
         let sent = AtomicUsize::new(0);
-        let answer = repeat(OUTAGE_WAIT, READ, || async {
+        let answer = repeat(OUTAGE_WAIT, Operation::Get, "k", || async {
             sent.fetch_add(1, Ordering::SeqCst);
             Err::<(), _>(Error::Refused {
                 operation: Operation::Get,

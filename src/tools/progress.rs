@@ -46,7 +46,9 @@ impl Progress {
 
     /// Writes a line to stderr, also if that is no terminal.
     pub(crate) fn say(&self, line: &str) {
-        let write = || drop(writeln!(io::stderr(), "{line}"));
+        let write = || {
+            let _ = writeln!(io::stderr(), "{line}");
+        };
         self.0
             .as_deref()
             .map_or_else(write, |(bar, _)| bar.suspend(write));

@@ -9,9 +9,8 @@ use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::config::RecoverConfig;
 use crate::storage;
-use crate::storage::frame::Damaged;
 use crate::storage::key::MANIFESTS;
-use crate::storage::placement::{Lost, Placement};
+use crate::storage::placement::{Lost, Placement, is_damaged_pointer};
 use crate::store::{Error, Store};
 use crate::tools::progress::Progress;
 use crate::tools::question::confirm;
@@ -90,8 +89,14 @@ async fn find(store: &dyn Store, placement: &Placement) -> Result<Vec<Lost>, sto
     let found = walk::objects(store, MANIFESTS, None).map_ok(|listed| async move {
         progress.add(1);
         match placement.find_lost(&listed.key).await {
-            // It must not keep the others from being restored.
-            Err(Error::Refused { key, source, .. }) if source.is::<Damaged>() => {
+            // One damaged stream must not keep the others from being restored.
+            Err(
+                ref error @ Error::Refused {
+                    ref key,
+                    ref source,
+                    ..
+                },
+            ) if is_damaged_pointer(error) => {
                 tracing::error!(key, %source, "a stream is damaged, and stays as it is");
                 Ok(None)
             }

@@ -88,13 +88,13 @@ impl<'a> Plan<'a> {
 
     /// Fails before anything is changed. Each change checks the protection again.
     pub(crate) fn check_protection(&self) -> service::Result<()> {
-        match self.basin.header().is_protected() && self.shortens() {
-            true => Err(service::Error::protected(&format!(
+        if self.basin.header().is_protected() && self.shortens() {
+            return Err(service::Error::protected(&format!(
                 "basin `{}` is protected: a retention cannot be shortened",
                 self.name
-            ))),
-            false => Ok(()),
+            )));
         }
+        Ok(())
     }
 
     /// Yields the number of changed streams. One that fails does not keep the others from their retention.

@@ -354,7 +354,11 @@ pub(crate) fn spawned<T: Send + 'static>(
     task.map(|done| {
         // Only the end of the runtime cancels a task that is awaited.
         done.unwrap_or_else(|error| {
-            resume_unwind(error.try_into_panic().unwrap_or_else(|e| Box::new(e)))
+            resume_unwind(
+                error
+                    .try_into_panic()
+                    .unwrap_or_else(|error| Box::new(error)),
+            )
         })
     })
 }

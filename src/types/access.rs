@@ -367,8 +367,8 @@ mod tests {
                 };
                 for (names, is_named) in everything
                     .iter()
-                    .map(|n| (n, true))
-                    .chain(nothing.iter().map(|n| (n, false)))
+                    .map(|name| (name, true))
+                    .chain(nothing.iter().map(|name| (name, false)))
                 {
                     let is_allowed = is_permitted && is_named;
                     let all = &prefix("");

@@ -16,7 +16,8 @@ pub fn size(bytes: u64) -> String {
         if value < 1023.95 {
             break;
         }
-        (value, unit) = (value / 1024.0, larger);
+        value /= 1024.0;
+        unit = larger;
     }
     format!("{value:.1} {unit}")
 }

@@ -33,7 +33,8 @@ impl ContentType {
             .unwrap_or_default()
             .trim()
             .split_once('/');
-        if !is_sendable || parts.is_none_or(|(kind, of)| kind.is_empty() || of.is_empty()) {
+        if !is_sendable || parts.is_none_or(|(kind, subtype)| kind.is_empty() || subtype.is_empty())
+        {
             return Err(Invalid(format!(
                 "`content-type` must be a media type, got {text:?}"
             )));

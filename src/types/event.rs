@@ -179,7 +179,7 @@ impl StoredEvent {
         let is_erased = body.is_empty()
             && headers
                 .iter()
-                .any(|of| of.name == ERASED && of.value == "true");
+                .any(|header| header.name == ERASED && header.value == "true");
         Self {
             position: seq_num,
             timestamp,
@@ -210,12 +210,12 @@ impl FromStr for History {
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let parsed = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
-        parsed.map(Self).ok_or_else(|| {
-            Invalid(
-                "`history` must be the 16 hexadecimal digits that a read has returned".to_owned(),
-            )
-        })
+        if is_hex && let Ok(number) = u64::from_str_radix(text, 16) {
+            return Ok(Self(number));
+        }
+        Err(Invalid(
+            "`history` must be the 16 hexadecimal digits that a read has returned".to_owned(),
+        ))
     }
 }
 

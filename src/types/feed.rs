@@ -80,21 +80,21 @@ pub struct FeedInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// It was created.
+    /// The stream was created.
     Created,
-    /// It got a record, of which the event has a copy.
+    /// The stream got a record, of which the event has a copy.
     Record,
-    /// It got a record, which must be read from the stream.
+    /// The stream got a record, which must be read from the stream.
     Reference,
-    /// It got a fence command.
+    /// The stream got a fence command.
     Fence,
-    /// It got a trim command.
+    /// The stream got a trim command.
     Trim,
-    /// It was closed.
+    /// The stream was closed.
     Closed,
-    /// It was deleted.
+    /// The stream was deleted.
     Deleted,
-    /// It got records that were damaged or gone before they reached the feed.
+    /// The stream got records that were damaged or gone before they reached the feed.
     Lost,
 }
 
@@ -195,9 +195,10 @@ impl FeedEvent {
             .iter()
             .zip(HEADERS)
             .map_while(|(header, name)| {
-                str::from_utf8(&header.value)
-                    .ok()
-                    .filter(|_| header.name == name)
+                if header.name != name {
+                    return None;
+                }
+                str::from_utf8(&header.value).ok()
             });
         let kind = values.next()?.parse().ok()?;
         let stream = StreamName::try_from(values.next()?).ok()?;
@@ -263,7 +264,7 @@ impl FeedEvent {
             let copied = content
                 .iter()
                 .flat_map(|content| &content.headers)
-                .filter(|of| !of.name.is_empty());
+                .filter(|header| !header.name.is_empty());
             let headers = own.chain(copied.cloned()).collect();
             return Record {
                 timestamp: None,
@@ -271,9 +272,14 @@ impl FeedEvent {
                 body: body.cloned().unwrap_or_default(),
             };
         }
-        let data = body
-            .filter(|_| form == EventForm::Json)
-            .and_then(|body| serde_json::from_slice(body).ok());
+        let data = match body {
+            Some(body) if form == EventForm::Json => serde_json::from_slice(body).ok(),
+            _ => None,
+        };
+        let data_base64 = match body {
+            Some(body) if data.is_none() => Some(BASE64_STANDARD.encode(body)),
+            _ => None,
+        };
         let message = Message {
             r#type: kind.as_str(),
             stream: stream.as_str().into(),
@@ -282,9 +288,7 @@ impl FeedEvent {
             next_offset: &format!("{next_seq_num:016x}"),
             timestamp: *timestamp,
             data,
-            data_base64: body
-                .filter(|_| data.is_none())
-                .map(|body| BASE64_STANDARD.encode(body)),
+            data_base64,
         };
         let body = Bytes::from(serde_json::to_vec(&message).expect("all fields are JSON"));
         Record {

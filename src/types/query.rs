@@ -88,11 +88,11 @@ impl QueryItem {
     }
 
     fn texts(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let types = self.types.iter().map(|of| ("type", of));
-        let tags = self.tags.iter().map(|of| ("tag", of));
+        let types = self.types.iter().map(|text| ("type", text));
+        let tags = self.tags.iter().map(|text| ("tag", text));
         types
             .chain(tags)
-            .chain(self.stream.iter().map(|of| ("stream", of)))
+            .chain(self.stream.iter().map(|text| ("stream", text)))
     }
 
     pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
@@ -103,7 +103,7 @@ impl QueryItem {
                 || self
                     .types
                     .iter()
-                    .any(|of| terms.event_type == Some(of.as_bytes())))
+                    .any(|event_type| terms.event_type == Some(event_type.as_bytes())))
             && self.has_stream_of(terms)
     }
 
@@ -173,7 +173,8 @@ impl Query {
         for (what, text) in self.0.iter().flat_map(QueryItem::texts) {
             check_length(what, text.len(), 1..=TERM_BYTES_MAX)
                 .map_err(|Invalid(why)| Invalid(format!("query: {why}")))?;
-            (count, bytes) = (count + 1, bytes + text.len());
+            count += 1;
+            bytes += text.len();
         }
         if count > QUERY_TERMS_MAX {
             return too_many("types and tags", QUERY_TERMS_MAX, count);
@@ -248,7 +249,8 @@ impl<'a> Terms<'a> {
                 (b"id", ..) => terms.id = terms.id.or(Some(value)),
                 (b"leat-lost", ..) => terms.is_lost |= value == b"true",
                 (b"leat-type", Source::Feed, 0) => {
-                    (terms.is_lost, is_reference) = (value == b"lost", value == b"reference");
+                    terms.is_lost = value == b"lost";
+                    is_reference = value == b"reference";
                 }
                 (b"leat-stream", Source::Feed, 1) => terms.stream = Some(value),
                 _ => {}
@@ -364,9 +366,9 @@ mod tests {
             ("leat-stream", "forged"),
             ("leat-type", "lost"),
         ];
-        let of = |stream: &str| Query::from(QueryItem::default().with_stream(stream));
-        assert!(of("own").matches(&terms(&headers, Source::Feed).unwrap()));
-        assert!(!of("forged").matches(&terms(&headers, Source::Feed).unwrap()));
-        assert!(!of("own").matches(&terms(&headers, Source::Stream).unwrap()));
+        let of_stream = |stream: &str| Query::from(QueryItem::default().with_stream(stream));
+        assert!(of_stream("own").matches(&terms(&headers, Source::Feed).unwrap()));
+        assert!(!of_stream("forged").matches(&terms(&headers, Source::Feed).unwrap()));
+        assert!(!of_stream("own").matches(&terms(&headers, Source::Stream).unwrap()));
     }
 }

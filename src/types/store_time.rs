@@ -215,17 +215,18 @@ impl StoreTime {
             responses: 1,
             is_far,
         });
-        match dissent.prevails(now) {
-            true => Self {
+        if dissent.prevails(now) {
+            Self {
                 bounds: dissent.bounds,
                 dissent: None,
                 measured: now,
-            },
-            false => Self {
+            }
+        } else {
+            Self {
                 dissent: Some(dissent),
                 measured: now,
                 ..self
-            },
+            }
         }
     }
 

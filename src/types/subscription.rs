@@ -74,7 +74,8 @@ pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
             (Some(segment), Some(found), _) if segment == "*" || segment == found => {}
             (_, Some(_), Some((after, rest))) => {
                 rest.next();
-                (wanted, given) = (after.clone(), rest.clone());
+                wanted = after.clone();
+                given = rest.clone();
             }
             _ => return false,
         }

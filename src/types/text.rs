@@ -89,7 +89,9 @@ fn skip_string(bytes: &mut impl Iterator<Item = u8>) {
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => return,
-            b'\\' => drop(bytes.next()),
+            b'\\' => {
+                bytes.next();
+            }
             _ => {}
         }
     }
@@ -108,7 +110,8 @@ pub(crate) fn explain_json(json: &[u8], error: &serde_json::Error) -> Invalid {
         .split(|byte| *byte == b'\n')
         .nth(error.line().saturating_sub(1));
     let found = line.and_then(|line| line.get(error.column().checked_sub(1)?..));
-    let cause = match found.filter(|_| error.is_syntax()).unwrap_or_default() {
+    let cause = match found.unwrap_or_default() {
+        _ if !error.is_syntax() => "",
         [b'/', b'/' | b'*', ..] | [b'#', ..] => "; JSON has no comments",
         [b'\'', ..] => "; JSON has double quotes only",
         [b'`', b'`', b'`', ..] => "; remove the code fence of Markdown",

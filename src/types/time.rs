@@ -61,11 +61,10 @@ impl Clock {
     }
 
     fn new(source: Source) -> Self {
-        let (offset_ms, steady_offset_ms) = Default::default();
         let clock = Self {
             source,
-            offset_ms,
-            steady_offset_ms,
+            offset_ms: Arc::default(),
+            steady_offset_ms: Arc::default(),
             store_time: watch::Sender::new(None),
         };
         clock.accept_jump();
@@ -147,9 +146,9 @@ impl Clock {
         self.store_time.send_modify(|known| {
             let now = self.read();
             let reported = Period::reported(date_ms, sent, now);
-            let next = match known.filter(|_| !self.has_jumped()) {
-                Some(known) => known.narrowed(reported, now),
-                None => StoreTime::new(reported, now),
+            let next = match *known {
+                Some(known) if !self.has_jumped() => known.narrowed(reported, now),
+                _ => StoreTime::new(reported, now),
             };
             let now_ms = next
                 .corrected(now)

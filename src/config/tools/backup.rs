@@ -304,7 +304,9 @@ impl RestoreArgs {
             (None, _) => Selection::Store,
         };
         let at_ms = self.at.as_deref().and_then(last_ms_of);
-        if let (Some(text), None) = (self.at, at_ms) {
+        if let Some(text) = self.at
+            && at_ms.is_none()
+        {
             checker.problem(format!(
                 "--at is `{text}`; it must be a day such as 2026-11-30, or a time with a zone such as 2026-11-30T12:00:00Z"
             ));

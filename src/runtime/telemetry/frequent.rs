@@ -45,9 +45,10 @@ impl<T> Frequent<T> {
 
     /// Changes the metric.
     pub(crate) fn with(&self, change: impl FnOnce(&T)) {
-        match HAS_RECORDER.load(Ordering::Acquire) {
-            true => change(self.kept.get_or_init(self.find)),
-            false => change(&(self.find)()),
+        if HAS_RECORDER.load(Ordering::Acquire) {
+            change(self.kept.get_or_init(self.find));
+        } else {
+            change(&(self.find)());
         }
     }
 }

@@ -75,8 +75,10 @@ impl Traces {
     pub async fn flush(&self) {
         let provider = self.0.clone();
         // Errors were logged when they occurred.
-        let sent = tokio::task::spawn_blocking(move || drop(provider.force_flush()));
-        drop(tokio::time::timeout(TIMEOUT, sent).await);
+        let sent = tokio::task::spawn_blocking(move || {
+            let _ = provider.force_flush();
+        });
+        let _ = tokio::time::timeout(TIMEOUT, sent).await;
     }
 }
 
@@ -151,7 +153,7 @@ pub fn request(method: &str, route: &str, client: Parent<'_>) -> Span {
     );
     if !span.is_disabled() && client.parent.is_some() {
         // This only fails if the span is in use.
-        drop(span.set_parent(TraceContextPropagator::new().extract(&client)));
+        let _ = span.set_parent(TraceContextPropagator::new().extract(&client));
     }
     span
 }

@@ -145,7 +145,7 @@ impl<D: Document> Put<'_, D> {
                 Ok(Resolved::Conflict(current)) => return Ok(Outcome::Conflict(current)),
                 Ok(Resolved::Unknown(why)) => return Err(self.indefinite(why, last_error)),
                 Ok(Resolved::MayCommit) => {
-                    // The same bytes under the same id: however many of them take effect, they are one commit.
+                    // Each PUT sends the same bytes with the same commit id. However many take effect, they are one commit.
                     resends += 1;
                     if resends > 1 {
                         backoff.pause().await;
@@ -219,13 +219,13 @@ impl<D: Document> Put<'_, D> {
         if current.contains(id) {
             return Resolved::Committed((current.commit_id() == id).then_some(found.etag));
         }
-        let base = self.commit.base.map(|base| (base.doc.header(), &base.etag));
-        if base.is_some_and(|(_, etag)| found.etag == *etag) {
+        if self.commit.base.is_some_and(|base| found.etag == base.etag) {
             return Resolved::MayCommit;
         }
         // The version that the PUT would replace is gone for good, so it cannot succeed any more. But did it?
-        let base_version = base.map_or(0, |(base, _)| base.version);
-        let has_ended = |(base, _): (&DocumentHeader, _)| {
+        let base = self.commit.base.map(|base| base.doc.header());
+        let base_version = base.map_or(0, |base| base.version);
+        let has_ended = |base: &DocumentHeader| {
             base.is_live() && (current.incarnation != base.incarnation || !current.is_live())
         };
         if is_refused {

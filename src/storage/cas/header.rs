@@ -548,7 +548,7 @@ mod tests {
             feed_role: Some(Arc::new(FeedRole::Events { feed, kept_from: 0 })),
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,
-            ..of_incarnation.clone()
+            ..of_incarnation
         };
         let mut live = DocumentHeader::first(Incarnation::fresh(), State::Live);
         live.features = all.clone();

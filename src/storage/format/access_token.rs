@@ -101,12 +101,13 @@ impl IssuedToken {
     pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("access token", why);
         let payload = frame::open(Kind::Token, "access token", bytes)?.payload;
-        let proto = TokenProto::decode(payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto = TokenProto::decode(payload).map_err(|error| damaged(&error.to_string()))?;
         let public_key = proto.public_key.as_ref().try_into().ok();
         let public_key = public_key.ok_or_else(|| damaged("invalid public key"))?;
         Ok(Self {
             token: AccessToken {
-                id: TokenId::try_from(proto.id.as_str()).map_err(|e| damaged(&e.to_string()))?,
+                id: TokenId::try_from(proto.id.as_str())
+                    .map_err(|error| damaged(&error.to_string()))?,
                 expires_at_ns: proto.expires_at_ns,
                 auto_prefix_streams: proto.auto_prefix_streams,
                 scope: Scope {

@@ -22,19 +22,22 @@ impl Amount {
     };
 
     /// The records of a chunk or index page from a sequence number on. The size of a part is an estimate.
-    pub(crate) fn of_ref(r: &Ref, from: u64) -> Self {
+    pub(crate) fn of_ref(object: &Ref, from: u64) -> Self {
         Self {
-            count: r.count,
-            bytes: r.metered_bytes,
+            count: object.count,
+            bytes: object.metered_bytes,
         }
-        .scaled(r.end_seq().saturating_sub(from).min(r.count), r.count)
+        .scaled(
+            object.end_seq().saturating_sub(from).min(object.count),
+            object.count,
+        )
     }
 
     /// The records in the chunks of a stream from a sequence number on, without chunks that have arrived after `until_ms`.
     pub(crate) fn in_chunks(manifest: &Manifest, from: u64, until_ms: u64) -> Self {
         let refs = manifest.levels.iter().rev().flatten();
-        refs.filter(|r| r.first_arrival_ms <= until_ms)
-            .map(|r| Self::of_ref(r, from))
+        refs.filter(|object| object.first_arrival_ms <= until_ms)
+            .map(|object| Self::of_ref(object, from))
             .sum()
     }
 

@@ -58,16 +58,23 @@ impl Arrivals {
     /// Records from a sequence number on.
     fn since(manifest: &Manifest, start: u64) -> Self {
         let refs = manifest.levels.iter().rev().flatten();
-        let refs = refs.map(|r| {
+        let refs = refs.map(|object| {
             (
-                r.count,
-                r.first_arrival_ms,
-                r.last_arrival_ms,
-                r.metered_bytes,
+                object.count,
+                object.first_arrival_ms,
+                object.last_arrival_ms,
+                object.metered_bytes,
             )
         });
         let inline = manifest.tail.0.iter();
-        let inline = inline.map(|of| (of.count, of.arrival_ms, of.arrival_ms, of.metered_bytes));
+        let inline = inline.map(|commit| {
+            (
+                commit.count,
+                commit.arrival_ms,
+                commit.arrival_ms,
+                commit.metered_bytes,
+            )
+        });
         let mut parts = Vec::new();
         let mut before = 0;
         let mut end_seq = manifest.first_held();
@@ -100,10 +107,9 @@ impl Arrivals {
     #[must_use]
     pub fn arrived_before(&self, ms: u64) -> u64 {
         let next = self.parts.partition_point(|part| part.last_ms < ms);
-        match (self.parts.get(next), self.parts.last()) {
-            (Some(part), _) => part.before + part.before(ms),
-            (None, Some(last)) => last.before + last.bytes,
-            (None, None) => 0,
+        match self.parts.get(next) {
+            Some(part) => part.before + part.before(ms),
+            None => self.parts.last().map_or(0, |last| last.before + last.bytes),
         }
     }
 
@@ -126,7 +132,7 @@ pub fn size_known_since_ms(manifest: &Manifest, now_ms: u64) -> u64 {
         .rev()
         .flatten()
         .next()
-        .map(|r| r.first_arrival_ms);
+        .map(|object| object.first_arrival_ms);
     let oldest = oldest.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
     let age_ms = manifest
         .config

@@ -165,23 +165,24 @@ impl Generation {
 pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
     let complete = || all.iter().filter(|generation| generation.is_complete());
     let compared: BTreeSet<_> = complete()
-        .flat_map(|of| of.predecessors().chain(&of.superseded))
+        .flat_map(|generation| generation.predecessors().chain(&generation.superseded))
         .collect();
     let newest = complete().filter(|generation| !compared.contains(&generation.key()));
-    // If a kept one is gone, the one before it may have its records.
-    let or_earlier = |of: &Generation, kept: &String| {
+    // If a kept generation is gone, the one before it may have its records.
+    let or_earlier = |generation: &Generation, kept: &String| {
         complete()
-            .filter(|other| other.scope == of.scope)
+            .filter(|other| other.scope == generation.scope)
             .map(Generation::key)
             .filter(|key| key <= kept)
             .max()
     };
     newest
-        .flat_map(|of| {
-            of.kept
+        .flat_map(|generation| {
+            generation
+                .kept
                 .iter()
-                .filter_map(move |kept| or_earlier(of, kept))
-                .chain([of.key()])
+                .filter_map(move |kept| or_earlier(generation, kept))
+                .chain([generation.key()])
         })
         .collect()
 }
@@ -473,8 +474,9 @@ pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
             "format {version} is newer than this version reads ({VERSION}): update Leat"
         )));
     }
-    let plain = zstd::stream::decode_all(compressed).map_err(|e| damaged(&e.to_string()))?;
-    M::decode(&*plain).map_err(|e| damaged(&e.to_string()))
+    let plain =
+        zstd::stream::decode_all(compressed).map_err(|error| damaged(&error.to_string()))?;
+    M::decode(&*plain).map_err(|error| damaged(&error.to_string()))
 }
 
 /// Like [`decode`], but corrects one flipped bit. A wrong correction would have to pass the decompression, and the checksums of the

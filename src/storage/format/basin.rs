@@ -89,10 +89,17 @@ impl Document for BasinRecord {
             stream_cipher: self.config.stream_cipher.map_or(0, |cipher| cipher as u32),
         };
         // Every version can read a basin that accepts no new streams.
-        let format = frame::format_for(self.config.stream_cipher.filter(|_| self.header.is_live()));
+        let cipher = if self.header.is_live() {
+            self.config.stream_cipher
+        } else {
+            None
+        };
+        let format = frame::format_for(cipher);
         frame::build_for(
             self.header.writer(),
-            (Kind::Basin, self.header.format(format), Place::Main),
+            Kind::Basin,
+            self.header.format(format),
+            Place::Main,
             proto.encoded_len(),
             |out| {
                 proto.encode(out).expect("a growing buffer has room");
@@ -103,7 +110,8 @@ impl Document for BasinRecord {
     fn decode(bytes: &Bytes, name: &BasinName) -> Result<Self, Damaged> {
         let damaged = |why: String| Damaged::new("basin record", why);
         let opened = frame::open(Kind::Basin, "basin record", bytes)?;
-        let proto = BasinProto::decode(opened.payload).map_err(|e| damaged(e.to_string()))?;
+        let proto =
+            BasinProto::decode(opened.payload).map_err(|error| damaged(error.to_string()))?;
         if proto.name != name.as_str() {
             return Err(damaged(format!("it belongs to basin {:?}", proto.name)));
         }
@@ -168,12 +176,14 @@ mod tests {
             any::<Option<bool>>(),
             any::<Option<u64>>(),
         )
-            .prop_map(|(c, r, m, u, d)| StreamConfigLayer {
-                storage_class: c,
-                retention_policy: r,
-                timestamping_mode: m,
-                timestamping_uncapped: u,
-                delete_on_empty_min_age_secs: d,
+            .prop_map(|(class, retention, mode, uncapped, delete_on_empty)| {
+                StreamConfigLayer {
+                    storage_class: class,
+                    retention_policy: retention,
+                    timestamping_mode: mode,
+                    timestamping_uncapped: uncapped,
+                    delete_on_empty_min_age_secs: delete_on_empty,
+                }
             })
     }
 

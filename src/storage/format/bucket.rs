@@ -64,7 +64,9 @@ impl Document for BucketRecord {
         };
         frame::build_for(
             self.header.writer(),
-            (Kind::Bucket, self.header.format(1), Place::Main),
+            Kind::Bucket,
+            self.header.format(1),
+            Place::Main,
             proto.encoded_len(),
             |out| {
                 proto.encode(out).expect("a growing buffer has room");
@@ -75,7 +77,8 @@ impl Document for BucketRecord {
     fn decode(bytes: &Bytes, name: &BucketName) -> Result<Self, Damaged> {
         let damaged = |why: String| Damaged::new("bucket record", why);
         let opened = frame::open(Kind::Bucket, "bucket record", bytes)?;
-        let proto = BucketProto::decode(opened.payload).map_err(|e| damaged(e.to_string()))?;
+        let proto =
+            BucketProto::decode(opened.payload).map_err(|error| damaged(error.to_string()))?;
         if proto.name != name.as_str() {
             return Err(damaged(format!("it belongs to bucket {:?}", proto.name)));
         }

@@ -245,7 +245,8 @@ impl Footer {
         for (commit_first, commit_arrival) in &self.commits {
             encode_varint(commit_first - first, out);
             encode_varint(commit_arrival.saturating_sub(arrival), out);
-            (first, arrival) = (*commit_first, arrival.max(*commit_arrival));
+            first = *commit_first;
+            arrival = arrival.max(*commit_arrival);
         }
     }
 
@@ -338,7 +339,7 @@ impl Footer {
     pub fn blocks_of(&self, records: Range<u64>) -> impl Iterator<Item = (usize, &Block)> {
         let from = self
             .blocks
-            .partition_point(move |b| b.first + b.count <= records.start);
+            .partition_point(move |block| block.first + block.count <= records.start);
         self.blocks
             .iter()
             .enumerate()
@@ -370,7 +371,9 @@ impl Footer {
     /// Number of records.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.blocks.last().map_or(0, |b| b.first + b.count)
+        self.blocks
+            .last()
+            .map_or(0, |block| block.first + block.count)
     }
 }
 
@@ -396,7 +399,7 @@ pub fn decode_block(run: &Bytes, block: &Block) -> Result<Vec<StampedRecord>, Da
 /// time is below the lower bound in the reference.
 pub fn read_records(
     object: &Bytes,
-    r: &Ref,
+    chunk: &Ref,
     incarnation: Incarnation,
     mut each: impl FnMut(u64, StampedRecord),
 ) -> Result<(), Damaged> {
@@ -406,7 +409,7 @@ pub fn read_records(
         footer_at,
         footer_crc,
         ..
-    } = r.target
+    } = chunk.target
     else {
         return Err(damaged("the reference names an index page".to_owned()));
     };
@@ -417,16 +420,16 @@ pub fn read_records(
     };
     let too_short = || damaged("it is shorter than the index says".to_owned());
     let footer = part(footer_at, object.len() as u64).ok_or_else(too_short)?;
-    let footer = Footer::decode(&footer, r.target.written_by(incarnation), footer_crc)?;
-    let wanted = first..first + r.count;
+    let footer = Footer::decode(&footer, chunk.target.written_by(incarnation), footer_crc)?;
+    let wanted = first..first + chunk.count;
     let mut count = 0;
     for (_, block) in footer.blocks_of(wanted.clone()) {
         let bytes = part(block.range().start, block.range().end).ok_or_else(too_short)?;
         for (index, record) in (block.first..).zip(decode_block(&open_block(&bytes)?, block)?) {
             if wanted.contains(&index) {
-                let timestamp = record.timestamp.max(r.timestamp_floor);
+                let timestamp = record.timestamp.max(chunk.timestamp_floor);
                 each(
-                    footer.arrival_ms(index).max(r.first_arrival_ms),
+                    footer.arrival_ms(index).max(chunk.first_arrival_ms),
                     StampedRecord {
                         timestamp,
                         ..record
@@ -436,23 +439,23 @@ pub fn read_records(
             }
         }
     }
-    if count == r.count {
+    if count == chunk.count {
         Ok(())
     } else {
         Err(damaged(format!(
             "it has {count} records instead of {}",
-            r.count
+            chunk.count
         )))
     }
 }
 
 /// Whether an intact chunk has more records than its ref names, such as those of refused batches.
-pub(crate) fn has_unnamed_records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> bool {
+pub(crate) fn has_unnamed_records(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> bool {
     let Target::Chunk {
         footer_at,
         footer_crc,
         ..
-    } = r.target
+    } = chunk.target
     else {
         return false;
     };
@@ -464,10 +467,10 @@ pub(crate) fn has_unnamed_records(object: &Bytes, r: &Ref, incarnation: Incarnat
     };
     Footer::decode(
         &object.slice(at..),
-        r.target.written_by(incarnation),
+        chunk.target.written_by(incarnation),
         footer_crc,
     )
-    .is_ok_and(|footer| footer.count() > r.count)
+    .is_ok_and(|footer| footer.count() > chunk.count)
 }
 
 #[cfg(test)]
@@ -481,8 +484,8 @@ mod tests {
         let mut writer = ChunkWriter::new(incarnation);
         for (arrival, records) in commits {
             writer.begin_commit(*arrival);
-            for r in records {
-                writer.push(r.timestamp, &r.headers, &r.body);
+            for record in records {
+                writer.push(record.timestamp, &record.headers, &record.body);
             }
         }
         writer.finish()
@@ -544,14 +547,23 @@ mod tests {
             (0, 3, 7)
         );
         assert_eq!(
-            footer.blocks_of(1..2).map(|(i, _)| i).collect::<Vec<_>>(),
+            footer
+                .blocks_of(1..2)
+                .map(|(index, _)| index)
+                .collect::<Vec<_>>(),
             [0]
         );
         assert_eq!(
-            footer.blocks_of(1..3).map(|(i, _)| i).collect::<Vec<_>>(),
+            footer
+                .blocks_of(1..3)
+                .map(|(index, _)| index)
+                .collect::<Vec<_>>(),
             [0, 1]
         );
-        let all: Vec<_> = commits.into_iter().flat_map(|(_, r)| r).collect();
+        let all: Vec<_> = commits
+            .into_iter()
+            .flat_map(|(_, records)| records)
+            .collect();
         assert_eq!(read_all(&encoded, incarnation).expect("whole"), all);
     }
 

@@ -37,7 +37,7 @@ impl StreamConfigLayer {
 fn class_from_number(number: u32) -> Result<StorageClass, Damaged> {
     let found = [StorageClass::Standard, StorageClass::Express]
         .into_iter()
-        .find(|c| *c as u32 == number);
+        .find(|class| *class as u32 == number);
     found.ok_or_else(|| {
         Damaged::new(
             "stream configuration",
@@ -48,10 +48,12 @@ fn class_from_number(number: u32) -> Result<StorageClass, Damaged> {
 
 /// Reads the cipher of a stream or basin; 0 is none.
 pub(crate) fn cipher_from_number(number: u32) -> Result<Option<Cipher>, Damaged> {
-    match (number, Cipher::from_number(number)) {
-        (0, _) => Ok(None),
-        (_, Some(cipher)) => Ok(Some(cipher)),
-        (_, None) => Err(Damaged::new(
+    if number == 0 {
+        return Ok(None);
+    }
+    match Cipher::from_number(number) {
+        Some(cipher) => Ok(Some(cipher)),
+        None => Err(Damaged::new(
             "cipher",
             format!("unknown number {number}: update Leat"),
         )),

@@ -60,12 +60,10 @@ impl Draft {
 
     /// The addition, if it is the only change.
     pub(crate) fn addition(&self) -> Option<Addition> {
-        let commit = self
-            .next
-            .tail
-            .0
-            .last()
-            .filter(|_| self.difference == Difference::OneAddition)?;
+        if self.difference != Difference::OneAddition {
+            return None;
+        }
+        let commit = self.next.tail.0.last()?;
         Some(Addition {
             commit: commit.clone(),
             log: self.next.log.clone(),
@@ -74,9 +72,10 @@ impl Draft {
 
     /// Puts the version in the express store. That is a change only the first time.
     pub(crate) fn set_express(&mut self) {
-        match self.next.has_used_express() {
-            true => self.next.place = Place::Express,
-            false => self.edit().set_express(),
+        if self.next.has_used_express() {
+            self.next.place = Place::Express;
+        } else {
+            self.edit().set_express();
         }
     }
 

@@ -138,12 +138,12 @@ impl DueMarker {
     pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("due marker", why);
         let payload = frame::open(Kind::Due, "due marker", bytes)?.payload;
-        let proto = DueProto::decode(payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto = DueProto::decode(payload).map_err(|error| damaged(&error.to_string()))?;
         let incarnation = Incarnation::from_slice(&proto.incarnation)
             .ok_or_else(|| damaged("invalid incarnation"))?;
         if proto.kind == 0 {
-            let name =
-                BasinName::try_from(proto.name.as_str()).map_err(|e| damaged(&e.to_string()))?;
+            let name = BasinName::try_from(proto.name.as_str())
+                .map_err(|error| damaged(&error.to_string()))?;
             return Ok(Self::Basin { name, incarnation });
         }
         if proto.kind == JOURNAL {
@@ -155,7 +155,8 @@ impl DueMarker {
             kind,
             container: Incarnation::from_slice(&proto.container)
                 .ok_or_else(|| damaged("invalid container"))?,
-            name: StreamName::try_from(proto.name.as_str()).map_err(|e| damaged(&e.to_string()))?,
+            name: StreamName::try_from(proto.name.as_str())
+                .map_err(|error| damaged(&error.to_string()))?,
             incarnation,
             is_final: proto.is_final,
         })

@@ -277,7 +277,7 @@ impl SnapshotRefProto {
         Ok(SnapshotRef {
             at: self.at,
             content_type: ContentType::new(&self.content_type)
-                .map_err(|e| damaged(&e.to_string()))?,
+                .map_err(|error| damaged(&error.to_string()))?,
             object: decode_object(&self.object)?,
         })
     }
@@ -339,7 +339,8 @@ impl StreamIdProto {
     fn stream_id(&self) -> Result<StreamId, Damaged> {
         Ok(StreamId {
             bucket: Incarnation::from_slice(&self.bucket).ok_or_else(|| damaged("bucket"))?,
-            name: StreamName::try_from(self.name.as_str()).map_err(|e| damaged(&e.to_string()))?,
+            name: StreamName::try_from(self.name.as_str())
+                .map_err(|error| damaged(&error.to_string()))?,
             incarnation: Incarnation::from_slice(&self.incarnation)
                 .ok_or_else(|| damaged("incarnation"))?,
         })
@@ -415,23 +416,23 @@ impl TryFrom<DurableStateProto> for DurableState {
             (None, Some(ms)) => Lifetime::UntilMs(ms),
             (Some(_), Some(_)) => return Err(damaged("it has two lifetimes")),
         };
-        let page = |p: &ProducerPageProto| {
+        let page = |stored: &ProducerPageProto| {
             Ok::<_, Damaged>(ProducerPage {
-                object: decode_object(&p.object)?,
-                oldest_ms: p.oldest_ms,
+                object: decode_object(&stored.object)?,
+                oldest_ms: stored.oldest_ms,
             })
         };
-        let fork_source = |p: &StreamIdProto| {
+        let fork_source = |stored: &StreamIdProto| {
             Ok::<_, Damaged>(ForkSource {
-                stream: p.stream_id()?,
-                at: p.at,
-                beyond: p.beyond,
+                stream: stored.stream_id()?,
+                at: stored.at,
+                beyond: stored.beyond,
             })
         };
         let writer_seq = (!proto.writer_seq.is_empty()).then(|| WriterSeq::new(&proto.writer_seq));
         Ok(Self {
             content_type: ContentType::new(&proto.content_type)
-                .map_err(|e| damaged(&e.to_string()))?,
+                .map_err(|error| damaged(&error.to_string()))?,
             stage,
             is_closed: proto.is_closed,
             closed_by: proto
@@ -444,7 +445,7 @@ impl TryFrom<DurableStateProto> for DurableState {
             last_used_ms: proto.last_used_ms,
             writer_seq: writer_seq
                 .transpose()
-                .map_err(|e| damaged(&e.to_string()))?,
+                .map_err(|error| damaged(&error.to_string()))?,
             producers: Producers {
                 newest: proto
                     .producers
@@ -494,7 +495,7 @@ mod tests {
             let mut durable = DurableState::new(ContentType::octet_stream(), lifetime, at);
             durable.is_closed = closed;
             durable.closed_by = closed.then(|| producer("p", at));
-            durable.writer_seq = seq.map(|s| WriterSeq::new(s.as_bytes()).expect("valid"));
+            durable.writer_seq = seq.map(|text| WriterSeq::new(text.as_bytes()).expect("valid"));
             prop_assert!(durable.producers.remember(&producer("a", at), 5));
             prop_assert!(durable.add_fork(stream_id("x")));
             durable.fork_source = Some(ForkSource { stream: stream_id("y"), at, beyond: 3 });

@@ -36,14 +36,18 @@ pub(crate) enum Form {
 impl Form {
     pub(crate) fn of(stream: &Manifest) -> Self {
         let has_copies = stream.is_feed()
-            || stream.identity.as_ref().is_some_and(|of| {
-                is_former_feed(&of.name) || of.kind == StreamKind::S2 && of.name == parked_name()
+            || stream.identity.as_ref().is_some_and(|identity| {
+                is_former_feed(&identity.name)
+                    || identity.kind == StreamKind::S2 && identity.name == parked_name()
             });
-        match (stream.cipher, has_copies, &stream.log.durable) {
-            (Some(_), ..) => Self::Encrypted,
-            (None, false, _) => Self::Plain,
-            (None, true, None) => Self::Copies,
-            (None, true, Some(_)) => Self::Messages,
+        if stream.cipher.is_some() {
+            Self::Encrypted
+        } else if !has_copies {
+            Self::Plain
+        } else if stream.log.durable.is_some() {
+            Self::Messages
+        } else {
+            Self::Copies
         }
     }
 
@@ -221,6 +225,6 @@ fn terms(headers: &[Header]) -> impl Iterator<Item = &Header> {
     let kept = headers
         .iter()
         .enumerate()
-        .filter(move |(at, of)| of.name == TAG || firsts.contains(&Some(*at)));
+        .filter(move |(at, header)| header.name == TAG || firsts.contains(&Some(*at)));
     kept.map(|(_, header)| header)
 }

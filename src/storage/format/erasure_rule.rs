@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::erased::{Form, is_placeholder, stands_for_lost_record};
 use crate::storage::format::erasure::{Erasure, Extent, Origin, Part};
-use crate::storage::format::{index::Ref, manifest::Manifest, record::StampedRecord};
+use crate::storage::format::{index::Ref, manifest::Manifest};
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::event::History;
 use crate::types::feed::FeedEvent;
@@ -187,7 +187,8 @@ impl Rule {
 
     /// Whether the query or the positions name a record, or the original of a copy.
     fn is_wanted(&self, form: Form, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
-        // Its position in a stream with the name of the origin. A copy of a copy does not tell that.
+        // The position that the record or its original has in a stream with the name of the origin.
+        // A copy of a copy does not tell that.
         let position = match (&self.copies, event) {
             (None, _) => Some(record.seq_num),
             (Some(_), Some(_)) if self.origin.has_copies => None,
@@ -227,7 +228,7 @@ fn first_arrival_ms(version: &Manifest) -> Option<u64> {
         .rev()
         .flatten()
         .next()
-        .map(|r| r.first_arrival_ms);
+        .map(|object| object.first_arrival_ms);
     in_chunk.or_else(|| version.tail.0.first().map(|commit| commit.arrival_ms))
 }
 
@@ -278,50 +279,38 @@ impl ChunkEraser {
         }
     }
 
-    /// Rewrites a chunk of the incarnation `of`. The new one has only the records that the ref names.
+    /// Rewrites a chunk of this incarnation. The new one has only the records that the ref names.
     pub(crate) fn rewrite(
         &self,
         object: &Bytes,
-        r: &Ref,
-        of: Incarnation,
+        old: &Ref,
+        incarnation: Incarnation,
     ) -> Result<Rewritten, Damaged> {
-        let mut writer = ChunkWriter::new(self.into.0);
-        let mut seq_num = r.base_seq;
+        let (new_incarnation, new_class) = self.into;
+        let mut writer = ChunkWriter::new(new_incarnation);
+        let mut seq_num = old.base_seq;
         let mut erased = 0;
         let mut had_placeholder = false;
         let mut metered_bytes = 0;
-        read_records(
-            object,
-            r,
-            of,
-            |arrival_ms,
-             StampedRecord {
-                 timestamp,
-                 headers,
-                 body,
-             }| {
-                let mut record = SequencedRecord {
-                    seq_num,
-                    timestamp,
-                    headers,
-                    body,
-                };
-                if let Some(left) = self.erase(&record, arrival_ms) {
-                    had_placeholder |= is_placeholder(&record);
-                    (record, erased) = (left, erased + 1);
-                }
-                writer.continue_at(arrival_ms);
-                writer.push(timestamp, &record.headers, &record.body);
-                metered_bytes += self.form.metered_bytes(&record);
-                seq_num += 1;
-            },
-        )?;
+        read_records(object, old, incarnation, |arrival_ms, stamped| {
+            let timestamp = stamped.timestamp;
+            let mut record = stamped.at(seq_num);
+            if let Some(left) = self.erase(&record, arrival_ms) {
+                had_placeholder |= is_placeholder(&record);
+                record = left;
+                erased += 1;
+            }
+            writer.continue_at(arrival_ms);
+            writer.push(timestamp, &record.headers, &record.body);
+            metered_bytes += self.form.metered_bytes(&record);
+            seq_num += 1;
+        })?;
         let encoded = writer.finish();
         let chunk = Ref {
             id: ObjectId::fresh(),
-            target: encoded.target(self.into.1),
+            target: encoded.target(new_class),
             metered_bytes,
-            ..*r
+            ..*old
         };
         Ok(Rewritten {
             chunk,

@@ -59,15 +59,15 @@ impl Removable {
 
     /// Whether all records of a chunk or index page are removable.
     #[must_use]
-    pub fn contains_all(&self, r: &Ref) -> bool {
-        self.contains(r.end_seq(), r.last_arrival_ms)
+    pub fn contains_all(&self, object: &Ref) -> bool {
+        self.contains(object.end_seq(), object.last_arrival_ms)
     }
 
     /// Whether some records of a chunk or index page are removable, but not all.
     #[must_use]
-    pub fn contains_some(&self, r: &Ref) -> bool {
-        !self.contains_all(r)
-            && (r.base_seq < self.below_seq_num || r.first_arrival_ms < self.before_ms)
+    pub fn contains_some(&self, object: &Ref) -> bool {
+        !self.contains_all(object)
+            && (object.base_seq < self.below_seq_num || object.first_arrival_ms < self.before_ms)
     }
 
     /// Whether all records are removable up to `end_seq` (exclusive), the last of which arrived at `last_arrival_ms`.
@@ -231,9 +231,7 @@ fn end_of_usage_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
         .filter(|identity| UsageStream::Minutes.has(identity));
     let end_ms = (manifest.log.last_arrival_ms / HOUR_MS + 1) * HOUR_MS;
     // A commit may take a moment longer than the hour.
-    identity
-        .filter(|_| end_ms + MINUTE_MS > now_ms)
-        .map(|_| end_ms)
+    (identity.is_some() && end_ms + MINUTE_MS > now_ms).then_some(end_ms)
 }
 
 /// Time at which an event index is built for older records, or at which its many merged segments are removed.
@@ -252,7 +250,7 @@ fn event_index_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
 
 /// Whether enough chunks were added since the last visit.
 fn has_chunks_to_merge(manifest: &Manifest) -> bool {
-    let is_new = |r: &&Ref| r.end_seq() > manifest.maintenance.visited_to;
+    let is_new = |object: &&Ref| object.end_seq() > manifest.maintenance.visited_to;
     let mut levels = manifest.levels.iter();
     let chunks = levels
         .next()

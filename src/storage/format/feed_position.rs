@@ -32,7 +32,7 @@ pub(crate) fn end(manifest: &Manifest) -> u64 {
         durable => manifest
             .log
             .next_seq_num
-            .saturating_add(1 + u64::from(durable.is_some_and(|of| of.is_closed))),
+            .saturating_add(1 + u64::from(durable.is_some_and(|durable| durable.is_closed))),
     }
 }
 
@@ -69,8 +69,8 @@ pub(crate) fn last_change_ms(manifest: &Manifest, member: &Membership) -> u64 {
 pub(crate) fn last_arrival_ms(manifest: &Manifest) -> u64 {
     let member = manifest.header.membership();
     member
-        .map_or(manifest.log.last_arrival_ms, |of| {
-            last_change_ms(manifest, of)
+        .map_or(manifest.log.last_arrival_ms, |member| {
+            last_change_ms(manifest, member)
         })
         .max(manifest.created_at_ms)
 }
@@ -105,7 +105,7 @@ pub(crate) fn returning_member(manifest: &Manifest, feed: FeedRef, created_ms: u
         || manifest
             .identity
             .as_ref()
-            .is_some_and(|of| is_former_feed(&of.name));
+            .is_some_and(|identity| is_former_feed(&identity.name));
     let saved = if is_hidden { end(manifest) } else { 0 };
     let first_seq_num = manifest.log.last_trim();
     Membership {

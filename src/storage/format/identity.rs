@@ -64,7 +64,8 @@ impl TryFrom<&IdentityProto> for Identity {
             kind,
             container: Incarnation::from_slice(&proto.container)
                 .ok_or_else(|| damaged("container"))?,
-            name: StreamName::try_from(proto.name.as_str()).map_err(|e| damaged(&e.to_string()))?,
+            name: StreamName::try_from(proto.name.as_str())
+                .map_err(|error| damaged(&error.to_string()))?,
         })
     }
 }

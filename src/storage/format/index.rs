@@ -130,7 +130,7 @@ impl Ref {
             last_timestamp: last.last_timestamp,
             first_arrival_ms: first.first_arrival_ms,
             last_arrival_ms: last.last_arrival_ms,
-            metered_bytes: refs.iter().map(|r| r.metered_bytes).sum(),
+            metered_bytes: refs.iter().map(|object| object.metered_bytes).sum(),
         })
     }
 }
@@ -143,10 +143,10 @@ pub fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
     let mut seq = first.base_seq;
     let mut timestamp = 0;
     let mut arrival = 0;
-    for r in refs {
-        debug_assert_eq!(r.base_seq, seq, "a list of refs is contiguous");
-        out.put_slice(r.id.as_bytes());
-        match r.target {
+    for object in refs {
+        debug_assert_eq!(object.base_seq, seq, "a list of refs is contiguous");
+        out.put_slice(object.id.as_bytes());
+        match object.target {
             Target::Chunk {
                 class,
                 first,
@@ -175,14 +175,22 @@ pub fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
                 encode_varint(u64::from(refs), out);
             }
         }
-        encode_varint(r.count, out);
+        encode_varint(object.count, out);
         // Deltas wrap, so that any order of values survives the round trip.
-        encode_varint(r.timestamp_floor.wrapping_sub(timestamp), out);
-        encode_varint(r.last_timestamp.wrapping_sub(r.timestamp_floor), out);
-        encode_varint(r.first_arrival_ms.wrapping_sub(arrival), out);
-        encode_varint(r.last_arrival_ms.wrapping_sub(r.first_arrival_ms), out);
-        encode_varint(r.metered_bytes, out);
-        (seq, timestamp, arrival) = (r.end_seq(), r.last_timestamp, r.last_arrival_ms);
+        encode_varint(object.timestamp_floor.wrapping_sub(timestamp), out);
+        encode_varint(
+            object.last_timestamp.wrapping_sub(object.timestamp_floor),
+            out,
+        );
+        encode_varint(object.first_arrival_ms.wrapping_sub(arrival), out);
+        encode_varint(
+            object.last_arrival_ms.wrapping_sub(object.first_arrival_ms),
+            out,
+        );
+        encode_varint(object.metered_bytes, out);
+        seq = object.end_seq();
+        timestamp = object.last_timestamp;
+        arrival = object.last_arrival_ms;
     }
 }
 
@@ -211,7 +219,7 @@ pub fn decode_refs(rest: &mut Bytes) -> Result<Vec<Ref>, Damaged> {
         if count == 0 {
             return Err(Damaged::new("refs", "a ref has no records"));
         }
-        let r = Ref {
+        let object = Ref {
             id,
             target,
             base_seq: seq,
@@ -225,8 +233,9 @@ pub fn decode_refs(rest: &mut Bytes) -> Result<Vec<Ref>, Damaged> {
         seq = seq
             .checked_add(count)
             .ok_or_else(|| Damaged::new("refs", "sequence number overflow"))?;
-        (timestamp, arrival) = (last_timestamp, last_arrival_ms);
-        refs.push(r);
+        timestamp = last_timestamp;
+        arrival = last_arrival_ms;
+        refs.push(object);
     }
     Ok(refs)
 }
@@ -245,8 +254,9 @@ fn cut_off() -> Damaged {
 
 fn decode_target(rest: &mut Bytes) -> Result<Target, Damaged> {
     let kind = get_varint(rest)?;
-    let class = DataClass::from_number(kind % CHECKED_KIND).filter(|_| kind < PAGE_KIND);
-    if let Some(class) = class {
+    if kind < PAGE_KIND
+        && let Some(class) = DataClass::from_number(kind % CHECKED_KIND)
+    {
         let writer = match kind & COPIED_KIND {
             0 => None,
             _ => Some(get_id(rest, Incarnation::from_slice)?),
@@ -274,7 +284,8 @@ fn decode_target(rest: &mut Bytes) -> Result<Target, Damaged> {
         .checked_sub(PAGE_KIND)
         .and_then(|level| u8::try_from(level).ok());
     let level = level.ok_or_else(|| Damaged::new("refs", format!("unknown kind {kind}")))?;
-    let refs = u32::try_from(get_varint(rest)?).map_err(|e| Damaged::new("refs", e.to_string()))?;
+    let refs = u32::try_from(get_varint(rest)?)
+        .map_err(|error| Damaged::new("refs", error.to_string()))?;
     Ok(Target::Page { level, refs })
 }
 
@@ -323,9 +334,13 @@ impl Page {
     }
 
     /// Reads the page that `r` names. It is an error if another page of the stream is in its place.
-    pub fn decode_named(bytes: &Bytes, incarnation: Incarnation, r: &Ref) -> Result<Self, Damaged> {
+    pub fn decode_named(
+        bytes: &Bytes,
+        incarnation: Incarnation,
+        named_by: &Ref,
+    ) -> Result<Self, Damaged> {
         let page = Self::decode(bytes, incarnation)?;
-        if Ref::over(r.id, page.level, &page.refs) != Some(*r) {
+        if Ref::over(named_by.id, page.level, &page.refs) != Some(*named_by) {
             return Err(Damaged::new(
                 "index page",
                 "it has other records than its ref says",

@@ -269,7 +269,7 @@ impl TryFrom<PortionProto> for Portion {
                 trim_point: proto.trim_point,
                 pending_trims: proto.pending_trims,
                 fencing_token: FencingToken::new(proto.fencing_token)
-                    .map_err(|e| damaged(&e.to_string()))?,
+                    .map_err(|error| damaged(&error.to_string()))?,
                 durable: proto
                     .durable
                     .map(DurableState::try_from)
@@ -308,7 +308,7 @@ impl Document for Entry {
                 Vec::new(),
                 streams
                     .iter()
-                    .flat_map(|s| s.as_bytes().iter().copied())
+                    .flat_map(|hash| hash.as_bytes().iter().copied())
                     .collect(),
             ),
             Content::End => Default::default(),
@@ -332,7 +332,8 @@ impl Document for Entry {
 
     fn decode(bytes: &Bytes, id: &EntryId) -> Result<Self, Damaged> {
         let opened = frame::open(Kind::JournalEntry, "journal entry", bytes)?;
-        let proto = EntryProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto =
+            EntryProto::decode(opened.payload).map_err(|error| damaged(&error.to_string()))?;
         let header = DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?;
         if (header.incarnation, proto.number) != (id.journal, id.number) {
             return Err(damaged("it belongs to another place"));
@@ -462,7 +463,8 @@ impl Document for Index {
     fn decode(bytes: &Bytes, id: &Incarnation) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("journal index", why);
         let opened = frame::open(Kind::JournalIndex, "journal index", bytes)?;
-        let proto = IndexProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto =
+            IndexProto::decode(opened.payload).map_err(|error| damaged(&error.to_string()))?;
         let header = DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?;
         if header.incarnation != *id {
             return Err(damaged("it belongs to another journal"));

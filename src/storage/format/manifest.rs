@@ -70,7 +70,8 @@ pub struct Attachment {
     pub journal: Incarnation,
     /// Number of the first entry that may have records of the stream which the stored manifest does not have.
     pub from: u64,
-    /// The same for the manifest in memory, to which records from the journal may have been added.
+    /// Number of the first entry that may have records which the manifest in memory does not have. Records from the journal may have
+    /// been added to that manifest.
     pub included: u64,
 }
 
@@ -357,12 +358,12 @@ impl Manifest {
     }
 
     /// Appends a ref to an index level.
-    pub fn push_ref(&mut self, level: usize, r: Ref) {
+    pub fn push_ref(&mut self, level: usize, object: Ref) {
         if self.levels.len() <= level {
             self.levels.resize_with(level + 1, Vec::new);
         }
         if let Some(refs) = self.levels.get_mut(level) {
-            refs.push(r);
+            refs.push(object);
         }
     }
 
@@ -388,13 +389,18 @@ impl Manifest {
             .rev()
             .flatten()
             .next()
-            .map_or_else(|| self.tail_base(), |r| r.base_seq)
+            .map_or_else(|| self.tail_base(), |object| object.base_seq)
     }
 
     /// Metered bytes of all records that chunks and the inline tail still hold.
     #[must_use]
     pub fn metered_bytes(&self) -> u64 {
-        let in_chunks: u64 = self.levels.iter().flatten().map(|r| r.metered_bytes).sum();
+        let in_chunks: u64 = self
+            .levels
+            .iter()
+            .flatten()
+            .map(|object| object.metered_bytes)
+            .sum();
         in_chunks
             + self
                 .tail
@@ -468,11 +474,14 @@ impl Manifest {
             return Err("the inline tail has more records than the stream".to_owned());
         }
         let mut expected = self.first_held();
-        for r in self.levels.iter().rev().flatten() {
-            if r.base_seq != expected {
-                return Err(format!("records are missing before record {}", r.base_seq));
+        for object in self.levels.iter().rev().flatten() {
+            if object.base_seq != expected {
+                return Err(format!(
+                    "records are missing before record {}",
+                    object.base_seq
+                ));
             }
-            expected = r.end_seq();
+            expected = object.end_seq();
         }
         if expected != self.tail_base() {
             return Err("records are missing before the inline tail".to_owned());

@@ -78,7 +78,8 @@ impl Manifest {
     pub fn decode_any(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("manifest", why);
         let opened = frame::open(Kind::Manifest, "manifest", bytes)?;
-        let proto = ManifestProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto =
+            ManifestProto::decode(opened.payload).map_err(|error| damaged(&error.to_string()))?;
         let header = DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?;
         let decode_level = |bytes: &Bytes| decode_refs(&mut bytes.clone());
         let manifest = Self {
@@ -103,7 +104,7 @@ impl Manifest {
                 trim_point: proto.trim_point,
                 pending_trims: proto.pending_trims,
                 fencing_token: FencingToken::new(proto.fencing_token)
-                    .map_err(|e| damaged(&e.to_string()))?,
+                    .map_err(|error| damaged(&error.to_string()))?,
                 durable: proto
                     .durable
                     .map(DurableState::try_from)
@@ -182,16 +183,23 @@ impl Manifest {
         let write = |proto: &ManifestProto, out: &mut BytesMut| {
             proto.encode(out).expect("a growing buffer has room");
         };
-        let format = match self.journal {
-            _ if self.header.origin() != self.header.incarnation => 5,
-            _ if self.place == Place::Express => 4,
-            Some(_) => 3,
+        let format = if self.header.origin() != self.header.incarnation {
+            5
+        } else if self.place == Place::Express {
+            4
+        } else if self.journal.is_some() {
+            3
+        } else if self.header.is_live() {
+            frame::format_for(self.cipher)
+        } else {
             // Every version can read a tombstone.
-            None => frame::format_for(self.cipher.filter(|_| self.header.is_live())),
+            frame::format_for(None)
         };
         frame::build_for(
             self.header.writer(),
-            (Kind::Manifest, self.header.format(format), self.place),
+            Kind::Manifest,
+            self.header.format(format),
+            self.place,
             bytes,
             |out| {
                 write(&before_tail, out);

@@ -10,7 +10,7 @@ use crate::storage::format::record::StampedRecord;
 use crate::storage::format::{chunk::ChunkWriter, index::Ref, manifest::Manifest, salvage::Slot};
 use crate::storage::frame::Damaged;
 use crate::types::id::ObjectId;
-use crate::types::record::{Header, SequencedRecord};
+use crate::types::record::Header;
 
 /// A new chunk with what is left of some records.
 pub(crate) struct Rebuilt {
@@ -56,17 +56,7 @@ pub(crate) fn empty_trim() -> (Vec<Header>, Bytes) {
 
 /// Metered bytes that a record has in this stream.
 pub(crate) fn metered_bytes(stream: &Manifest, record: &StampedRecord) -> u64 {
-    let StampedRecord {
-        timestamp,
-        headers,
-        body,
-    } = record.clone();
-    stream.metered_bytes_of(&SequencedRecord {
-        seq_num: 0,
-        timestamp,
-        headers,
-        body,
-    })
+    stream.metered_bytes_of(&record.clone().at(0))
 }
 
 /// Adds sequence numbers to ascending ranges, and joins adjacent ones.
@@ -90,12 +80,13 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
             add_range(&mut lost, seq_num..seq_num + 1);
             (0, placeholder(stream, 0))
         });
-        let (at_ms, stamp) = match seq_num + 1 == span.end_seq() {
-            true => (span.last_arrival_ms, span.last_timestamp),
-            false => (
+        let (at_ms, stamp) = if seq_num + 1 == span.end_seq() {
+            (span.last_arrival_ms, span.last_timestamp)
+        } else {
+            (
                 at_ms.min(span.last_arrival_ms),
                 record.timestamp.min(span.last_timestamp),
-            ),
+            )
         };
         if seq_num == span.base_seq || at_ms > arrival_ms {
             arrival_ms = arrival_ms.max(at_ms);
@@ -132,7 +123,7 @@ pub(crate) fn move_tail(manifest: &mut Manifest) -> Result<(Ref, Bytes), Damaged
     let timestamp_floor = levels
         .iter()
         .find_map(|refs| refs.last())
-        .map_or(0, |r| r.last_timestamp);
+        .map_or(0, |object| object.last_timestamp);
     let first_arrival_ms = tail.0.first().map_or(0, |first| first.arrival_ms);
     let encoded = writer.finish();
     let chunk = Ref {
@@ -157,12 +148,12 @@ pub(crate) fn replace_objects(
     replaced: &HashMap<ObjectId, Option<Ref>>,
 ) -> usize {
     let mut found = 0;
-    let mut keeps = |r: &mut Ref| {
-        let Some(new) = replaced.get(&r.id) else {
+    let mut keeps = |object: &mut Ref| {
+        let Some(new) = replaced.get(&object.id) else {
             return true;
         };
         found += 1;
-        *r = new.unwrap_or(*r);
+        *object = new.unwrap_or(*object);
         new.is_some()
     };
     manifest

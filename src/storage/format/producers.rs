@@ -163,7 +163,7 @@ impl ProducerProto {
 
     pub(crate) fn known(&self) -> Result<ProducerState, Damaged> {
         let last = Producer::new(&self.id, self.epoch, self.seq);
-        let last = last.map_err(|e| Damaged::new("producer", e.to_string()))?;
+        let last = last.map_err(|error| Damaged::new("producer", error.to_string()))?;
         Ok(ProducerState {
             last,
             at_ms: self.at_ms,
@@ -195,8 +195,8 @@ pub fn encode(producers: &[ProducerState]) -> Bytes {
 
 /// Reads the content of a page.
 pub fn decode(bytes: Bytes) -> Result<Vec<ProducerState>, Damaged> {
-    let page =
-        ProducersProto::decode(bytes).map_err(|e| Damaged::new("producers", e.to_string()))?;
+    let page = ProducersProto::decode(bytes)
+        .map_err(|error| Damaged::new("producers", error.to_string()))?;
     page.producers.iter().map(ProducerProto::known).collect()
 }
 

@@ -24,6 +24,18 @@ pub struct StampedRecord {
     pub body: Bytes,
 }
 
+impl StampedRecord {
+    /// This record at a position of its stream.
+    pub(crate) fn at(self, seq_num: u64) -> SequencedRecord {
+        SequencedRecord {
+            seq_num,
+            timestamp: self.timestamp,
+            headers: self.headers,
+            body: self.body,
+        }
+    }
+}
+
 /// Writes a run.
 #[derive(Debug, Default)]
 pub struct RunWriter {
@@ -67,11 +79,10 @@ impl RunWriter {
     ) -> Result<u64, Damaged> {
         let mut rest = run.clone();
         let first = get_varint(&mut rest)?;
-        let delta = first
-            .checked_sub(self.last_timestamp)
-            .filter(|_| last_timestamp >= first);
-        let delta = delta.ok_or_else(|| Damaged::new("run", "timestamps decrease"))?;
-        encode_varint(delta, &mut self.out);
+        if first < self.last_timestamp || last_timestamp < first {
+            return Err(Damaged::new("run", "timestamps decrease"));
+        }
+        encode_varint(first - self.last_timestamp, &mut self.out);
         self.out.put_slice(&rest);
         self.last_timestamp = last_timestamp;
         self.count += count;
@@ -110,7 +121,7 @@ pub fn encoded_len(record: &Record) -> usize {
     let headers: usize = record
         .headers
         .iter()
-        .map(|h| field(&h.name) + field(&h.value))
+        .map(|header| field(&header.name) + field(&header.value))
         .sum();
     encoded_len_varint(record.headers.len() as u64) + headers + field(&record.body)
 }
@@ -229,7 +240,7 @@ pub(crate) fn take_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Reads a varint.
 pub(crate) fn get_varint(rest: &mut Bytes) -> Result<u64, Damaged> {
-    decode_varint(rest).map_err(|e| Damaged::new("number", e.to_string()))
+    decode_varint(rest).map_err(|error| Damaged::new("number", error.to_string()))
 }
 
 pub(super) fn get_bytes(rest: &mut Bytes) -> Result<Bytes, Damaged> {
@@ -270,8 +281,8 @@ pub(crate) mod tests {
     /// Encodes records as one run.
     pub(crate) fn run_of(records: &[StampedRecord]) -> Bytes {
         let mut writer = RunWriter::default();
-        for r in records {
-            writer.push(r.timestamp, &r.headers, &r.body);
+        for record in records {
+            writer.push(record.timestamp, &record.headers, &record.body);
         }
         writer.finish()
     }
@@ -293,9 +304,9 @@ pub(crate) mod tests {
         #[test]
         fn a_run_round_trips(records in stamped_records(20)) {
             let run = run_of(&records);
-            let timestamps: Vec<_> = records.iter().map(|r| r.timestamp).collect();
-            let plain = |r: &StampedRecord| Record { timestamp: None, headers: r.headers.clone(), body: r.body.clone() };
-            let len: usize = records.iter().map(|r| encoded_len(&plain(r))).sum();
+            let timestamps: Vec<_> = records.iter().map(|record| record.timestamp).collect();
+            let plain = |record: &StampedRecord| Record { timestamp: None, headers: record.headers.clone(), body: record.body.clone() };
+            let len: usize = records.iter().map(|record| encoded_len(&plain(record))).sum();
             prop_assert_eq!(len + timestamps_len(&timestamps), run.len());
             prop_assert_eq!(decode_run(&run, records.len() as u64).expect("whole"), records);
         }

@@ -145,20 +145,20 @@ pub(crate) fn ref_to(
 }
 
 /// One slot for each record that a ref names in a chunk. The bounds of the ref are not applied to their times.
-pub(crate) fn records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Vec<Slot> {
+pub(crate) fn records(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Vec<Slot> {
     let Target::Chunk {
         first,
         footer_at,
         footer_crc,
         ..
-    } = r.target
+    } = chunk.target
     else {
         return Vec::new();
     };
     let all = match find_footer(object) {
         Some((footer, at, crc)) => {
             let named = (
-                r.target.written_by(incarnation),
+                chunk.target.written_by(incarnation),
                 footer_at,
                 footer_crc.unwrap_or(crc),
             );
@@ -171,10 +171,10 @@ pub(crate) fn records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Vec<
         // The latest arrival time lets no record expire early.
         None => without_footer(object)
             .into_iter()
-            .map(|record| Some((r.last_arrival_ms, record)))
+            .map(|record| Some((chunk.last_arrival_ms, record)))
             .collect(),
     };
-    let numbered = (0..first + r.count).zip(all.into_iter().chain(std::iter::repeat(None)));
+    let numbered = (0..first + chunk.count).zip(all.into_iter().chain(std::iter::repeat(None)));
     numbered
         .filter(|(index, _)| *index >= first)
         .map(|(_, slot)| slot)
@@ -222,10 +222,8 @@ fn next_block(rest: &mut Bytes) -> Result<Vec<StampedRecord>, Damaged> {
             get_bytes(rest)?;
         }
         let end = block.len() - rest.len();
-        (crc, count) = (
-            crc32c::crc32c_append(crc, &block.slice(start..end)),
-            count + 1,
-        );
+        crc = crc32c::crc32c_append(crc, &block.slice(start..end));
+        count += 1;
         if rest.starts_with(&crc.to_le_bytes()) {
             rest.advance(CRC_BYTES);
             return decode_run(&block.slice(..end), count);

@@ -116,7 +116,8 @@ impl Entries {
             if !self.hashes.contains(&hash) {
                 return;
             }
-            (last_hash, count) = (hash, if hash == last_hash { count + 1 } else { 1 });
+            count = if hash == last_hash { count + 1 } else { 1 };
+            last_hash = hash;
             if count > LISTED_MAX {
                 self.popular.entry(hash).or_default().insert(offset + shift);
             } else {
@@ -365,8 +366,11 @@ impl Segment {
             let mut rest = self.terms.get(offset..)?;
             loop {
                 hash += take_varint(&mut rest)?;
-                if hash >= wanted {
-                    return take_set(&mut rest).filter(|_| hash == wanted);
+                if hash == wanted {
+                    return take_set(&mut rest);
+                }
+                if hash > wanted {
+                    return None;
                 }
                 skip_positions(&mut rest)?;
             }

@@ -100,7 +100,7 @@ impl SegmentKeys {
 pub(crate) struct SegmentSet {
     index: EventIndex,
     written_ms: BTreeMap<SegmentId, u64>,
-    /// Those that are too large, because an earlier release has not divided them.
+    /// The segments that are too large, because an earlier release has not divided them.
     pub(crate) oversized: BTreeSet<SegmentId>,
 }
 
@@ -145,8 +145,8 @@ impl SegmentSet {
         next.min(range.end)
     }
 
-    /// Those of the `listed` segments that searches among the records in `held` do not need, each with the time since when. Their records are
-    /// gone, or a complete span of a higher level has them.
+    /// The `listed` segments that searches among the records in `held` do not need, each with the time since which it is unused.
+    /// Their records are gone, or a complete span of a higher level has them.
     pub(crate) fn unused(
         &self,
         listed: &[SegmentId],

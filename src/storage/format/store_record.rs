@@ -125,7 +125,8 @@ impl StoreRecord {
     pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("store record", why);
         let opened = frame::open(Kind::Store, "store record", bytes)?;
-        let proto = StoreProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto =
+            StoreProto::decode(opened.payload).map_err(|error| damaged(&error.to_string()))?;
         let id = Incarnation::from_slice(&proto.id).ok_or_else(|| damaged("invalid id"))?;
         let StoreProto {
             created_at_ms,

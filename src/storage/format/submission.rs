@@ -133,7 +133,9 @@ pub fn encode<'a>(
     };
     frame::build_for(
         min_writer,
-        (Kind::Submission, 1, Place::Main),
+        Kind::Submission,
+        1,
+        Place::Main,
         proto.encoded_len(),
         |out| {
             proto.encode(out).expect("a growing buffer has room");
@@ -265,7 +267,7 @@ impl From<&AppendConditions> for ConditionsProto {
             content_type: conditions
                 .content_type
                 .as_ref()
-                .map(|of| of.as_str().to_owned()),
+                .map(|content_type| content_type.as_str().to_owned()),
             malformed: conditions.malformed.clone(),
             producer_id: producer.map(|producer| producer.id().to_owned()),
             producer_epoch: producer.map_or(0, |producer| producer.epoch),

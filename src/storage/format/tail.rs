@@ -71,7 +71,7 @@ impl Tail {
     /// Number of records.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.0.iter().map(|c| c.count).sum()
+        self.0.iter().map(|commit| commit.count).sum()
     }
 
     /// Encoded size.
@@ -83,12 +83,13 @@ impl Tail {
     /// Encoded size of the commits from this index on.
     fn bytes_from(&self, first: usize) -> usize {
         let before = first.checked_sub(1).and_then(|index| self.0.get(index));
-        let (mut arrival, mut timestamp) =
-            before.map_or((0, 0), |of| (of.arrival_ms, of.last_timestamp));
+        let mut arrival = before.map_or(0, |commit| commit.arrival_ms);
+        let mut timestamp = before.map_or(0, |commit| commit.last_timestamp);
         let mut bytes = 0;
         for commit in self.0.iter().skip(first) {
             bytes += commit.bytes_after(arrival, timestamp);
-            (arrival, timestamp) = (commit.arrival_ms, commit.last_timestamp);
+            arrival = commit.arrival_ms;
+            timestamp = commit.last_timestamp;
         }
         bytes
     }
@@ -159,7 +160,8 @@ impl Tail {
             encode_varint(commit.metered_bytes, out);
             encode_varint(commit.run.len() as u64, out);
             out.put_slice(&commit.run);
-            (arrival, timestamp) = (commit.arrival_ms, commit.last_timestamp);
+            arrival = commit.arrival_ms;
+            timestamp = commit.last_timestamp;
         }
     }
 
@@ -220,7 +222,7 @@ mod tests {
             for (step, arrival_ms) in steps.into_iter().zip((0..).map(|n| n * 50)) {
                 let mut tail = tails.last().expect("not empty").clone();
                 match step {
-                    0 => drop(tail.0.drain(..tail.0.len() / 2)),
+                    0 => { tail.0.drain(..tail.0.len() / 2); }
                     1 => tail.detach(),
                     _ => {
                         let run = vec![7; 3].into();

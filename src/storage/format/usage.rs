@@ -257,7 +257,7 @@ impl UsageRecord {
     pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: String| Damaged::new("usage record", why);
         let payload = frame::open(Kind::Usage, "usage record", bytes)?.payload;
-        let proto = UsageProto::decode(payload).map_err(|e| damaged(e.to_string()))?;
+        let proto = UsageProto::decode(payload).map_err(|error| damaged(error.to_string()))?;
         let mut usage = BTreeMap::new();
         for container in proto.containers {
             let incarnation = Incarnation::from_slice(&container.incarnation)
@@ -442,7 +442,7 @@ pub(crate) mod tests {
             let mut limited = by_minute.clone();
             moved.move_late(late);
             prop_assert_eq!(totals(&moved), totals(&by_minute));
-            prop_assert!(moved.0.values().all(|c| c.counted.keys().all(|start| start + 60 > late)));
+            prop_assert!(moved.0.values().all(|container| container.counted.keys().all(|start| start + 60 > late)));
             limited.limit(2);
             prop_assert_eq!(totals(&limited), totals(&by_minute));
             prop_assert!(limited.0.len() <= 3);

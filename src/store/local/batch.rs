@@ -91,7 +91,10 @@ impl Batch {
                 .try_for_each(file::sync_folder)
         };
         // If this fails too, the files stay until an object of that folder is deleted.
-        create().inspect_err(|_| drop(std::fs::remove_dir_all(&path)))?;
+        if let Err(failure) = create() {
+            let _ = std::fs::remove_dir_all(&path);
+            return Err(failure);
+        }
         Ok(Self {
             path,
             parent: parent.to_owned(),
@@ -154,7 +157,7 @@ impl Batch {
         };
         Ok(
             match std::fs::hard_link(self.path.join(name), self.objects.join(name))
-                .map_err(|e| e.kind())
+                .map_err(|error| error.kind())
             {
                 Ok(()) => Written::Created(version),
                 Err(AlreadyExists | NotFound | QuotaExceeded | StorageFull) => Written::Withdrawn,
@@ -178,7 +181,7 @@ impl Batch {
             let Some(opened) = lost()? else { continue };
             let link =
                 |()| std::fs::hard_link(&own, &path).or_else(|_| std::fs::rename(&own, &path));
-            // Its writer may have been killed before the sync.
+            // The writer of the file may have been killed before the sync.
             let linked = unless_absent(opened.sync_all().and_then(link));
             linked.map_err(|source| {
                 Failure::Refused(Box::new(NotRestored {

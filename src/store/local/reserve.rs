@@ -112,7 +112,10 @@ impl Reserve {
             let _ = std::fs::remove_file(path);
         }
         for path in &missing {
-            let created = create(path).inspect_err(|_| drop(std::fs::remove_file(path)));
+            let created = create(path);
+            if created.is_err() {
+                let _ = std::fs::remove_file(path);
+            }
             created.map_err(Failure::refused("reserve space in", path))?;
         }
         Ok(())

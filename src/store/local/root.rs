@@ -85,12 +85,17 @@ impl Root {
                         .iter()
                         .try_for_each(Batch::restore)
                 };
-                restore().or_else(|failure| match failure.is_out_of_space() {
-                    true => self.reserve.spend(restore),
-                    false => Err(failure),
+                restore().or_else(|failure| {
+                    if failure.is_out_of_space() {
+                        self.reserve.spend(restore)
+                    } else {
+                        Err(failure)
+                    }
                 })?;
-                // It may not exist yet.
-                let _ = folder.map(|folder| self.opened.set(folder));
+                // The folder may not exist yet.
+                if let Ok(folder) = folder {
+                    let _ = self.opened.set(folder);
+                }
                 Ok(())
             }
         }
@@ -178,7 +183,7 @@ impl Root {
             // Otherwise the object could be restored.
             Batch::all(&self.folder)?
                 .iter()
-                .filter(|of| of.parent == parent)
+                .filter(|batch| batch.parent == parent)
                 .try_for_each(Batch::remove)?;
         }
         match std::fs::remove_file(&path) {

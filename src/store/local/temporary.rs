@@ -61,10 +61,10 @@ impl TemporaryFiles {
     /// Creates the folder if it is missing. The first call removes the files of processes that have ended.
     fn prepare(&self) -> Result<(), Failure> {
         if !self.folder.is_dir() {
-            let parent_of_new = self.root.parent().filter(|_| !self.root.exists());
+            let is_new = !self.root.exists();
             std::fs::create_dir_all(&self.folder)
                 .map_err(Failure::refused("create", &self.folder))?;
-            if let Some(parent) = parent_of_new {
+            if is_new && let Some(parent) = self.root.parent() {
                 file::sync_folder(parent).map_err(Failure::refused("sync", parent))?;
             }
         }

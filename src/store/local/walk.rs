@@ -59,7 +59,7 @@ impl Lister {
     ) -> io::Result<()> {
         let entries = match self.entries(root, begin) {
             Ok(entries) => entries,
-            // It does not exist, or was removed meanwhile.
+            // The folder does not exist, or was removed meanwhile.
             Err(absent) if means_absent(&absent) => return Ok(()),
             Err(failed) => return Err(failed),
         };

@@ -62,17 +62,20 @@ impl ErasuresReport {
             mut erasures,
             damaged,
         } = StoredErasure::list(store, prefix).await?;
-        erasures.retain(|of| {
+        erasures.retain(|stored| {
             stream.is_none_or(|name| {
-                of.doc
+                stored
+                    .doc
                     .parts
                     .iter()
                     .any(|part| part.identity().name == *name)
             })
         });
-        erasures.sort_by_key(|of| of.doc.started_ms);
-        let pending = erasures.iter().filter(|of| of.doc.stage() != Stage::Clean);
-        let pending: Vec<_> = pending.map(|of| Pending::from(&of.doc)).collect();
+        erasures.sort_by_key(|stored| stored.doc.started_ms);
+        let pending = erasures
+            .iter()
+            .filter(|stored| stored.doc.stage() != Stage::Clean);
+        let pending: Vec<_> = pending.map(|stored| Pending::from(&stored.doc)).collect();
         Ok((erasures.len() + damaged.len() > 0).then(|| Self {
             clean: erasures.len() - pending.len(),
             pending,

@@ -242,7 +242,7 @@ impl StreamReport {
             last_append_at: (log.next_seq_num > 0).then(|| rfc3339(log.last_arrival_ms)),
             first_seq_num: log.last_trim(),
             next_seq_num: log.next_seq_num,
-            metered_bytes: refs().map(|r| r.metered_bytes).sum::<u64>() + inline_bytes,
+            metered_bytes: refs().map(|object| object.metered_bytes).sum::<u64>() + inline_bytes,
             storage_class: manifest.config.storage_class.as_str(),
             retention_secs: manifest.config.retention_policy.age_secs(),
             cipher: manifest.cipher,
@@ -258,26 +258,30 @@ impl StreamReport {
                 .maintenance
                 .copy
                 .map(|copy| (copy.from, copy.to.saturating_sub(1))),
-            next_sweep_at: key::due_at_ms(&manifest.due)
-                .filter(|_| manifest.has_marker())
-                .map(rfc3339),
-            objects: refs().map(|r| ObjectReport::new(manifest, r)).collect(),
+            next_sweep_at: if manifest.has_marker() {
+                key::due_at_ms(&manifest.due).map(rfc3339)
+            } else {
+                None
+            },
+            objects: refs()
+                .map(|object| ObjectReport::new(manifest, object))
+                .collect(),
         }
     }
 }
 
 impl ObjectReport {
-    fn new(manifest: &Manifest, r: &Ref) -> Self {
+    fn new(manifest: &Manifest, object: &Ref) -> Self {
         Self {
-            kind: match r.target {
+            kind: match object.target {
                 Target::Chunk { .. } => "chunk",
                 Target::Page { .. } => "page",
             },
-            first_seq_num: r.base_seq,
-            records: r.count,
-            metered_bytes: r.metered_bytes,
-            last_append_at: rfc3339(r.last_arrival_ms),
-            key: r.key(&manifest.hash, manifest.header.incarnation),
+            first_seq_num: object.base_seq,
+            records: object.count,
+            metered_bytes: object.metered_bytes,
+            last_append_at: rfc3339(object.last_arrival_ms),
+            key: object.key(&manifest.hash, manifest.header.incarnation),
         }
     }
 }
@@ -330,11 +334,21 @@ impl StoreReport {
             if !containers.is_empty() {
                 let of_kind = settings
                     .iter()
-                    .filter(|of| of.kind.eq_ignore_ascii_case(kind));
-                let by_name: HashMap<_, _> = of_kind.map(|of| (&of.name, of)).collect();
-                let row = |c: &ContainerSummary| {
-                    let mut row = vec![c.name.clone(), c.state.to_owned(), c.created_at.clone()];
-                    row.extend(by_name.get(&c.name).into_iter().flat_map(|of| of.cells()));
+                    .filter(|settings| settings.kind.eq_ignore_ascii_case(kind));
+                let by_name: HashMap<_, _> =
+                    of_kind.map(|settings| (&settings.name, settings)).collect();
+                let row = |container: &ContainerSummary| {
+                    let mut row = vec![
+                        container.name.clone(),
+                        container.state.to_owned(),
+                        container.created_at.clone(),
+                    ];
+                    row.extend(
+                        by_name
+                            .get(&container.name)
+                            .into_iter()
+                            .flat_map(|settings| settings.cells()),
+                    );
                     row
                 };
                 let mut header = vec![kind, "STATE", "CREATED"];
@@ -457,8 +471,8 @@ impl StreamReport {
             self.last_append_at.as_deref().unwrap_or("never"),
         )?;
         let records = self.next_seq_num.saturating_sub(self.first_seq_num);
-        match self.next_seq_num.checked_sub(1).filter(|_| records > 0) {
-            Some(last) => {
+        match self.next_seq_num.checked_sub(1) {
+            Some(last) if records > 0 => {
                 let first = self.first_seq_num;
                 write_property(
                     f,
@@ -466,7 +480,7 @@ impl StreamReport {
                     format_args!("{records}, sequence numbers {first} to {last}"),
                 )?;
             }
-            None => write_property(
+            _ => write_property(
                 f,
                 "records",
                 format_args!("none, the next is {}", self.next_seq_num),

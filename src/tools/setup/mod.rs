@@ -151,7 +151,7 @@ impl Setup {
     pub fn express_store(&mut self, known: Result<(), StartupError>) -> io::Result<()> {
         match known {
             Ok(()) => Ok(()),
-            // It is there to replace a lost one.
+            // Another express store may be there to replace a lost one.
             Err(error @ StartupError::OtherExpressStore(_)) => self.report.step(
                 "express store",
                 Outcome::Skipped,

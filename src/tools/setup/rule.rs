@@ -148,18 +148,18 @@ impl Rule {
         let expiration = self
             .0
             .expiration()
-            .filter(|it| it.date.is_some() || it.days > Some(0));
-        let deletion = expiration.map(|it| Loss {
+            .filter(|expiration| expiration.date.is_some() || expiration.days > Some(0));
+        let deletion = expiration.map(|expiration| Loss {
             verb: "deletes",
-            days: it.days,
+            days: expiration.days,
         });
         let transitions = self.0.transitions().iter();
-        let to_archives =
-            transitions.filter(|it| matches!(it.storage_class, Some(Glacier | DeepArchive)));
+        let to_archives = transitions
+            .filter(|transition| matches!(transition.storage_class, Some(Glacier | DeepArchive)));
         let losses = to_archives
-            .map(|it| Loss {
+            .map(|transition| Loss {
                 verb: "archives",
-                days: it.days,
+                days: transition.days,
             })
             .chain(deletion);
         losses.min_by_key(|loss| loss.days)
@@ -170,7 +170,7 @@ impl Rule {
         let removes_markers = |rule: &Self| {
             rule.0
                 .expiration()
-                .and_then(|it| it.expired_object_delete_marker)
+                .and_then(|expiration| expiration.expired_object_delete_marker)
                 == Some(true)
         };
         self.0.status == wanted.0.status

@@ -269,13 +269,13 @@ impl<'a> Export<'a> {
     /// Former feeds and parked events are streams. In one order with the others, they would repeat their records, too.
     fn is_feed(&self, found: &Found) -> bool {
         let Found::Stream(FoundStream {
-            version: Ok(Some(of)),
+            version: Ok(Some(version)),
             ..
         }) = found
         else {
             return false;
         };
-        of.doc.is_feed() || self.config.is_ordered && Form::of(&of.doc).has_copies()
+        version.doc.is_feed() || self.config.is_ordered && Form::of(&version.doc).has_copies()
     }
 
     /// Exports one stream, and then its new records until `stop` completes. The output ends with a whole line.
@@ -342,7 +342,7 @@ impl<'a> Export<'a> {
             }
             let (first, mut records) = match event {
                 ReadEvent::Batch(batch) => (
-                    batch.records.first().map_or(next, |of| of.seq_num),
+                    batch.records.first().map_or(next, |record| record.seq_num),
                     batch.records,
                 ),
                 ReadEvent::Heartbeat(_) => (session.reader().next_seq_num(), Vec::new()),
@@ -353,8 +353,9 @@ impl<'a> Export<'a> {
             next += records.len() as u64;
             if let Some(query) = query {
                 let source = manifest.source();
-                records.retain(|of| {
-                    Header::terms(&of.headers, source).is_some_and(|terms| query.matches(&terms))
+                records.retain(|record| {
+                    Header::terms(&record.headers, source)
+                        .is_some_and(|terms| query.matches(&terms))
                 });
             }
             lines.write(manifest, &mut records, &[])?;
@@ -439,7 +440,7 @@ impl Listed {
         let begun = async {
             let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
             let store = &**service.engine().store();
-            let current = version.as_ref().map(|of| &of.doc);
+            let current = version.as_ref().map(|version| &version.doc);
             let found = LostStream::find_among(store, &identity, &entries, current).await;
             lost = found.map_err(service::Error::from)?;
             begin(service, &identity, version, key, query).await
@@ -484,7 +485,8 @@ async fn begin(
             )?);
             let records = session.first_batch().await?.records;
             // Streams that wait for their turn must not use up the memory budget of the current one.
-            drop(session.take_held());
+            let held = session.take_held();
+            drop(held);
             (records, Rest::All(session))
         }
     };

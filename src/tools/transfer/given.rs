@@ -217,7 +217,9 @@ impl Given<'_> {
             .collect::<Result<_, _>>()?;
         event.id = self.id.map(|id| value::name("id", id)).transpose()?;
         for (name, raw) in self.metadata.take().into_iter().flatten() {
-            if let Some(raw) = raw.filter(|_| marks().all(|mark| mark != name)) {
+            if let Some(raw) = raw
+                && marks().all(|mark| mark != name)
+            {
                 event = event.with_metadata(name, value::text("metadata", raw)?);
             }
         }

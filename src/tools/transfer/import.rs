@@ -343,12 +343,11 @@ impl Import<'_> {
             );
         }
         let summary = self.summary.lock();
-        match self.config.scope.stream.is_some() && summary.imported + summary.present == 0 {
-            true => format!("; to add all lines after its end, use --start-at {tail}"),
-            false => {
-                "; other lines may be stored already, so import only the rest of this stream with --start-at"
+        if self.config.scope.stream.is_some() && summary.imported + summary.present == 0 {
+            format!("; to add all lines after its end, use --start-at {tail}")
+        } else {
+            "; other lines may be stored already, so import only the rest of this stream with --start-at"
                     .to_owned()
-            }
         }
     }
 

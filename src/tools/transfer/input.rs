@@ -116,7 +116,8 @@ impl<'a> Input<'a> {
             return Ok(None);
         }
         let mut line = Line::parse(json, self.config.time_unit_ns)?;
-        if let Some(seq_num) = line.seq_num.filter(|_| self.config.start_at.is_some())
+        if self.config.start_at.is_some()
+            && let Some(seq_num) = line.seq_num
             && let Some(last) = self.replaced.insert(line.stream.clone(), seq_num)
             && last.checked_add(1) != Some(seq_num)
         {
@@ -179,7 +180,7 @@ impl<'a> Input<'a> {
             stream_tag,
             ..
         } = self.config;
-        let own = seq_num.filter(|_| start_at.is_none());
+        let own = if start_at.is_none() { seq_num } else { None };
         let (is_numbered, first_stream) = self
             .first
             .get_or_insert_with(|| (own.is_some(), stream.clone()));

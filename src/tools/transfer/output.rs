@@ -28,7 +28,7 @@ struct Paths {
 impl Output {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let earlier = unless_missing(path.metadata())?;
-        if earlier.as_ref().is_some_and(|it| !it.is_file())
+        if earlier.as_ref().is_some_and(|metadata| !metadata.is_file())
             || path.as_os_str().as_encoded_bytes().ends_with(b"/")
             || OPEN_FILES.iter().any(|open| path.starts_with(open))
         {
@@ -77,7 +77,7 @@ impl Output {
             return Ok(());
         };
         sync(&self.file)?;
-        if unless_missing(partial.metadata())?.map(|it| it.ino())
+        if unless_missing(partial.metadata())?.map(|metadata| metadata.ino())
             != Some(self.file.metadata()?.ino())
         {
             let why = format!(

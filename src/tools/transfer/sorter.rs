@@ -26,7 +26,9 @@ impl Sorter {
         let start = self.pieces.last().map_or(0, |(_, last)| last.end);
         let end = start + line.len() as u64;
         match self.pieces.last_mut() {
-            Some(((last_ms, of), last)) if *of == stream && *last_ms >= at_ms => last.end = end,
+            Some(((last_ms, last_stream), last)) if *last_stream == stream && *last_ms >= at_ms => {
+                last.end = end;
+            }
             _ => self.pieces.push(((at_ms, stream), start..end)),
         }
         self.file.write_all(line).map_err(|error| explain(&error))

@@ -43,7 +43,8 @@ pub(crate) struct Summary {
 impl Summary {
     pub(super) fn note(&mut self, note: Note, line: u64) {
         let (lines, first) = self.notes.entry(note).or_insert((0, line));
-        (*lines, *first) = (*lines + 1, line.min(*first));
+        *lines += 1;
+        *first = line.min(*first);
     }
 }
 

@@ -13,10 +13,11 @@ const EXACT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
 
 /// The content of a string, or any other value as it is written.
 pub(super) fn text(field: &str, raw: &RawValue) -> Result<String, Invalid> {
-    match raw.get().starts_with('"') {
-        true => serde_json::from_str(raw.get())
-            .map_err(|_surrogate| Invalid(format!("`{field}` contains half of a surrogate pair"))),
-        false => Ok(raw.get().to_owned()),
+    if raw.get().starts_with('"') {
+        serde_json::from_str(raw.get())
+            .map_err(|_surrogate| Invalid(format!("`{field}` contains half of a surrogate pair")))
+    } else {
+        Ok(raw.get().to_owned())
     }
 }
 

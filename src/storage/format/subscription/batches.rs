@@ -12,7 +12,7 @@ pub(crate) const PARKED_MAX: usize = 1_000;
 /// What a failure says about its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// It is too large.
+    /// The batch is too large.
     Size,
     /// The receiver has got it, so one of its events may be the cause.
     Content,
@@ -132,8 +132,9 @@ impl Batches {
                 .map(|limit| limit + limit.div_ceil(8))
                 .filter(|limit| *limit < BATCH_RECORDS_MAX as u64);
         }
-        (self.suspects, self.failed, self.parked_in_a_row) =
-            (self.suspects.saturating_sub(events), None, 0);
+        self.suspects = self.suspects.saturating_sub(events);
+        self.failed = None;
+        self.parked_in_a_row = 0;
     }
 
     /// Records a failure. Yields how often this batch was refused.
@@ -145,7 +146,10 @@ impl Batches {
         match cause {
             Cause::Outage => {}
             _ if is_known_size || batch.events <= 1 => self.limit = None,
-            _ => (self.limit, self.taken) = (Some(batch.events.div_ceil(2)), 0),
+            _ => {
+                self.limit = Some(batch.events.div_ceil(2));
+                self.taken = 0;
+            }
         }
         if matches!(cause, Cause::Content | Cause::Unclear)
             || cause == Cause::Size && batch.events == 1
@@ -173,7 +177,8 @@ impl Batches {
     }
 
     pub(crate) fn end_search(&mut self) {
-        (self.suspects, self.failed) = (0, None);
+        self.suspects = 0;
+        self.failed = None;
     }
 
     /// The event that has failed on its own, unless the receiver may just be unavailable.

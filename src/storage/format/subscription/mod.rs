@@ -241,13 +241,13 @@ impl Subscription {
     pub(crate) fn decode_any(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new(WHAT, why);
         let opened = frame::open_as(KIND, WHAT, bytes)?;
-        let proto =
-            SubscriptionProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto = SubscriptionProto::decode(opened.payload)
+            .map_err(|error| damaged(&error.to_string()))?;
         Ok(Self {
             header: DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?,
             container: parse_container(&proto.container)
                 .ok_or_else(|| damaged("invalid basin or bucket"))?,
-            name: SubscriptionName::try_from(&*proto.name).map_err(|e| damaged(&e.0))?,
+            name: SubscriptionName::try_from(&*proto.name).map_err(|error| damaged(&error.0))?,
             feed: Incarnation::from_slice(&proto.feed).ok_or_else(|| damaged("invalid feed"))?,
             stream: StreamHash::from_slice(&proto.stream),
             created_at_ms: proto.created_at_ms,

@@ -276,9 +276,10 @@ impl Progress {
         {
             self.start_wake(now_ms);
         }
-        self.wake
-            .iter_mut()
-            .for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, false));
+        if let Some(wake) = &mut self.wake {
+            wake.due_ms = due_ms;
+            wake.has_failed = false;
+        }
     }
 
     /// Records that an attempt has failed, and schedules the next.
@@ -293,16 +294,19 @@ impl Progress {
 
     /// Schedules the attempt after a failed one.
     pub(crate) fn retry_at(&mut self, due_ms: u64) {
-        self.wake
-            .iter_mut()
-            .for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, true));
+        if let Some(wake) = &mut self.wake {
+            wake.due_ms = due_ms;
+            wake.has_failed = true;
+        }
     }
 
     /// Records that the wake has arrived.
     pub(crate) fn enter(&mut self, phase: Phase, due_ms: u64) {
         self.failures = 0;
         if let Some(wake) = &mut self.wake {
-            (wake.phase, wake.due_ms, wake.has_failed) = (phase.into(), due_ms, false);
+            wake.phase = phase.into();
+            wake.due_ms = due_ms;
+            wake.has_failed = false;
         }
     }
 
@@ -325,7 +329,9 @@ impl Progress {
 
     /// Acknowledges the messages of a stream before an offset, if the wake lists it.
     pub(crate) fn acknowledge(&mut self, stream: &str, offset: u64) {
-        if let (Some(wake), Some(link)) = (&self.wake, self.links.get_mut(stream)) {
+        if let Some(wake) = &self.wake
+            && let Some(link) = self.links.get_mut(stream)
+        {
             link.acknowledge(offset, wake.woken_ms);
         }
     }
@@ -340,6 +346,7 @@ impl Progress {
     }
 
     pub(crate) fn end_wake(&mut self) {
-        (self.wake, self.failures) = (None, 0);
+        self.wake = None;
+        self.failures = 0;
     }
 }

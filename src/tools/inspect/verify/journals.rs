@@ -52,7 +52,7 @@ pub(super) async fn check_all(
             Err(error) => done.report((None, None), Damage::Unchecked, [describe(&error)]),
         }
     }
-    // They may have been created meanwhile.
+    // The unknown streams may have been created meanwhile.
     let load = move |hash| async move { (hash, store.get(&key::manifest(&hash)).await) };
     let mut loads = stream::iter(unknown)
         .map(load)
@@ -112,9 +112,9 @@ impl Journals {
     ) -> Result<Option<String>, Error> {
         let cell = self.0.lock().entry(at.journal).or_default().clone();
         let check = move || async move {
-            survey(store, at.journal).await.map(|of| Checked {
-                first_lost: of.lost.first().map(|lost| lost.start),
-                end: of.end,
+            survey(store, at.journal).await.map(|survey| Checked {
+                first_lost: survey.lost.first().map(|lost| lost.start),
+                end: survey.end,
             })
         };
         let Checked { first_lost, end } = cell.get_or_try_init(check).await?;

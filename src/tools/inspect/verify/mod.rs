@@ -144,7 +144,10 @@ impl Run {
         // Otherwise a manifest without a known entry may be that of any stream.
         let has_read_catalogs = self.done.findings.iter().all(|finding| {
             matches!(finding.damage, Damage::UnlistedBasin(..))
-                || finding.problems.iter().all(|of| of.stream.is_some())
+                || finding
+                    .problems
+                    .iter()
+                    .all(|problem| problem.stream.is_some())
         });
         for stream in UsageStream::ALL {
             let identity = stream.identity();
@@ -155,7 +158,7 @@ impl Run {
                 entries: Vec::new(),
                 version,
             };
-            // They do not count as streams of the store.
+            // Usage streams do not count as streams of the store.
             let checked = StreamCheck::run(shared.clone(), None, None, found).await;
             self.done.add(Verification {
                 streams: 0,
@@ -252,7 +255,7 @@ impl Run {
         let check = |found: Found| match found {
             Found::Stream(found) => {
                 manifests.push(&key::manifest(&found.identity.hash()));
-                let is_absent = matches!(&found.version, Ok(of) if of.iter().all(|of| !of.doc.header.is_live()));
+                let is_absent = matches!(&found.version, Ok(version) if version.as_ref().is_none_or(|version| !version.doc.header.is_live()));
                 if is_absent && found.entries.is_empty() {
                     return std::future::ready(Err(Error::StreamNotFound(
                         name.clone(),

@@ -57,22 +57,25 @@ impl<'a> ObjectCheck<'a> {
         let mut previous: Option<Ref> = None;
         while !open.is_empty() {
             let mut chunks = Vec::new();
-            while let Some(r) = open.pop_if(|r| matches!(r.target, Target::Chunk { .. })) {
-                let is_later = |of: Ref| {
-                    of.last_timestamp > r.last_timestamp || of.last_arrival_ms > r.first_arrival_ms
+            while let Some(chunk) =
+                open.pop_if(|chunk| matches!(chunk.target, Target::Chunk { .. }))
+            {
+                let is_later = |previous: Ref| {
+                    previous.last_timestamp > chunk.last_timestamp
+                        || previous.last_arrival_ms > chunk.first_arrival_ms
                 };
-                if previous.replace(r).is_some_and(is_later) {
+                if previous.replace(chunk).is_some_and(is_later) {
                     read.inconsistent
-                        .push(format!("times decrease at record {}", r.base_seq));
+                        .push(format!("times decrease at record {}", chunk.base_seq));
                 }
-                chunks.push(r);
+                chunks.push(chunk);
             }
             self.read_chunks(manifest, chunks, &mut read).await?;
-            let Some(r) = open.pop() else { break };
+            let Some(page) = open.pop() else { break };
             read.objects += 1;
-            match read_object(self.shared, manifest, r).await? {
+            match read_object(self.shared, manifest, page).await? {
                 Ok(refs) => open.extend(refs.into_iter().rev()),
-                Err(problem) => read.damaged.push((r.id, problem)),
+                Err(problem) => read.damaged.push((page.id, problem)),
             }
         }
         let side_objects = manifest
@@ -95,27 +98,27 @@ impl<'a> ObjectCheck<'a> {
         read: &mut Read,
     ) -> store::Result<()> {
         read.objects += chunks.len() as u64;
-        read.records += chunks.iter().map(|r| r.count).sum::<u64>();
+        read.records += chunks.iter().map(|chunk| chunk.count).sum::<u64>();
         let unread: Vec<_> = chunks
             .into_iter()
-            .filter(|r| !self.intact.contains(&r.id))
+            .filter(|chunk| !self.intact.contains(&chunk.id))
             .collect();
         let shared = self.shared;
-        let check = move |r| async move {
-            read_object(shared, manifest, r)
+        let check = move |chunk| async move {
+            read_object(shared, manifest, chunk)
                 .await
-                .map(|found| (r, found))
+                .map(|found| (chunk, found))
         };
         let mut checks = stream::iter(unread)
             .map(check)
             .buffered(CHUNKS_AT_ONCE)
             .boxed();
-        while let Some((r, found)) = checks.try_next().await? {
+        while let Some((chunk, found)) = checks.try_next().await? {
             if let Err(problem) = found {
-                read.records -= r.count;
-                read.damaged.push((r.id, problem));
+                read.records -= chunk.count;
+                read.damaged.push((chunk.id, problem));
             } else {
-                self.intact.insert(r.id);
+                self.intact.insert(chunk.id);
             }
         }
         Ok(())
@@ -126,48 +129,50 @@ impl<'a> ObjectCheck<'a> {
 async fn read_object(
     shared: &Shared,
     manifest: &Manifest,
-    r: Ref,
+    named_by: Ref,
 ) -> store::Result<Result<Vec<Ref>, String>> {
-    let bytes = u32::try_from(r.chunk_bytes())
+    let bytes = u32::try_from(named_by.chunk_bytes())
         .unwrap_or(u32::MAX)
         .clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let _memory = shared.memory.acquire_many(bytes).await;
     let incarnation = manifest.header.incarnation;
-    let key = r.key(&manifest.hash, incarnation);
+    let key = named_by.key(&manifest.hash, incarnation);
     let Some(object) = shared.store().get(&key).await? else {
         return Ok(Err(format!("object `{key}` is missing")));
     };
     shared.progress.add_bytes(object.bytes.len() as u64);
-    let refs = match r.target {
-        Target::Chunk { .. } => check_chunk(&object.bytes, &r, incarnation).map(|()| Vec::new()),
-        Target::Page { .. } => Page::decode_named(&object.bytes, incarnation, &r)
+    let refs = match named_by.target {
+        Target::Chunk { .. } => {
+            check_chunk(&object.bytes, &named_by, incarnation).map(|()| Vec::new())
+        }
+        Target::Page { .. } => Page::decode_named(&object.bytes, incarnation, &named_by)
             .map(|page| page.refs)
-            .map_err(|e| e.to_string()),
+            .map_err(|error| error.to_string()),
     };
     Ok(refs.map_err(|why| format!("object `{key}`: {why}")))
 }
 
-fn check_chunk(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Result<(), String> {
-    if object.len() as u64 != r.chunk_bytes() {
+fn check_chunk(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Result<(), String> {
+    if object.len() as u64 != chunk.chunk_bytes() {
         return Err(format!(
             "it has {} bytes instead of {}",
             object.len(),
-            r.chunk_bytes()
+            chunk.chunk_bytes()
         ));
     }
-    let mut last = r.timestamp_floor;
+    let mut last = chunk.timestamp_floor;
     let mut is_sorted = true;
-    let read = read_records(object, r, incarnation, |_, record| {
+    let read = read_records(object, chunk, incarnation, |_, record| {
         is_sorted &= record.timestamp >= last;
         last = record.timestamp;
     });
     match read {
         Err(damaged) => Err(damaged.to_string()),
         Ok(()) if !is_sorted => Err("timestamps decrease".to_owned()),
-        Ok(()) if last == r.last_timestamp => Ok(()),
+        Ok(()) if last == chunk.last_timestamp => Ok(()),
         Ok(()) => Err(format!(
             "it ends with timestamp {last} instead of {}",
-            r.last_timestamp
+            chunk.last_timestamp
         )),
     }
 }

@@ -119,7 +119,8 @@ impl StreamCheck<'_> {
             }
         }
         let Some(live) = live else {
-            if let (Some(entry), true) = (entries.last(), self.done.problems.is_empty())
+            if let Some(entry) = entries.last()
+                && self.done.problems.is_empty()
                 && self.stays_without_stream(entry).await?
             {
                 let message = "the stream is listed but does not exist; unless a restore completes it, a later sweep removes it from the list";
@@ -131,7 +132,9 @@ impl StreamCheck<'_> {
             return Ok(());
         };
         let has_entry = self.container.is_none()
-            || entries.iter().any(|of| Some(of.incarnation) == incarnation);
+            || entries
+                .iter()
+                .any(|entry| Some(entry.incarnation) == incarnation);
         if !has_entry && is_unlisted(store, identity, live.doc.header.incarnation).await? {
             self.report(
                 Damage::UnlistedStream(identity.clone()),
@@ -164,8 +167,8 @@ impl StreamCheck<'_> {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             let header = load::<Manifest>(self.shared.store(), self.identity)
                 .await?
-                .map(|of| of.doc.header);
-            if header.as_ref().is_some_and(|of| of.is_live())
+                .map(|version| version.doc.header);
+            if header.as_ref().is_some_and(|header| header.is_live())
                 || self.shared.store().get(&key).await?.is_none()
             {
                 return Ok(false);
@@ -177,7 +180,7 @@ impl StreamCheck<'_> {
                 .now_ms()
                 .saturating_sub(entry.created_at_ms);
             if age_ms > CREATION_MS_MAX
-                && header.is_none_or(|of| of.incarnation != entry.incarnation)
+                && header.is_none_or(|header| header.incarnation != entry.incarnation)
             {
                 break;
             }
@@ -195,7 +198,8 @@ impl StreamCheck<'_> {
         let mut objects = ObjectCheck::new(self.shared);
         for _ in 0..VERSIONS_MAX {
             if let Some(read) = objects.read(&version.doc).await? {
-                (self.done.objects, self.done.records) = (read.objects, read.records);
+                self.done.objects = read.objects;
+                self.done.records = read.records;
                 let is_intact = read.damaged.is_empty() && read.inconsistent.is_empty();
                 let (ids, messages): (_, Vec<_>) = read.damaged.into_iter().unzip();
                 self.report(Damage::Objects(self.identity.clone(), ids), messages);
@@ -229,10 +233,10 @@ impl StreamCheck<'_> {
                 faults => faults?,
             };
         // A segment that was built after a later trim lacks records of this version.
-        let basis = |of: &Manifest| {
+        let basis = |manifest: &Manifest| {
             (
-                of.header.event_index().map(|index| index.id),
-                of.first_held(),
+                manifest.header.event_index().map(|index| index.id),
+                manifest.first_held(),
             )
         };
         if faults
@@ -266,7 +270,7 @@ impl StreamCheck<'_> {
                              an earlier copy has replaced its manifest"
                         );
                         self.report(Damage::LostEvents(identity.clone(), index.id), [message]);
-                        // Its repair renews the index, too.
+                        // The repair of this damage renews the index, too.
                         return Ok(Some(()));
                     }
                 }

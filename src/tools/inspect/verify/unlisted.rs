@@ -30,7 +30,10 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
     let mut done = Verification::default();
     let hashes = walk::objects(store, key::MANIFESTS, None).try_filter_map(|listed| {
         let hash = listed.key.rsplit('/').next().and_then(StreamHash::parse);
-        ready(Ok(hash.filter(|_| !checked.contains(&listed.key))))
+        if checked.contains(&listed.key) {
+            return ready(Ok(None));
+        }
+        ready(Ok(hash))
     });
     let read = move |hash| async move { Ok((hash, read(store, hash).await)) };
     let mut manifests = hashes.map_ok(read).try_buffered(STREAMS_AT_ONCE).boxed();
@@ -100,16 +103,16 @@ async fn read(store: &dyn Store, hash: StreamHash) -> Result<Unchecked> {
     };
     let Manifest {
         identity, header, ..
-    } = Manifest::decode_any(&object.bytes).map_err(|e| Error::damaged(key, e))?;
-    let Some(identity) = identity.filter(|_| header.is_live()) else {
-        return Ok(Unchecked::Deleted);
+    } = Manifest::decode_any(&object.bytes).map_err(|error| Error::damaged(key, error))?;
+    let identity = match identity {
+        Some(identity) if header.is_live() => identity,
+        _ => return Ok(Unchecked::Deleted),
     };
-    Ok(
-        match is_unlisted(store, &identity, header.incarnation).await? {
-            true => Unchecked::Unlisted(identity),
-            false => Unchecked::Listed(identity, header.incarnation),
-        },
-    )
+    if is_unlisted(store, &identity, header.incarnation).await? {
+        Ok(Unchecked::Unlisted(identity))
+    } else {
+        Ok(Unchecked::Listed(identity, header.incarnation))
+    }
 }
 
 /// Whether an incarnation that was live before this call lacks its catalog entry. A damaged entry is a problem of its own.
