@@ -133,7 +133,7 @@ impl Archive {
     ) -> Result<ETag> {
         let key = generation.key();
         let bytes = generation.encode();
-        let mut last = None;
+        let mut last_error = None;
         for _ in 0..SENDS_MAX {
             let sent = match base {
                 None => self.store.create(&key, bytes.clone()).await,
@@ -141,8 +141,9 @@ impl Archive {
             };
             match sent {
                 Ok(_) | Err(store::Error::Refused { .. }) => return Ok(sent?),
-                Err(error) => last = Some(Box::new(error)),
+                Err(error) => last_error = Some(Box::new(error)),
             }
+            // The stored object shows whether the write has taken effect.
             match self.store.get(&key).await {
                 Ok(Some(found)) if found.bytes == bytes => return Ok(found.etag),
                 Ok(found) if found.as_ref().map(|found| &found.etag) != base => {
@@ -155,7 +156,7 @@ impl Archive {
         Err(storage::Error::Indefinite {
             key,
             why: "the store gave no clear answer",
-            source: last,
+            source: last_error,
         }
         .into())
     }
@@ -207,13 +208,13 @@ impl Archive {
         &self,
         from: &dyn Store,
         key: &str,
-        r: Ref,
-        of: Incarnation,
+        chunk: Ref,
+        incarnation: Incarnation,
     ) -> Result<Chunk> {
-        let memory = self.reserve(&r).await;
-        let bytes = read(from, key, r.chunk_bytes()).await?;
+        let memory = self.reserve(&chunk).await;
+        let bytes = read(from, key, chunk.chunk_bytes()).await?;
         let checked = cpu::run(bytes.len(), move || {
-            read_records(&bytes, &r, of, |_, _| ()).map(|()| bytes)
+            read_records(&bytes, &chunk, incarnation, |_, _| ()).map(|()| bytes)
         });
         Ok(Chunk {
             bytes: checked.await.map_err(|why| Error::damaged(key, why))?,
@@ -226,19 +227,22 @@ impl Archive {
         &self,
         from: &dyn Store,
         key: &str,
-        (r, of): (Ref, Incarnation),
+        chunk: Ref,
+        incarnation: Incarnation,
     ) -> Result<(Vec<Slot>, OwnedSemaphorePermit)> {
-        let memory = self.reserve(&r).await;
-        let bytes = match read(from, key, r.chunk_bytes()).await {
+        let memory = self.reserve(&chunk).await;
+        let bytes = match read(from, key, chunk.chunk_bytes()).await {
             Err(error) if error.is_damage() => Bytes::new(),
             bytes => bytes?,
         };
-        Ok((
-            cpu::run(bytes.len(), move || salvage::records(&bytes, &r, of)).await,
-            memory,
-        ))
+        let slots = cpu::run(bytes.len(), move || {
+            salvage::records(&bytes, &chunk, incarnation)
+        })
+        .await;
+        Ok((slots, memory))
     }
 
+    /// Waits until the memory for a chunk is free.
     async fn reserve(&self, chunk: &Ref) -> OwnedSemaphorePermit {
         let size = u32::try_from(chunk.chunk_bytes()).unwrap_or(u32::MAX);
         let memory = self
@@ -261,6 +265,7 @@ pub(super) fn missing(key: &str) -> Error {
     Error::damaged(key, Damaged::new("object", "it is missing"))
 }
 
+/// Fails unless an object was found under the key that it names as its `own`.
 fn check_key(key: &str, own: &str) -> Result<()> {
     if key == own {
         Ok(())

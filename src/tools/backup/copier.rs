@@ -72,20 +72,19 @@ impl Copier {
         }
         let previous = earlier
             .iter()
-            .find(|of| of.is_of_parent && !self.is_full)
-            .map(|of| &of.row);
+            .find(|earlier| earlier.is_of_parent && !self.is_full)
+            .map(|earlier| &earlier.row);
         let row = self
             .copy_newest(key, &identity, &mut version, previous)
             .await?;
         let mut lost_from = Vec::new();
         for earlier in earlier {
-            lost_from.push(match row.as_ref() == Some(&earlier.row) {
-                true => None,
-                false => {
-                    Box::pin(self.first_lost(earlier, (&identity, version.clone()), row.as_ref()))
-                        .await?
-                }
-            });
+            if row.as_ref() == Some(&earlier.row) {
+                lost_from.push(None);
+                continue;
+            }
+            let first_lost = self.first_lost(earlier, &identity, version.clone(), row.as_ref());
+            lost_from.push(Box::pin(first_lost).await?);
         }
         Ok(CopiedStream {
             row,
@@ -94,25 +93,22 @@ impl Copier {
         })
     }
 
-    /// The first record of an earlier row that the new one lacks, although no user has removed it.
+    /// The first record of an earlier row that the new `row` lacks, although no user has removed it. `version` is the current
+    /// manifest of the stream.
     async fn first_lost(
         &self,
         earlier: &EarlierRow,
-        (identity, mut version): (&Identity, Option<Arc<ManifestVersion>>),
+        identity: &Identity,
+        mut version: Option<Arc<ManifestVersion>>,
         row: Option<&Row>,
     ) -> Result<Option<u64>> {
         let mut saved = StreamState::of_row(&self.archive, &earlier.row)?;
-        // Its basin or bucket was deleted and created again, or has lost its record.
-        if let Some(former) = saved
-            .manifest
-            .identity
-            .as_ref()
-            .filter(|former| *former != identity)
+        // The identity differs if the basin or bucket was deleted and created again, or has lost its record.
+        if let Some(former) = &saved.manifest.identity
+            && former != identity
         {
-            version = match walk::load_stream(&self.source, former)
-                .await
-                .map_err(Error::from)
-            {
+            let loaded = walk::load_stream(&self.source, former).await;
+            version = match loaded.map_err(Error::from) {
                 Err(error) if error.is_damage() => None,
                 loaded => loaded?,
             };
@@ -128,19 +124,22 @@ impl Copier {
                 && now.doc.header.version < earlier.row.version;
             has_ended && !is_earlier && !now.doc.header.was_lost_since(header)
         });
-        match row {
-            // The operator may delete what is left of a stream to make room for its restore.
-            _ if is_deleted && !earlier.is_reported => Ok(None),
-            Some(row) => {
-                let later = &mut StreamState::of_row(&self.archive, row)?;
-                saved
-                    .first_lost(later, (&**self.source.store(), &row.key), self.expired_ms)
-                    .await
-            }
-            None => {
-                Ok((!saved.has_expired(self.expired_ms)).then(|| saved.manifest.log.last_trim()))
-            }
+        // A deletion does not give up a loss that was reported: the operator may delete what is left of a stream to make room
+        // for its restore.
+        if is_deleted && !earlier.is_reported {
+            return Ok(None);
         }
+        let Some(row) = row else {
+            if saved.has_expired(self.expired_ms) {
+                return Ok(None);
+            }
+            return Ok(Some(saved.manifest.log.last_trim()));
+        };
+        let mut later = StreamState::of_row(&self.archive, row)?;
+        let store = &**self.source.store();
+        saved
+            .first_lost(&mut later, store, &row.key, self.expired_ms)
+            .await
     }
 
     /// Copies the chunks that the `previous` row does not have, and yields the new row; `None` if the stream does not exist. Leaves
@@ -155,33 +154,32 @@ impl Copier {
         let mut copied = Copied::new();
         if let Some(row) = previous {
             let saved = row.manifest().map_err(|why| Error::damaged(key, why))?;
-            copied.extend(
-                backup::chunks(&saved)
-                    .map(|chunk| chunk.id)
-                    .zip(row.runs.iter().cloned()),
-            );
+            let ids = backup::chunks(&saved).map(|chunk| chunk.id);
+            copied.extend(ids.zip(row.runs.iter().cloned()));
         }
-        // A time before the version was loaded. Later, its retention may have been extended.
+        // Expiry is judged at a time before the version was loaded, because the retention may have been extended afterwards.
         let mut at_ms = self.started_ms;
         let mut last_damage = String::new();
         for _ in 0..VERSIONS_MAX {
             let Some(current) = version.as_ref().filter(|version| exists(version, at_ms)) else {
                 return Ok(None);
             };
-            match self
-                .copy_version(key, &without_progress(&current.doc), at_ms, &mut copied)
-                .await
-            {
-                // An object that the next version still names was not removed by the sweeper.
+            let manifest = without_progress(&current.doc);
+            match self.copy_version(key, &manifest, at_ms, &mut copied).await {
+                // The sweeper may have replaced the object. If the next version fails in the same way, the damage is real.
                 Err(error) if error.is_damage() && error.to_string() != last_damage => {
                     last_damage = error.to_string();
                 }
-                // Visits of the sweeper are no changes.
                 row => {
                     let row = row?;
-                    let same = previous
-                        .filter(|of| (&of.document, &of.runs) == (&row.document, &row.runs));
-                    return Ok(Some(same.cloned().unwrap_or(row)));
+                    // A visit of the sweeper changes only the number of the version, which is no reason for a new row.
+                    if let Some(previous) = previous
+                        && previous.document == row.document
+                        && previous.runs == row.runs
+                    {
+                        return Ok(Some(previous.clone()));
+                    }
+                    return Ok(Some(row));
                 }
             }
             at_ms = self.source.clock().now_ms();
@@ -193,6 +191,7 @@ impl Copier {
         )))
     }
 
+    /// Copies the chunks of one version that are not among the `copied` ones, and returns the row of that version.
     async fn copy_version(
         &self,
         key: &str,
@@ -227,35 +226,29 @@ impl Copier {
         })
     }
 
-    async fn copy_chunk(&self, version: &Manifest, r: Ref) -> Result<ObjectId> {
+    async fn copy_chunk(&self, version: &Manifest, chunk: Ref) -> Result<ObjectId> {
         let incarnation = version.header.incarnation;
-        let to = backup::object_key(&self.run, r.id);
+        let to = backup::object_key(&self.run, chunk.id);
         if self.is_resumed && self.archive.has_chunk(&to).await? {
-            return Ok(r.id);
+            return Ok(chunk.id);
         }
-        let from = r.key(&version.hash, incarnation);
-        let chunk = self
+        let from = chunk.key(&version.hash, incarnation);
+        let loaded = self
             .archive
-            .load_chunk(&**self.source.store(), &from, r, incarnation)
+            .load_chunk(&**self.source.store(), &from, chunk, incarnation)
             .await?;
-        self.archive.store.put(&to, chunk.bytes.clone()).await?;
+        self.archive.store.put(&to, loaded.bytes.clone()).await?;
         self.written_bytes
-            .fetch_add(r.chunk_bytes(), Ordering::Relaxed);
-        self.progress.add_bytes(r.chunk_bytes());
-        Ok(r.id)
+            .fetch_add(chunk.chunk_bytes(), Ordering::Relaxed);
+        self.progress.add_bytes(chunk.chunk_bytes());
+        Ok(chunk.id)
     }
 }
 
-fn exists(version: &Arc<ManifestVersion>, at_ms: u64) -> bool {
-    let usable = version
-        .doc
-        .log
-        .durable
-        .as_deref()
-        .map(|durable| durable.check_usable(at_ms));
+/// Whether a stream is live, completely created, and not expired at this time.
+fn exists(version: &ManifestVersion, at_ms: u64) -> bool {
+    let durable = version.doc.log.durable.as_deref();
+    let unusable = durable.and_then(|durable| durable.check_usable(at_ms).err());
     version.doc.header.is_live()
-        && !matches!(
-            usable,
-            Some(Err(Unusable::BeingCreated | Unusable::Expired))
-        )
+        && !matches!(unusable, Some(Unusable::BeingCreated | Unusable::Expired))
 }

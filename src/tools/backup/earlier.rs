@@ -1,10 +1,10 @@
 //! The earlier generations with which a run compares the store.
 //!
-//! Usually that is its parent alone. Others have records that the parent lacks, or may have them because they were made at the
-//! same time. Where one cannot be read, the generations before it take its place.
+//! Usually a run compares with its parent alone. It also compares with generations that have records which the parent lacks, or that
+//! were made at the same time as the parent and so may have such records. If a generation cannot be read, its predecessors take its place.
 
 use crate::storage::format::backup::{Generation, Row, Section};
-use crate::tools::backup::{Result, archive::Archive, table::Parent};
+use crate::tools::backup::{Result, archive::Archive, table::TableReader};
 
 /// A row of an earlier generation.
 pub(super) struct EarlierRow {
@@ -12,9 +12,9 @@ pub(super) struct EarlierRow {
     /// Key of the generation.
     pub(super) generation: String,
     pub(super) began_ms: u64,
-    /// Whether a new generation may name its objects (I-23).
+    /// Whether the row is in the parent. Only then may a new generation name its objects (I-23).
     pub(super) is_of_parent: bool,
-    /// Whether a later generation keeps its generation, perhaps because of this row.
+    /// Whether a later generation keeps the generation of this row, and may have reported damage under its key.
     pub(super) is_reported: bool,
 }
 
@@ -22,8 +22,8 @@ pub(super) struct EarlierRow {
 pub(super) struct Earlier {
     archive: Archive,
     parent: Option<String>,
-    /// The parent comes first. The sections of each are in its reader.
-    tables: Vec<(Generation, Parent)>,
+    /// Each generation with the reader of its rows, to which its sections were moved. The parent comes first.
+    tables: Vec<(Generation, TableReader)>,
     /// Keys of all generations that were requested.
     requested: Vec<String>,
     pub(super) sections_of_parent: Vec<Section>,
@@ -32,15 +32,12 @@ pub(super) struct Earlier {
 impl Earlier {
     /// Loads the predecessors of a generation.
     pub(super) async fn of(archive: &Archive, generation: &Generation) -> Result<Self> {
-        let (tables, requested, sections_of_parent) = Default::default();
-        let archive = archive.clone();
-        let parent = generation.parent.clone();
         let mut earlier = Self {
-            archive,
-            parent,
-            tables,
-            requested,
-            sections_of_parent,
+            archive: archive.clone(),
+            parent: generation.parent.clone(),
+            tables: Vec::new(),
+            requested: Vec::new(),
+            sections_of_parent: Vec::new(),
         };
         earlier
             .add(generation.predecessors().cloned().collect())
@@ -53,39 +50,35 @@ impl Earlier {
             if self.requested.contains(&key) {
                 continue;
             }
-            if let Some(mut generation) = self
-                .archive
-                .load_readable(&key)
-                .await?
-                .map(|found| found.doc)
-            {
+            if let Some(found) = self.archive.load_readable(&key).await? {
+                let mut generation = found.doc;
                 let sections = std::mem::take(&mut generation.sections);
                 if self.parent.as_ref() == Some(&key) {
                     self.sections_of_parent.clone_from(&sections);
                 }
                 self.tables
-                    .push((generation, Parent::new(&self.archive, sections)));
+                    .push((generation, TableReader::new(&self.archive, sections)));
             }
             self.requested.push(key);
         }
         Ok(())
     }
 
-    /// Row keys of their basins and buckets.
+    /// Row keys of the basins and buckets in these generations.
     pub(super) fn containers(&self) -> impl Iterator<Item = &String> {
         self.tables
             .iter()
             .flat_map(|(generation, _)| &generation.containers)
     }
 
-    /// Whether the newest of them reports damage in a basin or bucket, or may do so.
+    /// Whether the newest generation reports damage in a basin or bucket, or may do so.
     pub(super) fn has_damage_in(&self, container: &str) -> bool {
         self.tables
             .first()
             .is_some_and(|(generation, _)| generation.has_damage_in(container))
     }
 
-    /// Time at which the newest of them began.
+    /// Time at which the newest generation began.
     pub(super) fn began_ms(&self) -> Option<u64> {
         self.tables
             .first()
@@ -104,7 +97,7 @@ impl Earlier {
         Ok(rows)
     }
 
-    /// The row with this key in each of them.
+    /// The row with this key in each generation.
     pub(super) async fn all_rows(&mut self, key: &str) -> Result<Vec<EarlierRow>> {
         let mut rows = Vec::new();
         let mut index = 0;
@@ -113,10 +106,9 @@ impl Earlier {
                 let began_ms = generation.began_ms();
                 let generation = generation.key();
                 let is_of_parent = self.parent.as_ref() == Some(&generation);
-                let keeps = |(of, _): &(Generation, _)| {
-                    of.kept.contains(&generation) && of.may_have_damage(key)
-                };
-                let is_reported = self.tables.iter().any(keeps);
+                let is_reported = self.tables.iter().any(|(later, _)| {
+                    later.kept.contains(&generation) && later.may_have_damage(key)
+                });
                 rows.push(EarlierRow {
                     row,
                     generation,
@@ -131,12 +123,13 @@ impl Earlier {
         Ok(rows)
     }
 
-    /// The first key after this one that any of them has.
+    /// The first key after this one that any generation has.
     pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
         let mut first = None;
         let mut index = 0;
         while let Some((_, table)) = self.tables.get_mut(index) {
-            first = table.key_after(key).await?.into_iter().chain(first).min();
+            let next = table.key_after(key).await?;
+            first = next.into_iter().chain(first).min();
             self.replace_if_damaged(index).await?;
             index += 1;
         }
@@ -145,10 +138,12 @@ impl Earlier {
 
     /// Adds the predecessors of a generation that has turned out to be damaged.
     async fn replace_if_damaged(&mut self, index: usize) -> Result<()> {
-        let Some((generation, _)) = self.tables.get(index).filter(|(_, table)| table.has_damage)
-        else {
-            return Ok(());
-        };
-        self.add(generation.predecessors().cloned().collect()).await
+        if let Some((generation, table)) = self.tables.get(index)
+            && table.has_damage
+        {
+            let predecessors = generation.predecessors().cloned().collect();
+            self.add(predecessors).await?;
+        }
+        Ok(())
     }
 }

@@ -20,11 +20,11 @@ use crate::types::name::ContainerName;
 #[derive(Debug, Default)]
 pub(super) struct Erasures {
     all: BTreeMap<String, Erasure>,
-    /// Keys of those that the store has.
+    /// Keys of the erasures that the store has.
     stored: BTreeSet<String>,
-    /// Keys of those that had finished before the generation.
+    /// Keys of the erasures that had finished before the generation was saved.
     finished: BTreeSet<String>,
-    /// Keys of those that were also cleaned up before it.
+    /// Keys of the erasures that were also cleaned up by then.
     clean: BTreeSet<String>,
     /// Keys of the records that cannot be read.
     pub(super) damaged: Vec<String>,
@@ -34,27 +34,26 @@ fn of_row(row: &Row) -> impl Iterator<Item = (String, Erasure)> {
     decode_saved(&row.erasures)
 }
 
+/// Decodes the erasures in a backup, and leaves out the damaged ones.
 fn decode_saved(saved: &BTreeMap<String, Vec<u8>>) -> impl Iterator<Item = (String, Erasure)> {
     saved.iter().filter_map(|(key, bytes)| {
-        Some((
-            key.clone(),
-            Erasure::from_stored(&Bytes::copy_from_slice(bytes)).ok()?,
-        ))
+        let erasure = Erasure::from_stored(&Bytes::copy_from_slice(bytes)).ok()?;
+        Some((key.clone(), erasure))
     })
 }
 
 impl Erasures {
-    /// Those that a generation has in the row of a basin or bucket.
+    /// The erasures that a generation has in the row of a basin or bucket.
     pub(super) fn new(row: Option<&Row>) -> Self {
         let all: BTreeMap<_, _> = row.into_iter().flat_map(of_row).collect();
         let finished = all
             .iter()
-            .filter(|(_, of)| of.finished_ms.is_some())
+            .filter(|(_, erasure)| erasure.finished_ms.is_some())
             .map(|(key, _)| key.clone())
             .collect();
         let clean = all
             .iter()
-            .filter(|(_, of)| of.stage() == Stage::Clean)
+            .filter(|(_, erasure)| erasure.stage() == Stage::Clean)
             .map(|(key, _)| key.clone())
             .collect();
         Self {
@@ -65,13 +64,13 @@ impl Erasures {
         }
     }
 
-    /// Adds those in the row of a later generation.
+    /// Adds the erasures in the row of a later generation.
     pub(super) fn with_row(mut self, row: &Row) -> Self {
         self.all.extend(of_row(row));
         self
     }
 
-    /// Adds those that a store has.
+    /// Adds the erasures that a store has.
     pub(super) async fn with_stored(
         mut self,
         store: &dyn Store,
@@ -90,7 +89,7 @@ impl Erasures {
         Ok(Self { damaged, ..self })
     }
 
-    /// Adds those of the newest generation after `restored` that has the basin or bucket, and those that were saved after its
+    /// Adds the erasures of the newest generation after `restored` that has the basin or bucket, and those that were saved after its
     /// deletion. A new store knows none of them.
     pub(super) async fn with_later(
         mut self,
@@ -100,13 +99,8 @@ impl Erasures {
     ) -> Result<Self> {
         let row_key = Subject::Container(name.clone()).key();
         let mut of_deleted = BTreeMap::new();
-        for key in archive
-            .generations()
-            .await?
-            .iter()
-            .rev()
-            .take_while(|key| key.as_str() > restored)
-        {
+        let keys = archive.generations().await?;
+        for key in keys.iter().rev().take_while(|key| key.as_str() > restored) {
             let Some(later) = archive.load_readable(key).await?.map(|found| found.doc) else {
                 continue;
             };
@@ -132,7 +126,7 @@ impl Erasures {
         Ok(self)
     }
 
-    /// Those whose content the generation may have.
+    /// The erasures whose content the generation may have.
     fn later(&self) -> impl Iterator<Item = &Erasure> {
         self.all
             .iter()
@@ -140,15 +134,17 @@ impl Erasures {
             .map(|(_, erasure)| erasure)
     }
 
-    /// Keys of the rows that may have erased content in the generation. Until the cleanup, a refused repeat can have it.
+    /// Keys of the rows that may have erased content in the generation. Until an erasure is cleaned up, the remains of a
+    /// repeated append that was refused can have that content.
     pub(super) fn row_keys(&self) -> impl Iterator<Item = String> {
         self.all
             .iter()
             .filter(|(key, _)| !self.clean.contains(*key))
-            .flat_map(|(_, of)| {
-                of.parts
+            .flat_map(|(_, erasure)| {
+                erasure
+                    .parts
                     .iter()
-                    .map(|part| Subject::Stream(of.container(), part.identity().name).key())
+                    .map(|part| Subject::Stream(erasure.container(), part.identity().name).key())
             })
     }
 
@@ -157,30 +153,30 @@ impl Erasures {
         self.later().any(|erasure| erasure.origin.has_copies)
     }
 
-    /// The rules that a restore must apply to the stream in a row. One that was damaged may be older than its generation.
+    /// The rules that a restore must apply to the stream in a row. The row of a damaged stream may be older than its generation.
     pub(super) fn rules(&self, generation: &Generation, row: &Row, saved: &Manifest) -> Vec<Rule> {
         let may_be_older = generation.may_have_older_row(&row.key);
         // The history depends on the version, which only the row has.
         let mut header = saved.header.clone();
         header.version = row.version;
         let history = header.history();
-        let is_later = |(key, erasure): &(&String, &Erasure)| {
-            !self.finished.contains(*key)
+        let is_later = |key: &str, erasure: &Erasure| {
+            !self.finished.contains(key)
                 || may_be_older && Some(saved.log.last_arrival_ms) <= erasure.finished_ms
         };
         self.all
             .iter()
-            .filter(is_later)
+            .filter(|(key, erasure)| is_later(key, erasure))
             .filter_map(|(_, erasure)| Rule::for_saved(erasure, saved, history))
             .collect()
     }
 
-    /// Keys of all records that were found.
+    /// Keys of all erasures that were found, including the damaged ones.
     pub(super) fn keys(&self) -> BTreeSet<String> {
         self.all.keys().chain(&self.damaged).cloned().collect()
     }
 
-    /// The field of a row.
+    /// The erasures in the form in which a row or a generation saves them.
     pub(super) fn to_saved(&self) -> BTreeMap<String, Vec<u8>> {
         self.all
             .iter()
@@ -188,13 +184,12 @@ impl Erasures {
             .collect()
     }
 
-    /// Gives a store those that it lacks, for later restores. They have no work there.
+    /// Writes the erasures that a store lacks, so that later restores apply them. They are marked as clean, because they have no work there.
     pub(super) async fn restore(&self, store: &dyn Store) -> Result<()> {
-        for (key, erasure) in self
-            .all
-            .iter()
-            .filter(|(key, _)| !self.stored.contains(*key))
-        {
+        for (key, erasure) in &self.all {
+            if self.stored.contains(key) {
+                continue;
+            }
             let mut restored = StoredErasure::new(key.clone(), erasure.clone());
             restored.doc.finished_ms.get_or_insert(erasure.started_ms);
             restored.doc.set_stage(Stage::Clean);
@@ -212,12 +207,10 @@ pub(super) async fn begun_since(
 ) -> Result<Vec<Erasure>> {
     let mut begun = Vec::new();
     for listed in list_all(store, key::erasures(name, None)).await? {
-        if !known.contains(&listed.key) {
-            begun.extend(
-                StoredErasure::load(store, &listed.key)
-                    .await?
-                    .map(|stored| stored.doc),
-            );
+        if !known.contains(&listed.key)
+            && let Some(stored) = StoredErasure::load(store, &listed.key).await?
+        {
+            begun.push(stored.doc);
         }
     }
     Ok(begun)
@@ -235,9 +228,9 @@ pub(super) async fn erased_positions(
     let mut erasures = StoredErasure::list(store, key::erasures(&container, Some(&name)))
         .await?
         .erasures;
-    erasures.retain(|of| of.doc.origin.created_at_ms == saved.created_at_ms);
+    erasures.retain(|stored| stored.doc.origin.created_at_ms == saved.created_at_ms);
     Ok(erasures
         .into_iter()
-        .flat_map(|of| of.doc.positions.into_keys())
+        .flat_map(|stored| stored.doc.positions.into_keys())
         .collect())
 }

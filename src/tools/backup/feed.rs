@@ -1,6 +1,6 @@
 //! The feed of a basin or bucket in a backup.
 //!
-//! Its events and its streams are saved at different times, so they do not agree. A restore therefore builds a new feed from the
+//! The events of a feed and its streams are saved at different times, so they do not agree. A restore therefore builds a new feed from the
 //! streams, and keeps the saved events as an ordinary stream.
 
 use std::borrow::Cow;
@@ -8,13 +8,14 @@ use std::borrow::Cow;
 use crate::service::{self, durable};
 use crate::storage::feed_role::{FeedLink, FeedRole, former_feed_name};
 use crate::storage::format::{backup::Row, manifest::Manifest};
-use crate::tools::backup::restorer::{Job, Restorer};
+use crate::tools::backup::job::Job;
+use crate::tools::backup::restorer::Restorer;
 use crate::tools::backup::subscriptions::SavedSubscriptions;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::Container;
 use crate::types::{feed::FeedState, name::ContainerName};
 
-/// A stream without the progress of its feed, which would change its row and keep its trimmed records.
+/// A manifest without the progress of its feed. That progress would change the row of the stream, and keep its trimmed records.
 pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
     let role = match version.header.feed_role() {
         None => return Cow::Borrowed(version),
@@ -36,6 +37,7 @@ pub(super) struct SavedFeed {
     current: Option<FeedLink>,
     /// Whether the store gets a feed if it has none.
     pub(super) is_wanted: bool,
+    /// Whether the saved events are restored as an ordinary stream.
     has_events: bool,
     subscriptions: SavedSubscriptions,
 }
@@ -47,8 +49,9 @@ impl SavedFeed {
         row: &Row,
         current: Option<&Container>,
     ) -> Result<Option<Self>> {
-        let link_of = |of: &Container| {
-            of.header()
+        let link_of = |record: &Container| {
+            record
+                .header()
                 .feed_link()
                 .filter(|link| link.state != FeedState::Removing)
                 .cloned()
@@ -67,10 +70,9 @@ impl SavedFeed {
 
     /// Makes an ordinary stream of saved events. `None` if there is nothing to restore.
     pub(super) fn keep_events(&mut self, mut job: Job) -> Option<Job> {
-        job.saved
-            .header
-            .feed_role()
-            .filter(|role| *role.feed() == self.link.feed)?;
+        if *job.saved.header.feed_role()?.feed() != self.link.feed {
+            return None;
+        }
         self.is_wanted = true;
         self.link.config.retention_policy = Some(job.saved.config.retention_policy);
         self.has_events = !self.exists() && job.saved.first_held() < job.saved.log.next_seq_num;
@@ -81,6 +83,7 @@ impl SavedFeed {
         self.has_events.then_some(job)
     }
 
+    /// Whether the store still has the very feed that was saved.
     fn exists(&self) -> bool {
         self.current
             .as_ref()
@@ -101,14 +104,8 @@ impl SavedFeed {
             return Ok(());
         }
         if restorer.mode == Mode::Apply {
-            match Box::pin(
-                restorer
-                    .target
-                    .feeds()
-                    .rebuild(container, &self.link.config, None),
-            )
-            .await
-            {
+            let feeds = restorer.target.feeds();
+            match Box::pin(feeds.rebuild(container, &self.link.config, None)).await {
                 Err(durable::Error::Other(
                     why @ (service::Error::AlreadyExists { .. } | service::Error::Storage { .. }),
                 )) => {
@@ -125,7 +122,7 @@ impl SavedFeed {
         if !self.exists() {
             report.changed_feeds.add(self.describe(current.as_ref()));
         }
-        // In another feed than the saved one, they are at its start.
+        // The saved positions of subscriptions mean nothing in another feed, so there the subscriptions begin at the first event.
         let position = current
             .as_ref()
             .filter(|link| link.feed != self.link.feed)
@@ -135,6 +132,7 @@ impl SavedFeed {
             .await
     }
 
+    /// Tells the operator what has become of the saved feed.
     fn describe(&self, current: Option<&FeedLink>) -> String {
         let how = match current {
             None => "its feed is built again from the streams".to_owned(),

@@ -18,12 +18,10 @@ use crate::store::Store;
 use crate::tools::backup::erasures::erased_positions;
 use crate::tools::backup::{Error, Result, archive::Archive, archive::missing};
 use crate::types::id::ObjectId;
-use crate::types::record::SequencedRecord;
-
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]
 struct Summary {
-    /// Of its headers and body. A repair may have to estimate timestamps.
+    /// Hash of its headers and body. The timestamp is left out, because a repair may have to estimate it.
     digest: u64,
     /// The digest that it has after an erasure.
     erased: u64,
@@ -31,19 +29,26 @@ struct Summary {
     arrival_ms: u64,
 }
 
+/// Consecutive records that were read together: those of one chunk, or of the inline tail.
+#[derive(Default)]
+struct ReadRecords {
+    seq_nums: Range<u64>,
+    /// `None` stands for a damaged record.
+    summaries: Vec<Option<Summary>>,
+}
+
 /// A state of a stream, in a generation or in a store.
 pub(super) struct StreamState<'a> {
     archive: &'a Archive,
     /// Where its chunks are.
     store: &'a dyn Store,
-    /// It names all chunks in level 0.
+    /// Its manifest, which names all chunks directly, without index pages.
     pub(super) manifest: Manifest,
     /// In an encrypted stream, the positions that were erased.
     erased: BTreeSet<u64>,
     /// Its chunks with records, oldest first, and their keys.
     chunks: Vec<(Ref, String)>,
-    /// The records that were read last; `None` for damaged ones.
-    read: (Range<u64>, Vec<Option<Summary>>),
+    last_read: ReadRecords,
 }
 
 impl<'a> StreamState<'a> {
@@ -69,7 +74,7 @@ impl<'a> StreamState<'a> {
             .levels
             .iter()
             .flatten()
-            .filter_map(|r| Some((*r, keys.get(&r.id)?.clone())))
+            .filter_map(|chunk| Some((*chunk, keys.get(&chunk.id)?.clone())))
             .collect();
         Self {
             archive,
@@ -77,7 +82,7 @@ impl<'a> StreamState<'a> {
             manifest,
             erased: BTreeSet::new(),
             chunks,
-            read: Default::default(),
+            last_read: ReadRecords::default(),
         }
     }
 
@@ -89,7 +94,7 @@ impl<'a> StreamState<'a> {
         at_ms: u64,
     ) -> Result<Self> {
         let manifest = flatten(store, version, at_ms).await?;
-        let with_key = |r: &Ref| (*r, r.key(&version.hash, version.header.incarnation));
+        let with_key = |chunk: &Ref| (*chunk, chunk.key(&version.hash, version.header.incarnation));
         let chunks = manifest.levels.iter().flatten().map(with_key).collect();
         Ok(Self {
             archive,
@@ -97,7 +102,7 @@ impl<'a> StreamState<'a> {
             manifest,
             erased: BTreeSet::new(),
             chunks,
-            read: Default::default(),
+            last_read: ReadRecords::default(),
         })
     }
 
@@ -118,17 +123,20 @@ impl<'a> StreamState<'a> {
     pub(super) async fn first_lost(
         &mut self,
         later: &mut Self,
-        (store, key): (&dyn Store, &str),
+        store: &dyn Store,
+        key: &str,
         at_ms: u64,
     ) -> Result<Option<u64>> {
         let lost = self.first_lacking(later, at_ms).await?;
         if lost.is_none() || later.manifest.cipher.is_none() {
             return Ok(lost);
         }
+        // In an encrypted stream, only the erasures tell an erased record from a lost one.
         later.erased = erased_positions(store, key, &self.manifest).await?;
         self.first_lacking(later, at_ms).await
     }
 
+    /// Compares the records, with the erased positions that `later` knows so far.
     async fn first_lacking(&mut self, later: &mut Self, at_ms: u64) -> Result<Option<u64>> {
         let mut left = self.manifest.clone();
         if later.manifest.created_at_ms == left.created_at_ms {
@@ -145,21 +153,23 @@ impl<'a> StreamState<'a> {
         let shared: HashMap<_, _> = later
             .chunks
             .iter()
-            .map(|(r, _)| (position(r), r.end_seq()))
+            .map(|(chunk, _)| (position(chunk), chunk.end_seq()))
             .collect();
         let placeholder = digest(&placeholder(&later.manifest, 0));
         while seq_num < self.manifest.log.next_seq_num {
             if !held.contains(&seq_num) {
                 return Ok(Some(seq_num));
             }
-            if let Some(&(chunk, _)) = self.chunk_of(seq_num)
-                && (shared
+            if let Some(&(chunk, _)) = self.chunk_of(seq_num) {
+                let is_shared = shared
                     .get(&position(&chunk))
-                    .is_some_and(|end| *end >= chunk.end_seq())
-                    || chunk.base_seq == seq_num && later.has_merged(&chunk, placeholder).await?)
-            {
-                seq_num = chunk.end_seq();
-                continue;
+                    .is_some_and(|end| *end >= chunk.end_seq());
+                if is_shared
+                    || chunk.base_seq == seq_num && later.has_merged(&chunk, placeholder).await?
+                {
+                    seq_num = chunk.end_seq();
+                    continue;
+                }
             }
             let found = later.record(seq_num).await?.map(|record| record.digest);
             let is_kept = match self.record(seq_num).await? {
@@ -168,7 +178,8 @@ impl<'a> StreamState<'a> {
                         || saved.digest == placeholder
                         || later.is_erased_in_one(seq_num, saved).await?
                 }
-                // An even earlier generation may have what this one has lost.
+                // The saved record is damaged. An even earlier generation may have it, so it counts as kept only if the later state
+                // has a real record there and has not lost its manifest.
                 None => {
                     found.is_some_and(|found| found != placeholder)
                         && !later.manifest.header.was_lost_since(&self.manifest.header)
@@ -195,28 +206,36 @@ impl<'a> StreamState<'a> {
         let mut metered_bytes = 0;
         let mut arrival_ms = 0;
         for seq_num in chunk.base_seq..chunk.end_seq() {
-            let Some(record) = self
-                .record(seq_num)
-                .await?
-                .filter(|of| of.digest != placeholder)
-            else {
-                return Ok(false);
+            let record = match self.record(seq_num).await? {
+                Some(record) if record.digest != placeholder => record,
+                _ => return Ok(false),
             };
-            (metered_bytes, arrival_ms) = (metered_bytes + record.metered_bytes, record.arrival_ms);
+            metered_bytes += record.metered_bytes;
+            arrival_ms = record.arrival_ms;
         }
-        Ok((metered_bytes, arrival_ms) == (chunk.metered_bytes, chunk.last_arrival_ms))
+        Ok(metered_bytes == chunk.metered_bytes && arrival_ms == chunk.last_arrival_ms)
     }
 
     fn chunk_of(&self, seq_num: u64) -> Option<&(Ref, String)> {
-        self.chunks
-            .get(self.chunks.partition_point(|(r, _)| r.end_seq() <= seq_num))
+        let index = self
+            .chunks
+            .partition_point(|(chunk, _)| chunk.end_seq() <= seq_num);
+        self.chunks.get(index)
     }
 
     /// One of its records; `None` if that is damaged, or beyond its tail.
     async fn record(&mut self, seq_num: u64) -> Result<Option<Summary>> {
-        let Manifest {
-            header, tail, log, ..
-        } = &self.manifest;
+        if !self.last_read.seq_nums.contains(&seq_num) {
+            self.last_read = self.read_around(seq_num).await?;
+        }
+        let index = seq_num
+            .checked_sub(self.last_read.seq_nums.start)
+            .and_then(|index| usize::try_from(index).ok());
+        Ok(index.and_then(|index| *self.last_read.summaries.get(index)?))
+    }
+
+    /// Reads the chunk with this record, or else the inline tail.
+    async fn read_around(&self, seq_num: u64) -> Result<ReadRecords> {
         let form = Form::of(&self.manifest);
         let lost = digest(&placeholder(&self.manifest, 0));
         let summary = |arrival_ms, record: &StampedRecord| Summary {
@@ -230,37 +249,34 @@ impl<'a> StreamState<'a> {
             metered_bytes: metered_bytes(&self.manifest, record),
             arrival_ms,
         };
-        if !self.read.0.contains(&seq_num) {
-            self.read = match self.chunk_of(seq_num) {
-                Some((r, key)) => {
-                    let (slots, _memory) = self
-                        .archive
-                        .salvage_chunk(self.store, key, (*r, header.incarnation))
-                        .await?;
-                    let records = slots
-                        .iter()
-                        .map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
-                    (r.base_seq..r.end_seq(), records.collect())
-                }
-                None => {
-                    let runs = tail
-                        .0
-                        .iter()
-                        .map_while(|of| Some((of.arrival_ms, decode_run(&of.run, of.count).ok()?)));
-                    let records = runs.flat_map(|(at_ms, run)| {
-                        run.into_iter().map(move |of| Some(summary(at_ms, &of)))
-                    });
-                    (
-                        self.manifest.tail_base()..log.next_seq_num,
-                        records.collect(),
-                    )
-                }
-            };
+        if let Some((chunk, key)) = self.chunk_of(seq_num) {
+            let incarnation = self.manifest.header.incarnation;
+            let (slots, _memory) = self
+                .archive
+                .salvage_chunk(self.store, key, *chunk, incarnation)
+                .await?;
+            let summaries = slots
+                .iter()
+                .map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
+            return Ok(ReadRecords {
+                seq_nums: chunk.base_seq..chunk.end_seq(),
+                summaries: summaries.collect(),
+            });
         }
-        let index = seq_num
-            .checked_sub(self.read.0.start)
-            .and_then(|index| usize::try_from(index).ok());
-        Ok(index.and_then(|index| *self.read.1.get(index)?))
+
+        let mut summaries = Vec::new();
+        for commit in &self.manifest.tail.0 {
+            let Ok(records) = decode_run(&commit.run, commit.count) else {
+                break;
+            };
+            for record in &records {
+                summaries.push(Some(summary(commit.arrival_ms, record)));
+            }
+        }
+        Ok(ReadRecords {
+            seq_nums: self.manifest.tail_base()..self.manifest.log.next_seq_num,
+            summaries,
+        })
     }
 }
 
@@ -277,20 +293,14 @@ pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -
         .copied()
         .collect();
     let mut chunks = Vec::new();
-    while let Some(r) = newest_first.pop() {
-        match r.target {
-            _ if chunks.is_empty() && removable.contains_all(&r) => {}
-            Target::Chunk { .. } => chunks.push(r),
+    while let Some(next) = newest_first.pop() {
+        match next.target {
+            _ if chunks.is_empty() && removable.contains_all(&next) => {}
+            Target::Chunk { .. } => chunks.push(next),
             Target::Page { .. } => {
-                let stored = StoredPage::fetch(store, &version.hash, incarnation, &r).await?;
-                newest_first.extend(
-                    stored
-                        .decode()?
-                        .ok_or_else(|| missing(&stored.key))?
-                        .refs
-                        .iter()
-                        .rev(),
-                );
+                let stored = StoredPage::fetch(store, &version.hash, incarnation, &next).await?;
+                let page = stored.decode()?.ok_or_else(|| missing(&stored.key))?;
+                newest_first.extend(page.refs.iter().rev());
             }
         }
     }
@@ -299,50 +309,41 @@ pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -
     Ok(saved)
 }
 
-/// Whether the trim point of a later state is the work of users and of the retention. That of a rebuilt manifest is a guess.
+/// Whether the trim point of a later state is the work of users and of the retention. The trim point of a rebuilt manifest is a guess.
 fn has_own_trim_point(later: &Manifest, saved: &Manifest) -> bool {
     let is_rebuilt = later.header.incarnation == saved.header.incarnation
         && later.header.was_lost_since(&saved.header);
     later.created_at_ms == saved.created_at_ms && !is_rebuilt
 }
 
-/// A chunk, and the sequence number that its first record has or had.
-fn position(r: &Ref) -> (ObjectId, u64) {
-    let skipped = if let Target::Chunk { first, .. } = r.target {
+/// The id of a chunk, and the sequence number that the first record in its object has, or had before a trim.
+fn position(chunk: &Ref) -> (ObjectId, u64) {
+    let skipped = if let Target::Chunk { first, .. } = chunk.target {
         first
     } else {
         0
     };
-    (r.id, r.base_seq.wrapping_sub(skipped))
+    (chunk.id, chunk.base_seq.wrapping_sub(skipped))
 }
 
+/// The digest that a record has after an erasure.
 fn erased_digest(form: Form, record: &StampedRecord) -> u64 {
-    let StampedRecord {
-        timestamp,
-        headers,
-        body,
-    } = record.clone();
-    match form.erase(&SequencedRecord {
-        seq_num: 0,
-        timestamp,
-        headers,
-        body,
-    }) {
-        Some(SequencedRecord { headers, body, .. }) => digest(&StampedRecord {
-            timestamp,
-            headers,
-            body,
-        }),
-        None => digest(record),
-    }
+    let Some(erased) = form.erase(&record.clone().at(0)) else {
+        return digest(record);
+    };
+    digest(&StampedRecord {
+        timestamp: record.timestamp,
+        headers: erased.headers,
+        body: erased.body,
+    })
 }
 
 fn digest(record: &StampedRecord) -> u64 {
     let mut hasher = DefaultHasher::new();
-    record
-        .headers
-        .iter()
-        .for_each(|header| (&header.name, &header.value).hash(&mut hasher));
+    for header in &record.headers {
+        header.name.hash(&mut hasher);
+        header.value.hash(&mut hasher);
+    }
     record.body.hash(&mut hasher);
     hasher.finish()
 }

@@ -20,7 +20,7 @@ pub(super) struct Marker<'a> {
 
 /// An unfinished restore.
 pub(super) struct Begun {
-    /// Key of its generation.
+    /// Key of the generation that it restores.
     pub(super) generation: String,
     /// Whether the same command may continue it.
     pub(super) may_continue: bool,
@@ -81,8 +81,8 @@ impl<'a> Marker<'a> {
         Ok(())
     }
 
-    /// Keeps an interrupted restore of a deleted basin or bucket from continuing, before the restore of one stream brings that back.
-    /// It returns with its former time of creation, so nothing would show the deletion afterwards.
+    /// Keeps an interrupted restore of a deleted basin or bucket from continuing. The restore of one stream calls this before it
+    /// brings the basin or bucket back with its former time of creation, because nothing would show the deletion afterwards.
     pub(super) async fn expire_for_deleted_container(&self) -> Result<()> {
         let Selection::Stream(container, _) = self.selection else {
             return Ok(());
@@ -92,26 +92,17 @@ impl<'a> Marker<'a> {
         let Some(object) = store.get(&key).await? else {
             return Ok(());
         };
-        if Container::load(store, container)
-            .await?
-            .is_none_or(|found| !found.is_open())
-        {
-            let marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
-            store
-                .put(
-                    &key,
-                    RestoreMarker {
-                        written_ms: 0,
-                        ..marker
-                    }
-                    .encode(),
-                )
-                .await?;
+        let current = Container::load(store, container).await?;
+        if current.is_some_and(|current| current.is_open()) {
+            return Ok(());
         }
+        let mut marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
+        marker.written_ms = 0;
+        store.put(&key, marker.encode()).await?;
         Ok(())
     }
 
-    /// Ends the restore. That of a basin or bucket also completes the interrupted restores of its streams.
+    /// Ends the restore. The restore of a basin or bucket also completes the interrupted restores of its streams.
     pub(super) async fn remove(&self) -> Result<()> {
         let store = self.target.store();
         if let Selection::Container(name) = self.selection {

@@ -1,14 +1,23 @@
 //! Saves dated generations of a store, and restores them.
 //!
+//! A generation is a table with a **row** for each basin, bucket, stream and access token, sorted by key. The rows are divided into
+//! **sections**, and stored in **packs**. A **run** writes one generation. Its **parent** is the newest complete generation before it.
+//!
 //! | file | content |
 //! |---|---|
 //! | `archive` | reads and writes the objects of a backup |
 //! | `table` | the rows of a generation, which shares unchanged ones with its parent |
 //! | `save`, `run`, `copier` | the next generation, a run over the store, and the copy of one stream |
-//! | `earlier`, `loss` | the generations with which a run compares the store, and what a stream has lost since |
-//! | `selection`, `restore`, `marker` | a part of a generation, the choice of one, and unfinished restores |
-//! | `pass`, `restorer`, `takeover` | a pass over its rows, the return of one stream, and what a lost one has left |
-//! | `erasures` | what a generation has that was erased since |
+//! | `earlier` | the generations with which a run compares the store |
+//! | `loss` | finds the saved records that a stream has lost |
+//! | `selection` | the part of a generation that is restored |
+//! | `restore` | chooses a generation, and restores its tokens and sections |
+//! | `marker` | the marker of an unfinished restore |
+//! | `pass` | a pass of a restore over the rows of a generation |
+//! | `job`, `restorer` | one stream to restore, and its restore |
+//! | `takeover` | stops the appends to a lost stream before it is restored |
+//! | `feed`, `subscriptions` | restore the feed and the subscriptions of a basin or bucket |
+//! | `erasures` | finds the erasures whose records a generation may still have |
 //! | `prune`, `verify` | removal and check of generations |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
@@ -20,6 +29,7 @@ mod copier;
 mod earlier;
 mod erasures;
 mod feed;
+mod job;
 mod loss;
 mod marker;
 mod pass;
@@ -81,8 +91,8 @@ impl Error {
             return false;
         };
         match &**error {
-            storage::Error::Store(error @ store::Error::Refused { source, .. }) => {
-                placement::is_lost(error) || source.is::<Damaged>()
+            storage::Error::Store(error) => {
+                placement::is_lost(error) || placement::is_damaged_pointer(error)
             }
             error => error.is_damaged(),
         }
@@ -165,8 +175,10 @@ impl Backup {
     pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
         for key in self.archive.generations().await?.iter().rev() {
             if let Some(found) = self.archive.load_readable(key).await? {
-                return Ok(Some((found.doc.source, found.doc.source_url))
-                    .filter(|(_, url)| !url.is_empty()));
+                if found.doc.source_url.is_empty() {
+                    return Ok(None);
+                }
+                return Ok(Some((found.doc.source, found.doc.source_url)));
             }
         }
         Ok(None)
@@ -178,8 +190,8 @@ impl Backup {
         self
     }
 
-    /// Saves a store, or one basin or bucket, as a new generation. Unless it copies everything, it completes an
-    /// interrupted one first.
+    /// Saves a store, or one basin or bucket, as a new generation. Unless it copies everything, it first completes an
+    /// interrupted generation.
     pub async fn save(
         &self,
         source: &Service,

@@ -13,7 +13,8 @@ use crate::storage::format::erased::Form;
 use crate::storage::format::identity::Identity;
 use crate::tools::backup::erasures::{Erasures, begun_since};
 use crate::tools::backup::feed::SavedFeed;
-use crate::tools::backup::restorer::{Job, Outcome, Restorer};
+use crate::tools::backup::job::{Job, Outcome};
+use crate::tools::backup::restorer::Restorer;
 use crate::tools::backup::subscriptions::SavedSubscriptions;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::{self, Container};
@@ -22,21 +23,22 @@ use crate::types::{error::describe, id::Incarnation, name::ContainerName};
 /// Streams that are restored at the same time.
 const STREAMS_AT_ONCE: usize = 64;
 
+/// Restores the rows that it is given, and at the end what depends on other rows.
 pub(super) struct Pass {
     restorer: Arc<Restorer>,
     report: Restored,
     /// Basin or bucket of the last row, and its record in the store. A dry run has no record of one that it would create.
     container: Option<(ContainerName, Option<Container>)>,
-    /// Its erasures.
+    /// The erasures of that basin or bucket.
     erasures: Erasures,
     /// For each basin or bucket so far, the keys of the erasures that this pass applies.
     known_erasures: Vec<(ContainerName, BTreeSet<String>)>,
-    /// Whether this pass has created it.
+    /// Whether this pass has created the basin or bucket of the last row.
     is_new_container: bool,
-    /// Incarnation of the record or tombstone that its name had before this pass.
+    /// Incarnation of the record or tombstone that the name of that basin or bucket had before this pass.
     found_container: Option<Incarnation>,
     running: FuturesUnordered<BoxFuture<'static, (Job, Result<Outcome>)>>,
-    /// Forks, which wait for their sources, with the saved incarnations of these.
+    /// Forks, which wait for their sources, each with the saved incarnation of its source.
     forks: Vec<(Incarnation, Job)>,
     /// The streams in the store for the saved incarnations that have forks.
     sources: HashMap<Incarnation, StreamId>,
@@ -46,27 +48,25 @@ pub(super) struct Pass {
     feeds: Vec<SavedFeed>,
     /// Subscriptions that wait for the streams which they follow.
     subscriptions: Vec<SavedSubscriptions>,
+    /// Whether the selection is a single stream.
     has_one_stream: bool,
 }
 
 impl Pass {
     pub(super) fn new(restorer: Restorer, report: Restored) -> Self {
-        let (container, is_new_container, found_container, running, forks, sources, deleted, feeds) =
-            Default::default();
-        let restorer = Arc::new(restorer);
         Self {
-            restorer,
+            restorer: Arc::new(restorer),
             report,
+            container: None,
             erasures: Erasures::default(),
             known_erasures: Vec::new(),
-            container,
-            is_new_container,
-            found_container,
-            running,
-            forks,
-            sources,
-            deleted,
-            feeds,
+            is_new_container: false,
+            found_container: None,
+            running: FuturesUnordered::new(),
+            forks: Vec::new(),
+            sources: HashMap::new(),
+            deleted: Vec::new(),
+            feeds: Vec::new(),
             subscriptions: Vec::new(),
             has_one_stream: false,
         }
@@ -78,13 +78,14 @@ impl Pass {
             .add(format!("{}: {why}", Subject::describe(key)));
     }
 
+    /// Restores a row, or notes it for [`Self::finish`].
     pub(super) async fn row(&mut self, generation: &Generation, row: Row) -> Result<()> {
-        let (container, name) =
-            match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
-                Subject::Container(name) => return self.open(&name, Some(row)).await,
-                Subject::Token(_) => return Ok(()),
-                Subject::Stream(container, name) => (container, name),
-            };
+        let subject = Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))?;
+        let (container, name) = match subject {
+            Subject::Container(name) => return self.open(&name, Some(row)).await,
+            Subject::Token(_) => return Ok(()),
+            Subject::Stream(container, name) => (container, name),
+        };
         if self
             .container
             .as_ref()
@@ -93,38 +94,36 @@ impl Pass {
             self.open(&container, None).await?;
         }
         if self.has_one_stream {
-            self.subscriptions
-                .iter_mut()
-                .for_each(|saved| saved.keep_only(name.as_str()));
+            for saved in &mut self.subscriptions {
+                saved.keep_only(name.as_str());
+            }
         }
         let saved = row
             .manifest()
             .map_err(|why| Error::damaged(&row.key, why))?;
-        let source = saved
-            .log
-            .durable
-            .as_deref()
-            .and_then(|it| Some(it.fork_source.as_ref()?.stream.incarnation));
+        let durable = saved.log.durable.as_deref();
+        let source =
+            durable.and_then(|durable| Some(durable.fork_source.as_ref()?.stream.incarnation));
+        let record = self
+            .container
+            .as_ref()
+            .and_then(|(_, record)| record.as_ref());
+        let former = saved.identity.clone().filter(|former| {
+            self.restorer.is_saved_store && Some(former.container) != self.found_container
+        });
         let job = Job {
-            identity: self
-                .container
-                .as_ref()
-                .and_then(|(_, record)| Some(record.as_ref()?.identity(&name))),
+            identity: record.map(|record| record.identity(&name)),
             container,
             is_in_new_container: self.is_new_container,
             has_damage: generation.may_have_damage(&row.key),
-            former: saved.identity.clone().filter(|of| {
-                self.restorer.is_saved_store && Some(of.container) != self.found_container
-            }),
+            former,
             chunks: row
                 .chunks(&saved)
                 .into_iter()
                 .map(|(chunk, key)| (chunk.id, key))
                 .collect(),
-            erasures: (
-                self.erasures.rules(generation, &row, &saved),
-                Form::of(&saved),
-            ),
+            erasures: self.erasures.rules(generation, &row, &saved),
+            form: Form::of(&saved),
             key: row.key,
             saved,
         };
@@ -140,7 +139,7 @@ impl Pass {
         Ok(())
     }
 
-    /// Opens the basin or bucket of the only stream. That does not bring back a feed that was removed.
+    /// Opens the basin or bucket for the restore of a single stream. If it exists, a feed that was removed from it does not come back.
     pub(super) async fn open_for_one_stream(
         &mut self,
         name: &ContainerName,
@@ -148,9 +147,9 @@ impl Pass {
     ) -> Result<()> {
         self.open(name, saved).await?;
         self.has_one_stream = true;
-        self.feeds
-            .iter_mut()
-            .for_each(|feed| feed.is_wanted = self.is_new_container);
+        for feed in &mut self.feeds {
+            feed.is_wanted = self.is_new_container;
+        }
         Ok(())
     }
 
@@ -158,10 +157,7 @@ impl Pass {
     async fn open(&mut self, name: &ContainerName, row: Option<Row>) -> Result<()> {
         self.load_erasures(name, row.as_ref()).await?;
         let Restorer {
-            target,
-            mode,
-            takeover,
-            ..
+            target, takeover, ..
         } = &*self.restorer;
         let decode = |row: &Row| {
             Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why))
@@ -189,24 +185,7 @@ impl Pass {
             }
             (_, Some(saved)) => {
                 self.report.containers += 1;
-                let created = match saved {
-                    _ if *mode == Mode::DryRun => None,
-                    Container::Basin(saved) => Some(
-                        target
-                            .restore()
-                            .restore_basin(&saved)
-                            .await
-                            .map(Container::Basin),
-                    ),
-                    Container::Bucket(saved) => Some(
-                        target
-                            .restore()
-                            .restore_bucket(&saved)
-                            .await
-                            .map(Container::Bucket),
-                    ),
-                };
-                created.transpose().map_err(Error::Creation)?
+                self.restorer.restore_container(saved).await?
             }
         };
         if let Some(row) = &row {
@@ -276,78 +255,93 @@ impl Pass {
 
     async fn wait_until_fewer_than(&mut self, running: usize) -> Result<()> {
         while self.running.len() >= running
-            && let Some((
-                Job {
-                    key,
-                    saved,
-                    identity,
-                    erasures,
-                    ..
-                },
-                outcome,
-            )) = self.running.next().await
+            && let Some((job, outcome)) = self.running.next().await
         {
-            let mut stream = None;
-            match outcome {
-                Ok(Outcome::Restored {
-                    id,
-                    expired,
-                    losses,
-                    has_remains,
-                }) => {
-                    stream = id;
-                    self.report.streams += 1;
-                    self.report.bytes += saved.metered_bytes();
-                    if let Some(what) = expired {
-                        self.report
-                            .expired
-                            .add(format!("{}: {what}", Subject::describe(&key)));
-                    }
-                    losses.iter().for_each(|loss| self.problem(&key, loss));
-                    if !erasures.0.is_empty() {
-                        self.report.erased.add(Subject::describe(&key));
-                    }
-                    if has_remains {
-                        self.report.remains.add(Subject::describe(&key));
-                    }
-                }
-                Ok(Outcome::Exists(id)) => {
-                    stream = Some(id);
-                    self.report.existing += 1;
-                }
-                Ok(Outcome::Blocked(why)) => {
-                    self.problem(&key, &format!("not restored, because {why}"));
-                }
-                Err(error) if error.is_damage() => {
-                    self.problem(&key, &format!("not restored: {}", describe(&error)));
-                }
-                Err(error) => return Err(error),
+            if let Some(stream) = self.report_outcome(&job, outcome)? {
+                self.note_for_forks(job, stream);
             }
-            if stream.is_some()
-                && saved
-                    .log
-                    .durable
-                    .as_ref()
-                    .is_some_and(|it| it.stage == Stage::DeletedWithForks)
-            {
-                self.deleted
-                    .extend(identity.map(|identity| (key, identity)));
-            }
-            let has_forks = saved
-                .log
-                .durable
-                .is_some_and(|durable| !durable.forks.is_empty());
-            self.sources.extend(
-                stream
-                    .filter(|_| has_forks)
-                    .map(|id| (saved.header.incarnation, id)),
-            );
         }
         Ok(())
     }
 
-    /// Restores the forks, each after its source, and then the feeds.
+    /// Adds the outcome of a job to the report. Returns the id of the stream, if the store has the stream now.
+    fn report_outcome(&mut self, job: &Job, outcome: Result<Outcome>) -> Result<Option<StreamId>> {
+        let key = &job.key;
+        match outcome {
+            Ok(Outcome::Restored {
+                id,
+                expired,
+                losses,
+                has_remains,
+            }) => {
+                self.report.streams += 1;
+                self.report.bytes += job.saved.metered_bytes();
+                if let Some(what) = expired {
+                    self.report
+                        .expired
+                        .add(format!("{}: {what}", Subject::describe(key)));
+                }
+                for loss in &losses {
+                    self.problem(key, loss);
+                }
+                if !job.erasures.is_empty() {
+                    self.report.erased.add(Subject::describe(key));
+                }
+                if has_remains {
+                    self.report.remains.add(Subject::describe(key));
+                }
+                Ok(id)
+            }
+            Ok(Outcome::Exists(id)) => {
+                self.report.existing += 1;
+                Ok(Some(id))
+            }
+            Ok(Outcome::Blocked(why)) => {
+                self.problem(key, &format!("not restored, because {why}"));
+                Ok(None)
+            }
+            Err(error) if error.is_damage() => {
+                self.problem(key, &format!("not restored: {}", describe(&error)));
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+    /// Remembers what the restore of its forks needs to know about a stream.
+    fn note_for_forks(&mut self, job: Job, stream: StreamId) {
+        let Some(durable) = job.saved.log.durable else {
+            return;
+        };
+        if durable.stage == Stage::DeletedWithForks
+            && let Some(identity) = job.identity
+        {
+            self.deleted.push((job.key, identity));
+        }
+        if !durable.forks.is_empty() {
+            self.sources.insert(job.saved.header.incarnation, stream);
+        }
+    }
+
+    /// Restores the forks, and then the feeds and subscriptions.
     pub(super) async fn finish(mut self) -> Result<Restored> {
+        self.restore_forks().await?;
+        for (key, identity) in &self.deleted {
+            self.restorer.check_is_kept(key, identity).await?;
+        }
+        for feed in &self.feeds {
+            feed.restore(&self.restorer, &mut self.report).await?;
+        }
+        for saved in &self.subscriptions {
+            saved
+                .restore(&self.restorer, None, None, &mut self.report)
+                .await?;
+        }
+        self.report_missed_erasures().await?;
+        Ok(self.report)
+    }
+
+    /// Restores each fork after its source, and waits for the end of all jobs.
+    async fn restore_forks(&mut self) -> Result<()> {
         loop {
             self.wait_until_fewer_than(1).await?;
             let waiting: BTreeSet<_> = self
@@ -360,28 +354,13 @@ impl Pass {
                 .extract_if(.., |(source, _)| !waiting.contains(source))
                 .collect();
             if ready.is_empty() {
-                for (key, identity) in &self.deleted {
-                    self.restorer.check_is_kept(key, identity).await?;
-                }
-                for feed in &self.feeds {
-                    feed.restore(&self.restorer, &mut self.report).await?;
-                }
-                for saved in &self.subscriptions {
-                    saved
-                        .restore(&self.restorer, None, None, &mut self.report)
-                        .await?;
-                }
-                self.report_missed_erasures().await?;
-                return Ok(self.report);
+                return Ok(());
             }
             for (source, mut job) in ready {
-                let fork = job
-                    .saved
-                    .log
-                    .durable
-                    .as_mut()
-                    .and_then(|durable| durable.fork_source.as_mut());
-                if let Some((fork, restored)) = fork.zip(self.sources.get(&source)) {
+                if let Some(durable) = &mut job.saved.log.durable
+                    && let Some(fork) = &mut durable.fork_source
+                    && let Some(restored) = self.sources.get(&source)
+                {
                     fork.stream = restored.clone();
                 }
                 self.start(job).await?;

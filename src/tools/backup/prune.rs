@@ -20,7 +20,8 @@ use crate::types::{error::describe, id::ObjectId, time::rfc3339};
 /// The stored objects by run and id, with their sizes as long as they seem unused.
 type Objects = BTreeMap<(ObjectId, ObjectId), Option<u64>>;
 
-/// Prunes by age. If that would leave only the newest generation, the clock may be wrong. Then the age counts from the one before.
+/// Prunes by age. If that would leave only the newest generation, the clock may be wrong. Then ages count from the second newest
+/// generation instead of from now.
 pub(super) async fn prune_older_than(
     archive: &Archive,
     age_ms: u64,
@@ -29,22 +30,21 @@ pub(super) async fn prune_older_than(
 ) -> Result<Pruned> {
     let all = load_all(archive).await?;
     let before_ms = now_ms.saturating_sub(age_ms);
-    let previous_ms = |of: &Generation| {
+    // The time from which ages count in the scope of a generation, unless that time is now.
+    let counted_from_ms = |generation: &Generation| {
         let mut complete = all
             .iter()
             .rev()
-            .filter(|other| other.is_complete() && other.scope == of.scope);
-        complete
-            .nth(1)
-            .map(Generation::began_ms)
-            .filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms)
+            .filter(|other| other.is_complete() && other.scope == generation.scope);
+        let second_newest_ms = complete.nth(1)?.began_ms();
+        (age_ms > 0 && second_newest_ms < before_ms).then_some(second_newest_ms)
     };
-    let cutoff_ms = |of: &Generation| {
-        previous_ms(of).map_or(before_ms, |from_ms| from_ms.saturating_sub(age_ms))
+    let cutoff_ms = |generation: &Generation| {
+        counted_from_ms(generation).map_or(before_ms, |from_ms| from_ms.saturating_sub(age_ms))
     };
     let pruned = remove(archive, &all, old_generations(&all, cutoff_ms), mode).await?;
     Ok(Pruned {
-        age_counted_from: all.iter().rev().find_map(previous_ms).map(rfc3339),
+        age_counted_from: all.iter().rev().find_map(counted_from_ms).map(rfc3339),
         ..pruned
     })
 }
@@ -62,7 +62,8 @@ async fn remove(
     mode: Mode,
 ) -> Result<Pruned> {
     check_successors(archive, all, &old).await?;
-    // After an interruption, no unfinished generation lacks its parent, and each complete one still has its successor.
+    // Unfinished generations are removed first, and the others oldest first. So after an interruption, no unfinished generation lacks
+    // its parent, and each complete one still has its successor.
     old.sort_by_key(|generation| generation.is_complete());
     let old: Vec<_> = old.into_iter().map(Generation::key).collect();
     let newest = all
@@ -76,11 +77,15 @@ async fn remove(
     }
     let progress = archive.progress(|| Progress::show("Looking for unused objects", "generations"));
     let listed = walk::objects(&*archive.store, OBJECTS, None);
-    let listed = listed
-        .try_filter_map(|it| ready(Ok(parse_object_key(&it.key).map(|id| (id, Some(it.size))))));
+    let listed = listed.try_filter_map(|object| {
+        let id = parse_object_key(&object.key);
+        ready(Ok(id.map(|id| (id, Some(object.size)))))
+    });
     let mut unused: Objects = listed.try_collect().await?;
     let mut kept = archive.generations().await?;
-    kept.retain(|key| mode == Mode::Apply || !old.contains(key));
+    if mode == Mode::DryRun {
+        kept.retain(|key| !old.contains(key));
+    }
     // A folder that is not mounted for a moment must not make all objects look unused.
     if kept.last() < newest.as_ref() {
         return Err(overlaps());
@@ -90,9 +95,11 @@ async fn remove(
     for key in kept.iter().rev() {
         let absent = keep_used(archive, key, &kept, &mut packs, &mut unused)
             .await
-            .map_err(|error| at(key, error))?;
-        // A generation that was completed later has objects that were not listed.
-        lost = lost.or(absent.filter(|_| Some(key) == newest.as_ref()));
+            .map_err(|error| with_advice(key, error))?;
+        // Only the newest generation counts. One that was completed since then has objects that were not listed.
+        if lost.is_none() && Some(key) == newest.as_ref() {
+            lost = absent;
+        }
         progress.add(1);
     }
     drop(progress);
@@ -102,15 +109,13 @@ async fn remove(
     let bytes = unused.values().flatten().sum();
     if mode == Mode::Apply {
         let progress = &archive.progress(|| Progress::show_of("Removing", objects, "objects"));
-        let remove = |(run, id): (ObjectId, ObjectId)| async move {
-            archive
-                .store
-                .delete(&object_key(&run.to_string(), id))
-                .await
-                .map(|()| progress.add(1))
+        let remove = |key: String| async move {
+            archive.store.delete(&key).await?;
+            progress.add(1);
+            Ok::<_, Error>(())
         };
         stream::iter(unused.into_keys())
-            .map(Ok)
+            .map(|(run, id)| Ok(object_key(&run.to_string(), id)))
             .try_for_each_concurrent(CHUNKS_AT_ONCE, remove)
             .await?;
     }
@@ -132,7 +137,7 @@ async fn remove(
 }
 
 /// Says what to do about damage in a generation.
-fn at(key: &str, error: Error) -> Error {
+fn with_advice(key: &str, error: Error) -> Error {
     let advice =
         format!("to prune, run `leat backup --full`, and delete the object `{key}` of the backup");
     if error.is_damage() {
@@ -142,23 +147,22 @@ fn at(key: &str, error: Error) -> Error {
     }
 }
 
+/// The error for a backup that has changed while it was pruned.
 fn overlaps() -> Error {
     Error::Refused(
         "another process is changing the backup: prune again after the next run".to_owned(),
     )
 }
 
-/// All generations, oldest first. One that cannot be read may need any other.
+/// All generations, oldest first. Fails if one cannot be read, because that one may need any other.
 async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
     let mut all = Vec::new();
     for key in archive.generations().await?.iter().rev() {
-        all.extend(
-            archive
-                .load(key)
-                .await
-                .map_err(|error| at(key, error))?
-                .map(|found| found.doc),
-        );
+        let found = archive
+            .load(key)
+            .await
+            .map_err(|error| with_advice(key, error))?;
+        all.extend(found.map(|found| found.doc));
     }
     all.reverse();
     Ok(all)
@@ -173,15 +177,21 @@ fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -
     let mut old = Vec::new();
     let mut dates_ms = HashMap::new();
     for generation in all.iter().rev() {
-        // One with a date in the future is at least as old as those after it.
+        // A generation with a date in the future is at least as old as the generations after it.
         let date_ms = dates_ms.entry(&generation.scope).or_insert(u64::MAX);
         *date_ms = generation.began_ms().min(*date_ms);
         let is_intact = generation.is_complete() && generation.damage.is_empty();
-        let is_replaced = if is_intact { &intact } else { &complete }.contains(&generation.scope);
+        let is_replaced = if is_intact {
+            intact.contains(&generation.scope)
+        } else {
+            complete.contains(&generation.scope)
+        };
         if is_replaced && *date_ms < cutoff_ms(generation) && !needed.contains(&generation.key()) {
             old.push(generation);
         } else if generation.is_complete() {
-            intact.extend(is_intact.then_some(&generation.scope));
+            if is_intact {
+                intact.insert(&generation.scope);
+            }
             complete.insert(&generation.scope);
         } else {
             needed.extend(generation.predecessors().cloned());
@@ -193,8 +203,8 @@ fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -
 
 /// Fails unless the generations that take the place of the `old` ones can be read: those that follow them, or else the newest.
 ///
-/// A chunk that they share with the oldest is as good in one as in the other, so each is usually read once in its life. A shared pack
-/// may be needed for more rows than before.
+/// Chunks that these share with the oldest generation are not read, because removing that generation does not make them worse. So each
+/// chunk is usually read once in its life. Shared packs are read, because they may be needed for more rows than before.
 async fn check_successors(
     archive: &Archive,
     all: &[Generation],
@@ -207,26 +217,29 @@ async fn check_successors(
         .collect();
     while let Some(&oldest) = old.first() {
         let keys: HashSet<_> = old
-            .extract_if(.., |of| of.scope == oldest.scope)
-            .map(|of| of.key())
+            .extract_if(.., |generation| generation.scope == oldest.scope)
+            .map(|generation| generation.key())
             .collect();
-        let stays = |of: &&Generation| {
-            of.scope == oldest.scope && of.is_complete() && !keys.contains(&of.key())
+        let stays = |generation: &&Generation| {
+            generation.scope == oldest.scope
+                && generation.is_complete()
+                && !keys.contains(&generation.key())
         };
-        let next = all
+        let next: Vec<_> = all
             .iter()
             .filter(stays)
-            .filter(|of| of.predecessors().any(|key| keys.contains(key)));
-        let next: Vec<_> = next.collect();
+            .filter(|generation| generation.predecessors().any(|key| keys.contains(key)))
+            .collect();
         let newest = all
             .iter()
             .filter(stays)
-            .filter(|of| needed.contains(&of.key()));
+            .filter(|generation| needed.contains(&generation.key()));
         let mut check = Check::new(archive);
         check.skip_chunks_of(oldest).await?;
-        if (next.is_empty() || first_problem(&mut check, next).await?.is_some())
-            && let Some(problem) = first_problem(&mut check, newest.collect()).await?
-        {
+        if !next.is_empty() && first_problem(&mut check, next).await?.is_none() {
+            continue;
+        }
+        if let Some(problem) = first_problem(&mut check, newest.collect()).await? {
             return Err(Error::Refused(format!(
                 "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`. If the store \
                  has lost that, too, restore it from an older generation first, or add --accept-losses"
@@ -248,8 +261,8 @@ async fn first_problem(check: &mut Check, generations: Vec<&Generation>) -> Resu
     Ok(None)
 }
 
-/// Marks what one of the `kept` generations needs, or may need when it is complete, apart from the `packs` of earlier calls.
-/// Returns the key of such an object that is not stored.
+/// Marks the objects as used that the generation with this key needs, or may need when it is complete. `packs` has the keys of the
+/// packs that earlier calls have read. Returns the key of a needed object that is not stored.
 async fn keep_used(
     archive: &Archive,
     key: &str,
@@ -266,6 +279,7 @@ async fn keep_used(
         {
             return Err(overlaps());
         }
+        // The run may still name any object that it has written.
         let own = ObjectId::parse(&generation.run);
         objects.retain(|(run, _), _| Some(*run) != own);
     }
@@ -279,16 +293,14 @@ async fn keep_used(
         if !pack.names_chunks || !packs.insert(pack.key.clone()) {
             continue;
         }
-        for row in archive
-            .load_pack(pack)
-            .await?
-            .iter()
-            .filter(|row| !row.runs.is_empty())
-        {
+        let rows = archive.load_pack(pack).await?;
+        for row in rows.iter().filter(|row| !row.runs.is_empty()) {
             let manifest = row
                 .manifest()
                 .map_err(|why| Error::damaged(&pack.key, why))?;
-            row.chunks(&manifest).iter().for_each(|(_, key)| keep(key));
+            for (_, key) in row.chunks(&manifest) {
+                keep(&key);
+            }
         }
     }
     Ok(absent)

@@ -8,7 +8,7 @@ use crate::storage::format::backup::{Generation, Subject};
 use crate::types::display::{count, size};
 use crate::types::time::rfc3339;
 
-/// Findings that are described.
+/// Number of findings that are described.
 const DESCRIBED_MAX: usize = 100;
 /// Introduces the damage of a generation.
 pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair`. To get a stream back from \
@@ -19,7 +19,7 @@ pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Findings {
-    /// Number of all.
+    /// Number of all findings.
     pub count: u64,
     /// Descriptions of the first hundred.
     pub first: Vec<String>,
@@ -166,10 +166,12 @@ impl fmt::Display for Generations {
             damage,
         } in &self.generations
         {
-            let state = match (finished_at, damage.count) {
-                (None, _) => "unfinished",
-                (Some(_), 0) => "complete",
-                (Some(_), _) => "with damage",
+            let state = if finished_at.is_none() {
+                "unfinished"
+            } else if damage.count == 0 {
+                "complete"
+            } else {
+                "with damage"
             };
             writeln!(
                 f,
@@ -250,9 +252,10 @@ impl fmt::Display for Pruned {
             "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}."
         )?;
         let why = "in case the clock is wrong. --keep-days 0 leaves only the newest generation";
-        self.age_counted_from
-            .iter()
-            .try_for_each(|from| writeln!(f, "Ages were counted from generation {from}, {why}."))
+        if let Some(from) = &self.age_counted_from {
+            writeln!(f, "Ages were counted from generation {from}, {why}.")?;
+        }
+        Ok(())
     }
 }
 
@@ -353,22 +356,28 @@ impl fmt::Display for Restored {
                 "Streams that exist are never changed. An earlier generation may have others: choose it with --at."
             )?;
         }
-        let title = match self.keeps_expired {
-            true => "Expired, and kept without a time limit",
-            false if self.dry_run => "Expired, and removed at once; --keep-expired keeps them",
-            false => {
-                "Expired and removed; to get them, delete the stream and restore it with --keep-expired"
-            }
-        };
+        self.write_findings(f)
+    }
+}
+
+impl Restored {
+    fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.changed_feeds
             .write_below(f, "Readers of these feeds must start over")?;
+        let title = if self.keeps_expired {
+            "Expired, and kept without a time limit"
+        } else if self.dry_run {
+            "Expired, and removed at once; --keep-expired keeps them"
+        } else {
+            "Expired and removed; to get them, delete the stream and restore it with --keep-expired"
+        };
         self.expired.write_below(f, title)?;
-        let title = match self.undoes_erasures {
-            true => "Records of these streams were erased after the backup, and come back",
-            false if self.dry_run => {
-                "This would bring erased records back, so they are erased again; --undo-erasures keeps them"
-            }
-            false => "Records of these streams were erased after the backup, and are erased again",
+        let title = if self.undoes_erasures {
+            "Records of these streams were erased after the backup, and come back"
+        } else if self.dry_run {
+            "This would bring erased records back, so they are erased again; --undo-erasures keeps them"
+        } else {
+            "Records of these streams were erased after the backup, and are erased again"
         };
         self.erased.write_below(f, title)?;
         self.erased_in_feeds.write_below(

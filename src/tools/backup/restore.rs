@@ -3,7 +3,7 @@
 use crate::service::Service;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
 use crate::storage::key;
-use crate::tools::backup::marker::{Begun, Marker};
+use crate::tools::backup::marker::Marker;
 use crate::tools::backup::restorer::{Expired, Restorer};
 use crate::tools::backup::save::{load_record, source_id};
 use crate::tools::backup::table::{load_row, load_section, section_of};
@@ -37,18 +37,16 @@ impl Restore {
         let begun = Marker::of(target, &selection).load().await?;
         let begun = begun.filter(|begun| at_ms.is_none() && keys.contains(&begun.generation));
         // A newer generation may have only what the interrupted restore has brought back.
-        let is_continued = begun.as_ref().is_some_and(|begun| begun.may_continue);
-        keys.retain(|key| {
-            begun
-                .iter()
-                .all(|begun| !is_continued || begun.generation == *key)
-        });
+        let continued = begun.as_ref().filter(|begun| begun.may_continue);
+        if let Some(continued) = continued {
+            keys.retain(|key| *key == continued.generation);
+        }
+        let is_continued = continued.is_some();
         let generation = newest(archive, &keys, &selection, at_ms).await?;
-        if let Some(Begun {
-            generation: key, ..
-        }) = begun.filter(|of| of.generation != generation.key())
+        if let Some(begun) = begun
+            && begun.generation != generation.key()
             && selection != Selection::Store
-            && let Some(earlier) = archive.load_readable(&key).await?
+            && let Some(earlier) = archive.load_readable(&begun.generation).await?
         {
             let earlier = rfc3339(earlier.doc.began_ms());
             let newest = rfc3339(generation.began_ms());
@@ -96,7 +94,7 @@ impl Restore {
         let is_begun = begun
             .is_some_and(|begun| begun.may_continue && generations.contains(&begun.generation));
         if self.selection == Selection::Store && !is_new && !is_begun {
-            // It would bring back every deleted stream.
+            // A real restore would bring back every deleted stream. So this one succeeds only if it has nothing to do.
             let mut report = self.pass(expired, Mode::DryRun, Tokens::Restored).await?;
             report.dry_run = mode == Mode::DryRun;
             let why = "the store is not empty: restore into a new one, or name the basin or bucket to restore";
@@ -106,17 +104,12 @@ impl Restore {
                 Err(Error::Refused(why.to_owned()))
             };
         }
-        let report = self
-            .pass(
-                expired,
-                mode,
-                if is_new {
-                    Tokens::Restored
-                } else {
-                    Tokens::Named
-                },
-            )
-            .await?;
+        let tokens = if is_new {
+            Tokens::Restored
+        } else {
+            Tokens::Named
+        };
+        let report = self.pass(expired, mode, tokens).await?;
         if mode == Mode::Apply {
             marker.remove().await?;
         }
@@ -147,12 +140,12 @@ impl Restore {
         } else {
             "Restoring"
         };
+        let target_id = source_id(load_record(target.engine()).await?.as_ref());
         let restorer = Restorer {
             archive: archive.clone(),
             generation: generation.key(),
             target: target.clone(),
-            is_saved_store: source_id(load_record(target.engine()).await?.as_ref())
-                == generation.source,
+            is_saved_store: target_id == generation.source,
             expired,
             mode,
             undoes_erasures: self.undoes_erasures,
@@ -161,29 +154,7 @@ impl Restore {
         };
         let mut pass = Pass::new(restorer, report);
         let mut marker = Marker::of(target, selection);
-        for damage in generation
-            .damage
-            .iter()
-            .filter(|damage| selection.contains(generation, &damage.key))
-        {
-            pass.problem(
-                &damage.key,
-                &format!(
-                    "it was damaged at the time of the backup: {}",
-                    damage.message
-                ),
-            );
-        }
-        if generation
-            .damage
-            .get(DAMAGE_MAX)
-            .is_some_and(|rest| rest.key < selection.key())
-        {
-            pass.problem(
-                &selection.key(),
-                "it may have been damaged at the time of the backup, like many others",
-            );
-        }
+        self.report_saved_damage(&mut pass);
         if let Selection::Stream(name, _) = selection {
             if mode == Mode::Apply {
                 marker.renew(generation).await?;
@@ -193,11 +164,8 @@ impl Restore {
                 load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
             pass.open_for_one_stream(name, row).await?;
         }
-        for section in generation
-            .sections
-            .iter()
-            .skip(section_of(&generation.sections, &selection.key()))
-        {
+        let first = section_of(&generation.sections, &selection.key());
+        for section in generation.sections.iter().skip(first) {
             if mode == Mode::Apply {
                 marker.renew(generation).await?;
             }
@@ -225,7 +193,28 @@ impl Restore {
         pass.finish().await
     }
 
-    /// Tokens come before the first basin or bucket. A revoked token leaves no trace, so a store that has one gets none.
+    /// Names the selected rows whose basin, bucket or stream was damaged in the store when the generation was saved.
+    fn report_saved_damage(&self, pass: &mut Pass) {
+        for damage in &self.generation.damage {
+            if self.selection.contains(&self.generation, &damage.key) {
+                let why = format!(
+                    "it was damaged at the time of the backup: {}",
+                    damage.message
+                );
+                pass.problem(&damage.key, &why);
+            }
+        }
+        // The entry after the last one that a generation can name stands for all later keys.
+        if let Some(rest) = self.generation.damage.get(DAMAGE_MAX)
+            && rest.key < self.selection.key()
+        {
+            let why = "it may have been damaged at the time of the backup, like many others";
+            pass.problem(&self.selection.key(), why);
+        }
+    }
+
+    /// Restores the access tokens, before the first basin or bucket. A store that already has a basin or bucket gets no tokens, because
+    /// it may have revoked them, which leaves no trace.
     async fn restore_tokens(
         &self,
         mode: Mode,
@@ -236,7 +225,7 @@ impl Restore {
         let sections = &self.generation.sections;
         for section in sections.iter().skip(section_of(sections, key::TOKENS)) {
             let rows = match load_section(&self.archive, section).await {
-                // The pass over all rows reports it.
+                // The pass over all rows reports the damage.
                 Err(error) if error.is_damage() => continue,
                 rows => rows?,
             };
@@ -264,43 +253,44 @@ impl Restore {
 /// What happens to the access tokens that a store lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tokens {
+    /// They are created.
     Restored,
+    /// They are only named in the report.
     Named,
 }
 
-/// The newest of some generations that has the selection, and shows no state after `at_ms`, unless that time is its name.
+/// The newest of the generations with these keys that has the selection, and was complete at `at_ms` or began exactly then.
 async fn newest(
     archive: &Archive,
     keys: &[String],
     selection: &Selection,
     at_ms: Option<u64>,
 ) -> Result<Generation> {
-    let is_in_time = |of: &Generation| {
-        let ended_ms = of.finished_ms.unwrap_or(u64::MAX).max(of.began_ms());
-        at_ms.is_none_or(|at_ms| ended_ms <= at_ms || of.began_ms() == at_ms)
+    let is_in_time = |generation: &Generation| {
+        let ended_ms = generation
+            .finished_ms
+            .unwrap_or(u64::MAX)
+            .max(generation.began_ms());
+        at_ms.is_none_or(|at_ms| ended_ms <= at_ms || generation.began_ms() == at_ms)
     };
     for key in keys.iter().rev() {
         let mut began_ms = backup::started_ms(key).unwrap_or_default();
         let load = async {
-            let Some(found) = archive
-                .load(key)
-                .await?
-                .filter(|found| is_in_time(&found.doc))
-            else {
+            let Some(found) = archive.load(key).await? else {
                 return Ok(None);
             };
+            if !is_in_time(&found.doc) {
+                return Ok(None);
+            }
             began_ms = found.doc.began_ms();
-            Ok::<_, Error>(
-                selection
-                    .is_in(archive, &found.doc)
-                    .await?
-                    .then_some(found.doc),
-            )
+            let has_selection = selection.is_in(archive, &found.doc).await?;
+            Ok::<_, Error>(has_selection.then_some(found.doc))
         };
         match load.await {
             Ok(Some(generation)) => return Ok(generation),
             Ok(None) => {}
             Err(error) if !error.is_damage() => return Err(error),
+            // Damage does not matter in a generation that began too late.
             Err(_) if at_ms.is_some_and(|at_ms| at_ms < began_ms) => {}
             Err(error) => {
                 let error = describe(&error);

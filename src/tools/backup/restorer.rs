@@ -1,6 +1,5 @@
 //! Restores one stream, unless its name is taken.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,18 +11,19 @@ use crate::service::{Restoration, Service};
 use crate::storage::cas::header::State;
 use crate::storage::format::chunk::has_unnamed_records;
 use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
-use crate::storage::format::erased::Form;
-use crate::storage::format::erasure_rule::{ChunkEraser, Rewritten, Rule};
+use crate::storage::format::erasure_rule::{ChunkEraser, Rewritten};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::placeholder::{Rebuilt, move_tail, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
 use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
+use crate::tools::backup::job::{Job, Outcome};
 use crate::tools::backup::takeover::{Takeover, Vacancy};
 use crate::tools::backup::{Error, Mode, Result, loss::StreamState};
 use crate::tools::progress::Progress;
+use crate::tools::walk::Container;
 use crate::types::display::{duration, records};
 use crate::types::{config::RetentionPolicy, durable::Lifetime};
-use crate::types::{error::describe, id::ObjectId, name::ContainerName};
+use crate::types::{error::describe, id::Incarnation, id::ObjectId};
 
 /// Attempts for one stream, and the pause between two.
 const ATTEMPTS_MAX: usize = 4;
@@ -38,45 +38,9 @@ pub enum Expired {
     Keep,
 }
 
-/// A stream to restore.
-pub(super) struct Job {
-    /// Key of its row.
-    pub(super) key: String,
-    pub(super) container: ContainerName,
-    /// `None` in a dry run, if its basin or bucket does not exist.
-    pub(super) identity: Option<Identity>,
-    /// Whether this restore has created its basin or bucket, which therefore has lost nothing.
-    pub(super) is_in_new_container: bool,
-    /// The saved stream, if it was in this store, in another basin or bucket than the last one of that name.
-    pub(super) former: Option<Identity>,
-    /// Whether the generation reports a problem with it.
-    pub(super) has_damage: bool,
-    pub(super) saved: Manifest,
-    /// Keys of its chunks in the backup.
-    pub(super) chunks: HashMap<ObjectId, String>,
-    /// The erasures since it was saved, and the kind of its records.
-    pub(super) erasures: (Vec<Rule>, Form),
-}
-
-pub(super) enum Outcome {
-    Restored {
-        /// `None` in a dry run.
-        id: Option<StreamId>,
-        /// Describes what has expired.
-        expired: Option<String>,
-        /// Describes what is damaged in the backup.
-        losses: Vec<String>,
-        /// Whether the store still has chunks of the stream that it has lost.
-        has_remains: bool,
-    },
-    /// The store has the stream itself, or an earlier restore of it.
-    Exists(StreamId),
-    /// The name is taken, for this reason.
-    Blocked(String),
-}
-
 /// What takes the place of a chunk that is damaged, or has erased records.
 struct Mended {
+    /// Id of the chunk in the backup.
     saved: ObjectId,
     /// `None` for a snapshot or producer page that is lost.
     chunk: Option<Ref>,
@@ -100,13 +64,28 @@ pub(super) struct Restorer {
 }
 
 impl Restorer {
+    /// Creates a basin or bucket like the saved one. Returns its record, which a dry run does not have.
+    pub(super) async fn restore_container(&self, saved: Container) -> Result<Option<Container>> {
+        if self.mode == Mode::DryRun {
+            return Ok(None);
+        }
+        let restore = self.target.restore();
+        let created = match saved {
+            Container::Basin(saved) => restore.restore_basin(&saved).await.map(Container::Basin),
+            Container::Bucket(saved) => restore.restore_bucket(&saved).await.map(Container::Bucket),
+        };
+        created.map(Some).map_err(Error::Creation)
+    }
+
+    /// Restores a stream, with several attempts.
     pub(super) async fn restore(&self, job: &Job) -> Result<Outcome> {
         let mut failure = None;
         for _ in 0..ATTEMPTS_MAX {
             match Box::pin(self.try_restore(job)).await {
                 Ok(Some(outcome)) => return Ok(outcome),
                 Err(error) if error.is_damage() => return Err(error),
-                failed => failure = failed.err().or(failure),
+                Err(error) => failure = Some(error),
+                Ok(None) => {}
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -134,41 +113,31 @@ impl Restorer {
         let stream = self.target.engine().stream(identity);
         let mut found = stream.reload().await?;
         if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
-            let durable = live.doc.log.durable.as_deref();
-            if !durable.is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms)) {
+            if !has_outlived(&live.doc, now_ms) {
                 return Box::pin(self.compare(job, &stream, &live.doc)).await;
             }
             if self.mode == Mode::Apply {
-                let ended = self
-                    .target
-                    .durable()
-                    .deletion()
-                    .end_if_unusable(&stream, live, 0)
-                    .await;
-                ended.map_err(|e| Error::Creation(e.into()))?;
+                let deletion = self.target.durable().deletion();
+                let ended = deletion.end_if_unusable(&stream, live, 0).await;
+                ended.map_err(|error| Error::Creation(error.into()))?;
                 found = stream.known();
             }
         }
         if self.mode == Mode::Apply
             && found
                 .as_ref()
-                .is_some_and(|of| of.doc.header.state == State::Deleting)
+                .is_some_and(|found| found.doc.header.state == State::Deleting)
         {
             self.target
                 .feeds()
                 .settle_in_feed(&stream)
                 .await
-                .map_err(|e| Error::Creation(e.into()))?;
+                .map_err(|error| Error::Creation(error.into()))?;
             found = stream.known();
         }
         let blocked = |why: &str| Ok(Some(Outcome::Blocked(why.to_owned())));
-        let has_remains = match Box::pin(self.vacate(
-            job,
-            identity,
-            found.as_ref().map(|found| &found.doc),
-        ))
-        .await?
-        {
+        let current = found.as_ref().map(|found| &found.doc);
+        let has_remains = match Box::pin(self.vacate(job, identity, current)).await? {
             Vacancy::Free { has_remains } => has_remains,
             Vacancy::Changed => return Ok(None),
             Vacancy::HasNewerRecords => {
@@ -186,17 +155,13 @@ impl Restorer {
             return restored(None, Vec::new(), has_remains);
         }
 
-        let mut content = content(
-            job.saved.clone(),
-            expired.as_ref().map(|_| self.expired),
-            now_ms,
-        );
-        // Erased records can be larger than the inline tail allows.
-        let tail =
-            (self.erases_in(job) && !content.tail.0.is_empty()).then(|| move_tail(&mut content));
-        let tail = tail
-            .transpose()
-            .map_err(|why| Error::damaged(&job.key, why))?;
+        let treatment = expired.is_some().then_some(self.expired);
+        let mut content = content(job.saved.clone(), treatment, now_ms);
+        // An erasure can make records larger than the inline tail allows, so these become a chunk.
+        let mut tail = None;
+        if self.erases_in(job) && !content.tail.0.is_empty() {
+            tail = Some(move_tail(&mut content).map_err(|why| Error::damaged(&job.key, why))?);
+        }
         let begun = Restoration::begin(
             self.target.restore(),
             &job.container,
@@ -222,10 +187,11 @@ impl Restorer {
                 return Err(error);
             }
         };
-        replace_objects(
-            restoration.manifest_mut(),
-            &mended.iter().map(|of| (of.saved, of.chunk)).collect(),
-        );
+        let replacements = mended
+            .iter()
+            .map(|mended| (mended.saved, mended.chunk))
+            .collect();
+        replace_objects(restoration.manifest_mut(), &replacements);
         let Some(manifest) = restoration.commit().await? else {
             return Ok(None);
         };
@@ -233,11 +199,8 @@ impl Restorer {
             .into_iter()
             .flat_map(|mended| mended.losses)
             .collect();
-        restored(
-            Some(self.link(job, &stream, &manifest).await?),
-            losses,
-            has_remains,
-        )
+        let id = self.link(job, &stream, &manifest).await?;
+        restored(Some(id), losses, has_remains)
     }
 
     /// Stops the appends to the stream that the store may have lost. `current` is the manifest of its name, which is not live.
@@ -257,22 +220,17 @@ impl Restorer {
         }
         if matches!(vacancy, Vacancy::Free { .. })
             && !job.is_in_new_container
-            && current.is_none_or(|of| of.header.state == State::Tombstone)
+            && current.is_none_or(|current| current.header.state == State::Tombstone)
         {
             return self
                 .takeover
-                .vacate(
-                    target,
-                    (identity, current),
-                    (&job.saved, job.has_damage),
-                    self.mode,
-                )
+                .vacate(target, job, identity, current, self.mode)
                 .await;
         }
         Ok(vacancy)
     }
 
-    /// Decides whether a live stream is a substitute for the saved one. Yields `None` if a sweeper may have disturbed that.
+    /// Decides whether a live stream is a substitute for the saved one. Yields `None` if a sweep may have disturbed the comparison.
     async fn compare(
         &self,
         job: &Job,
@@ -286,11 +244,9 @@ impl Restorer {
         let mut saved = StreamState::saved(&self.archive, job.saved.clone(), &job.chunks);
         let now_ms = engine.clock().now_ms();
         let lost = async {
-            let later =
-                &mut StreamState::live(&self.archive, &**engine.store(), live, now_ms).await?;
-            saved
-                .first_lost(later, (&**engine.store(), &job.key), now_ms)
-                .await
+            let store = &**engine.store();
+            let mut later = StreamState::live(&self.archive, store, live, now_ms).await?;
+            saved.first_lost(&mut later, store, &job.key, now_ms).await
         };
         let why = match lost.await {
             Ok(None) => return Ok(Some(Outcome::Exists(self.link(job, stream, live).await?))),
@@ -303,11 +259,12 @@ impl Restorer {
         let why = format!(
             "it exists, but {why}: export its newer records, delete it, and restore it with --at"
         );
-        Ok(stream
-            .reload()
-            .await?
-            .filter(|now| is_unswept(&now.doc))
-            .map(|_| Outcome::Blocked(why)))
+        let reloaded = stream.reload().await?;
+        if reloaded.is_some_and(|now| is_unswept(&now.doc)) {
+            Ok(Some(Outcome::Blocked(why)))
+        } else {
+            Ok(None)
+        }
     }
 
     /// Copies a chunk, or what is left of it. `tail` is a chunk that was made of the inline tail.
@@ -315,61 +272,72 @@ impl Restorer {
         &self,
         job: &Job,
         restoration: &Restoration<'_>,
-        r: Ref,
+        saved: Ref,
         tail: Option<&(Ref, Bytes)>,
     ) -> Result<Option<Mended>> {
-        let put = |bytes: &Bytes| self.put_chunk(job, restoration, (r, bytes.clone()), &job.saved);
-        let new = match (job.chunks.get(&r.id), tail) {
-            (None, Some((chunk, bytes))) if chunk.id == r.id => put(bytes).await?,
-            (None, _) => return Err(missing(&r.id.to_string())),
-            (Some(key), _) => match self
+        let incarnation = job.saved.header.incarnation;
+        let put =
+            |bytes: &Bytes| self.put_chunk(job, restoration, saved, bytes.clone(), incarnation);
+        let new = if let Some(key) = job.chunks.get(&saved.id) {
+            match self
                 .archive
-                .load_chunk(&*self.archive.store, key, r, job.saved.header.incarnation)
+                .load_chunk(&*self.archive.store, key, saved, incarnation)
                 .await
             {
                 Err(error) if error.is_damage() => {
-                    return self.mend_chunk(job, restoration, (key, r)).await.map(Some);
+                    return self
+                        .mend_chunk(job, restoration, key, saved)
+                        .await
+                        .map(Some);
                 }
                 chunk => put(&chunk?.bytes).await?,
-            },
+            }
+        } else if let Some((chunk, bytes)) = tail
+            && chunk.id == saved.id
+        {
+            put(bytes).await?
+        } else {
+            return Err(missing(&saved.id.to_string()));
         };
-        self.progress.add_bytes(r.chunk_bytes());
-        Ok((new != r).then(|| Mended {
-            saved: r.id,
+        self.progress.add_bytes(saved.chunk_bytes());
+        Ok((new != saved).then(|| Mended {
+            saved: saved.id,
             chunk: Some(new),
             losses: Vec::new(),
         }))
     }
 
+    /// Whether records of this stream are erased again on their way into the store.
     fn erases_in(&self, job: &Job) -> bool {
-        !self.undoes_erasures && !job.erasures.0.is_empty()
+        !self.undoes_erasures && !job.erasures.is_empty()
     }
 
-    /// Uploads a chunk of the stream `of`. Erased content never reaches the store (I-38). Yields the ref that names the upload.
+    /// Uploads a chunk that was written for this incarnation. Erased content never reaches the store (I-38). Yields the ref that names the upload.
     async fn put_chunk(
         &self,
         job: &Job,
         restoration: &Restoration<'_>,
-        (mut chunk, mut bytes): (Ref, Bytes),
-        of: &Manifest,
+        mut chunk: Ref,
+        mut bytes: Bytes,
+        incarnation: Incarnation,
     ) -> Result<Ref> {
-        let (rules, form) = &job.erasures;
         let new = restoration.manifest();
-        let of = of.header.incarnation;
-        // A refused repeat can have the content of a record that was erased before the generation.
-        if self.erases_in(job) || has_unnamed_records(&bytes, &chunk, of) {
+        // A record that no ref names is left from a repeated append that was refused. It can have the content of a record that was erased before the generation.
+        if self.erases_in(job) || has_unnamed_records(&bytes, &chunk, incarnation) {
             let rules = if self.undoes_erasures {
                 Vec::new()
             } else {
-                rules.clone()
+                job.erasures.clone()
             };
-            let form = *form;
             let eraser = ChunkEraser {
                 rules,
-                form,
+                form: job.form,
                 into: (new.header.incarnation, new.data_class()),
             };
-            let rewritten = cpu::run(bytes.len(), move || eraser.rewrite(&bytes, &chunk, of)).await;
+            let rewritten = cpu::run(bytes.len(), move || {
+                eraser.rewrite(&bytes, &chunk, incarnation)
+            })
+            .await;
             Rewritten { chunk, bytes, .. } =
                 rewritten.map_err(|why| Error::damaged(&job.key, why))?;
         }
@@ -382,13 +350,19 @@ impl Restorer {
         &self,
         job: &Job,
         restoration: &Restoration<'_>,
-        (key, r): (&str, Ref),
+        key: &str,
+        saved: Ref,
     ) -> Result<Mended> {
         let (slots, _memory) = self
             .archive
-            .salvage_chunk(&*self.archive.store, key, (r, job.saved.header.incarnation))
+            .salvage_chunk(
+                &*self.archive.store,
+                key,
+                saved,
+                job.saved.header.incarnation,
+            )
             .await?;
-        // Its objects are not lost if the generation was pruned, or the backup is not mounted.
+        // The chunk is not lost if the whole generation was pruned, or the backup is not mounted.
         if self.archive.store.get(&self.generation).await?.is_none() {
             let why = "the generation has left the backup during the restore: check the backup, and run the restore again";
             return Err(Error::Refused(why.to_owned()));
@@ -397,33 +371,35 @@ impl Restorer {
             mut chunk,
             bytes,
             mut lost,
-        } = rebuild(restoration.manifest(), r, slots);
+        } = rebuild(restoration.manifest(), saved, slots);
         let cause = format!("because `{key}` is damaged or missing in the backup");
-        if job
+        let is_snapshot_or_producer_page = job
             .saved
             .log
             .durable
             .iter()
             .flat_map(|durable| durable.objects())
-            .any(|of| of.id == r.id)
-        {
+            .any(|object| object.id == saved.id);
+        if is_snapshot_or_producer_page {
             if !lost.is_empty() {
                 let losses = vec![format!(
                     "restored without its snapshot or its older producers, {cause}"
                 )];
                 return Ok(Mended {
-                    saved: r.id,
+                    saved: saved.id,
                     chunk: None,
                     losses,
                 });
             }
-            chunk.metered_bytes = r.metered_bytes;
+            chunk.metered_bytes = saved.metered_bytes;
         } else {
-            lost.iter_mut()
-                .for_each(|lost| lost.start = lost.start.max(job.saved.log.trim_point));
+            for range in &mut lost {
+                range.start = range.start.max(job.saved.log.trim_point);
+            }
         }
+        let incarnation = restoration.manifest().header.incarnation;
         let chunk = self
-            .put_chunk(job, restoration, (chunk, bytes), restoration.manifest())
+            .put_chunk(job, restoration, chunk, bytes, incarnation)
             .await?;
         tracing::warn!(
             key,
@@ -434,7 +410,7 @@ impl Restorer {
             .map(|lost| format!("restored with a placeholder for {}, {cause}", records(lost)))
             .collect();
         Ok(Mended {
-            saved: r.id,
+            saved: saved.id,
             chunk: Some(chunk),
             losses,
         })
@@ -452,13 +428,13 @@ impl Restorer {
             name,
             incarnation: manifest.header.incarnation,
         };
-        // They differ if the source was restored after the fork, which goes on naming the former incarnation (I-15).
-        let sources =
-            [manifest, &job.saved].map(|it| it.log.durable.as_deref()?.fork_source.clone());
-        let mut sources: Vec<_> = sources
+        if self.mode == Mode::DryRun {
+            return Ok(id);
+        }
+        // The two sources differ if the source was restored after the fork, which goes on naming the former incarnation (I-15).
+        let mut sources: Vec<_> = [manifest, &job.saved]
             .into_iter()
-            .flatten()
-            .filter(|_| self.mode == Mode::Apply)
+            .filter_map(|fork| fork.log.durable.as_deref()?.fork_source.clone())
             .collect();
         sources.dedup();
         for ForkSource { stream: source, .. } in sources {
@@ -466,7 +442,11 @@ impl Restorer {
                 let mut durable = now.log.durable.as_deref()?.clone();
                 let is_new =
                     now.header.incarnation == source.incarnation && !durable.forks.contains(&id);
-                (is_new && durable.add_fork(id.clone())).then(|| now.with_durable(durable))
+                if !is_new {
+                    return None;
+                }
+                let is_added = durable.add_fork(id.clone());
+                is_added.then(|| now.with_durable(durable))
             };
             let identity = Identity {
                 kind,
@@ -483,13 +463,8 @@ impl Restorer {
 
     /// Fails if a deleted stream has ended, because the sweeper came before its forks were restored.
     pub(super) async fn check_is_kept(&self, key: &str, identity: &Identity) -> Result<()> {
-        if self
-            .target
-            .engine()
-            .load_stream(identity)
-            .await?
-            .is_some_and(|found| found.doc.header.is_live())
-        {
+        let found = self.target.engine().load_stream(identity).await?;
+        if found.is_some_and(|found| found.doc.header.is_live()) {
             return Ok(());
         }
         let stream = backup::Subject::describe(key);
@@ -513,14 +488,15 @@ fn why_blocked(saved: &Manifest, live: &Manifest) -> Option<String> {
     }
 }
 
+/// Whether the lifetime of a Durable Stream that was in use is over.
+fn has_outlived(stream: &Manifest, now_ms: u64) -> bool {
+    let durable = stream.log.durable.as_deref();
+    durable.is_some_and(|durable| durable.stage == Stage::Ready && durable.has_expired(now_ms))
+}
+
 /// Describes what the time limits of a stream remove at this time.
 fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
-    if saved
-        .log
-        .durable
-        .as_deref()
-        .is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms))
-    {
+    if has_outlived(saved, now_ms) {
         return Some("the whole stream, because its lifetime is over".to_owned());
     }
     if is_empty_for_too_long(saved, now_ms) {
@@ -532,7 +508,7 @@ fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
         .levels
         .iter()
         .flatten()
-        .map(|r| (r.count, r.first_arrival_ms, r.last_arrival_ms));
+        .map(|chunk| (chunk.count, chunk.first_arrival_ms, chunk.last_arrival_ms));
     let inline = saved
         .tail
         .0
@@ -541,18 +517,16 @@ fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
     let first = saved.log.last_trim();
     let mut end = saved.first_held();
     let mut to = "to";
-    for (count, _, last_ms) in chunks
-        .chain(inline)
-        .take_while(|(_, first_ms, _)| *first_ms < before_ms)
-    {
-        (end, to) = (
-            end + count,
-            if last_ms < before_ms {
-                "to"
-            } else {
-                "to at most"
-            },
-        );
+    for (count, first_ms, last_ms) in chunks.chain(inline) {
+        if first_ms >= before_ms {
+            break;
+        }
+        end += count;
+        to = if last_ms < before_ms {
+            "to"
+        } else {
+            "to at most"
+        };
     }
     (end > first).then(|| {
         format!(
@@ -567,19 +541,15 @@ fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
 fn content(mut saved: Manifest, expired: Option<Expired>, now_ms: u64) -> Manifest {
     let keeps = expired == Some(Expired::Keep);
     if keeps {
-        (
-            saved.config.retention_policy,
-            saved.config.delete_on_empty_min_age_secs,
-        ) = (RetentionPolicy::Infinite, 0);
+        saved.config.retention_policy = RetentionPolicy::Infinite;
+        saved.config.delete_on_empty_min_age_secs = 0;
     }
     if let Some(durable) = &mut saved.log.durable {
         // Each fork adds itself when it is restored.
         durable.forks.clear();
-        durable.lifetime = if keeps {
-            Lifetime::Unlimited
-        } else {
-            durable.lifetime
-        };
+        if keeps {
+            durable.lifetime = Lifetime::Unlimited;
+        }
     }
     Removable::new(&saved, now_ms).remove_saved(&mut saved);
     saved

@@ -1,7 +1,7 @@
 //! Walks over a store and writes the rows of a generation.
 //!
-//! What the store has lost stays in the backup (I-29). If nothing has taken its place, the new generation gets the row of its parent.
-//! Otherwise it gets the current state, and keeps the generation with the earlier one.
+//! What the store has lost stays in the backup (I-29). If nothing has taken the place of a lost stream, the new generation gets the row
+//! of its parent. Otherwise it gets the current state of the stream, and keeps the generation that has the earlier state.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -24,12 +24,13 @@ fn container_key(name: &ContainerName) -> String {
     Subject::Container(name.clone()).key()
 }
 
-/// The row of something, or `None` if it does not exist.
+/// The row of a basin, bucket or token, or `None` if it does not exist.
 type Copied = Result<Option<Row>>;
 
 /// The copy of a stream, with the key of its row and its earlier rows.
 type Copy = BoxFuture<'static, (String, Vec<EarlierRow>, Result<CopiedStream>)>;
 
+/// Writes one generation.
 pub(super) struct Run {
     source: Engine,
     pub(super) copier: Arc<Copier>,
@@ -71,6 +72,7 @@ impl Run {
             containers,
             ..
         } = &mut self.table.generation;
+        // An interrupted run may have noted things beyond its last row. This run finds them again.
         damage.retain(|damage| damage.key <= done);
         deleted.retain(|key| *key <= done);
         containers.retain(|key| !done.starts_with(key) && *key < done);
@@ -88,21 +90,7 @@ impl Run {
                 continue;
             };
             let row = if key > done {
-                let row = match Container::load(&**self.source.store(), &name).await {
-                    Ok(Some(found)) if found.is_open() => {
-                        self.container_row(&key, &found).await.map(Some)
-                    }
-                    Ok(Some(deleted)) => self.check_deleted(&key, &deleted).await.map(|()| None),
-                    Ok(None) if self.gives_up(&key, "its record is missing") => Ok(None),
-                    // A deletion would have left a tombstone.
-                    Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
-                    Err(error) => Err(error.into()),
-                };
-                let row = self.add(&key, row).await?;
-                if row.is_none() {
-                    self.save_erasures_without_row(&key, &name).await?;
-                }
-                row
+                self.save_container(&key, &name).await?
             } else if done.starts_with(&key) {
                 table::load_row(&self.copier.archive, &self.table.generation, &key).await?
             } else {
@@ -110,20 +98,36 @@ impl Run {
             };
             if let Some(row) = row {
                 let parent = self.parent_row(&key).await?;
-                self.table
-                    .erased
-                    .extend(Erasures::new(parent.as_ref()).with_row(&row).row_keys());
+                let erasures = Erasures::new(parent.as_ref()).with_row(&row);
+                self.table.erased.extend(erasures.row_keys());
                 let container = Container::decode(&row.document(), &name)
-                    .map_err(|e| Error::damaged(&key, e))?;
+                    .map_err(|error| Error::damaged(&key, error))?;
                 self.table.generation.containers.push(key);
                 self.save_streams(&container).await?;
             }
         }
         if scope.is_none() {
-            self.save_tokens(Some(done).filter(|done| done.starts_with(key::TOKENS)))
-                .await?;
+            let last_token = done.starts_with(key::TOKENS).then_some(done);
+            self.save_tokens(last_token).await?;
         }
         self.table.finish(self.source.clock().now_ms()).await
+    }
+
+    /// Adds the row of a basin or bucket, and returns it.
+    async fn save_container(&mut self, key: &str, name: &ContainerName) -> Copied {
+        let row = match Container::load(&**self.source.store(), name).await {
+            Ok(Some(found)) if found.is_open() => self.container_row(key, &found).await.map(Some),
+            Ok(Some(deleted)) => self.check_deleted(key, &deleted).await.map(|()| None),
+            Ok(None) if self.give_up(key, "its record is missing") => Ok(None),
+            // A deletion would have left a tombstone.
+            Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
+            Err(error) => Err(error.into()),
+        };
+        let row = self.add(key, row).await?;
+        if row.is_none() {
+            self.save_erasures_without_row(key, name).await?;
+        }
+        Ok(row)
     }
 
     /// Saves the erasures of a deleted basin or bucket, which the restore of an earlier generation must apply.
@@ -151,7 +155,8 @@ impl Run {
         Ok(())
     }
 
-    /// Keeps the generations with a basin or bucket that is deleted, if it had lost records before, or was another one of that name.
+    /// Keeps the generations that have a basin or bucket which is deleted now, if it had lost records before. It also keeps them if
+    /// they have another incarnation of that name, whose streams are still in the store.
     async fn check_deleted(&mut self, key: &str, deleted: &Container) -> Result<()> {
         let store = self.source.store().clone();
         let earlier = self.earlier.all_rows(key).await?;
@@ -160,11 +165,12 @@ impl Run {
             let saved = Container::decode(&row.document(), &deleted.name())
                 .map_err(|why| Error::damaged(key, why))?;
             let id = saved.header().incarnation;
-            has_losses |= id != deleted.header().incarnation
-                && walk::has_streams(&*store, saved.kind(), id).await?;
+            if id != deleted.header().incarnation {
+                has_losses |= walk::has_streams(&*store, saved.kind(), id).await?;
+            }
         }
         let loss = "it is deleted, but had lost records before";
-        if has_losses && !earlier.is_empty() && !self.gives_up(key, loss) {
+        if has_losses && !earlier.is_empty() && !self.give_up(key, loss) {
             let kept: Vec<_> = earlier
                 .into_iter()
                 .map(|earlier| self.keep_generation(earlier))
@@ -175,25 +181,21 @@ impl Run {
     }
 
     async fn parent_row(&mut self, key: &str) -> Result<Option<Row>> {
-        Ok(self
-            .earlier
-            .rows(key)
-            .await?
-            .into_iter()
-            .find(|of| of.is_of_parent)
-            .map(|of| of.row))
+        let rows = self.earlier.rows(key).await?;
+        let of_parent = rows.into_iter().find(|earlier| earlier.is_of_parent);
+        Ok(of_parent.map(|earlier| earlier.row))
     }
 
-    /// The row of a basin or bucket with its subscriptions. One that is damaged keeps its document of the parent.
+    /// The row of a basin or bucket with its subscriptions. A damaged subscription keeps the document that an earlier row has.
     async fn container_row(&mut self, key: &str, container: &Container) -> Result<Row> {
         let mut row = Row::new(key.to_owned(), &container.encode());
         let erasures = Erasures::new(self.parent_row(key).await?.as_ref());
         let erasures = erasures
             .with_stored(&**self.source.store(), &container.name())
             .await?;
-        erasures.damaged.iter().for_each(|damaged| {
+        for damaged in &erasures.damaged {
             self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
-        });
+        }
         row.erasures = erasures.to_saved();
         let feed = container.header().feed_link().map(|link| link.feed.id);
         let store = self.source.store().clone();
@@ -202,19 +204,18 @@ impl Run {
             let document = match subscriptions::load_listed(&*store, &entry, feed).await {
                 Err(error) if error.is_damaged() => {
                     self.note_damage(key, format!("subscription {name:?}: {}", describe(&error)));
-                    self.earlier
-                        .rows(key)
-                        .await?
-                        .into_iter()
-                        .find_map(|mut of| of.row.subscriptions.remove(&name))
+                    let rows = self.earlier.rows(key).await?;
+                    rows.into_iter()
+                        .find_map(|mut earlier| earlier.row.subscriptions.remove(&name))
                 }
                 found => found?.map(|mut doc| {
                     doc.header = doc.header.without_history();
                     doc.encode().to_vec()
                 }),
             };
-            row.subscriptions
-                .extend(document.map(|document| (name, document)));
+            if let Some(document) = document {
+                row.subscriptions.insert(name, document);
+            }
         }
         Ok(row)
     }
@@ -231,6 +232,7 @@ impl Run {
             container,
             name_in(&last).map_or(Names::All, Names::After),
         );
+        // Two sorted sequences are merged: the streams in the catalog, and the keys in earlier generations.
         let mut listed = streams.try_next().await?;
         let mut known = self.earlier.key_after(&last).await?;
         loop {
@@ -239,35 +241,37 @@ impl Run {
                 .and_then(name_in)
                 .filter(|known| match &listed {
                     Some(Found::Stream(found)) => *known < found.identity.name,
-                    other => other.is_none(),
+                    Some(Found::DamagedEntry(_)) => false,
+                    None => true,
                 });
-            let found = match (unlisted, listed.take()) {
-                (Some(name), later) => {
-                    listed = later;
-                    FoundStream {
-                        identity: container.identity(&name),
-                        entries: Vec::new(),
-                        version: Ok(None),
+            let found = if let Some(name) = unlisted {
+                FoundStream {
+                    identity: container.identity(&name),
+                    entries: Vec::new(),
+                    version: Ok(None),
+                }
+            } else {
+                match listed.take() {
+                    Some(Found::Stream(found)) => {
+                        listed = streams.try_next().await?;
+                        found
                     }
+                    Some(Found::DamagedEntry(entry)) => {
+                        self.note_damage(
+                            &prefix,
+                            format!("catalog entry `{entry}` names no stream"),
+                        );
+                        listed = streams.try_next().await?;
+                        continue;
+                    }
+                    None => break,
                 }
-                (None, Some(Found::Stream(found))) => {
-                    listed = streams.try_next().await?;
-                    found
-                }
-                (None, Some(Found::DamagedEntry(entry))) => {
-                    self.note_damage(&prefix, format!("catalog entry `{entry}` names no stream"));
-                    listed = streams.try_next().await?;
-                    continue;
-                }
-                (None, None) => break,
             };
             let key = format!("{prefix}{}", found.identity.name);
             let mut earlier = Vec::new();
             if known.as_ref() == Some(&key) {
-                (earlier, known) = (
-                    self.earlier.rows(&key).await?,
-                    self.earlier.key_after(&key).await?,
-                );
+                earlier = self.earlier.rows(&key).await?;
+                known = self.earlier.key_after(&key).await?;
             }
             self.start_copy(key, found, earlier);
             self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
@@ -277,13 +281,11 @@ impl Run {
     }
 
     /// Marks a basin or bucket that was deleted while it was saved: what a deletion has left must not pass for the whole.
-    /// After a loss, its rows may be the last copies. Then they stay in use, and the generation reports that.
+    /// If the basin or bucket had lost data, its rows may be the last copies. Then they stay in use, and the generation reports that.
     async fn check_still_there(&mut self, saved: &Container) -> Result<()> {
         let store = self.source.store().clone();
-        let now = match Container::load(&*store, &saved.name())
-            .await
-            .map_err(Error::from)
-        {
+        let loaded = Container::load(&*store, &saved.name()).await;
+        let now = match loaded.map_err(Error::from) {
             Ok(Some(now)) => now,
             Err(error) if !error.is_damage() => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
@@ -333,7 +335,7 @@ impl Run {
         Ok(())
     }
 
-    /// Names and keeps what a stream has lost. Returns its row.
+    /// Reports the records that a stream has lost, and keeps the earlier rows that have them. Returns the row for the new generation.
     fn keep_lost(
         &mut self,
         key: &str,
@@ -357,7 +359,7 @@ impl Run {
                 }
                 Some(_) => "it is gone, although nobody has deleted it".to_owned(),
             };
-            if self.gives_up(key, &loss) {
+            if self.give_up(key, &loss) {
                 continue;
             }
             if row.is_none() && earlier.is_of_parent {
@@ -371,7 +373,8 @@ impl Run {
         row
     }
 
-    /// Names something that cannot be read in the store, and keeps its earlier states. Returns its row of the parent.
+    /// Reports a basin, bucket, stream or token that cannot be read in the store, and keeps its earlier states. Returns the row that
+    /// the parent has for it.
     fn keep_earlier(&mut self, key: &str, error: &Error, earlier: Vec<EarlierRow>) -> Option<Row> {
         let mut row = None;
         let mut kept = Vec::new();
@@ -393,30 +396,25 @@ impl Run {
     }
 
     /// Keeps the generation of a row from being pruned, and describes that.
-    fn keep_generation(
-        &mut self,
-        EarlierRow {
-            generation,
-            began_ms,
-            ..
-        }: EarlierRow,
-    ) -> String {
+    fn keep_generation(&mut self, earlier: EarlierRow) -> String {
+        let generation = earlier.generation;
         let kept = &mut self.table.generation.kept;
         if !kept.contains(&generation) {
             kept.push(generation);
         }
         format!(
             "an earlier state is kept in generation {}",
-            rfc3339(began_ms)
+            rfc3339(earlier.began_ms)
         )
     }
 
-    /// Reports a loss as given up, if the operator accepts losses. Returns whether that is so.
-    fn gives_up(&mut self, key: &str, loss: &str) -> bool {
-        let given_up = self.given_up.as_mut();
-        given_up
-            .map(|given_up| given_up.add(format!("{}: {loss}", Subject::describe(key))))
-            .is_some()
+    /// Reports a loss as given up, if the operator accepts losses. Returns whether the loss was given up.
+    fn give_up(&mut self, key: &str, loss: &str) -> bool {
+        let Some(given_up) = &mut self.given_up else {
+            return false;
+        };
+        given_up.add(format!("{}: {loss}", Subject::describe(key)));
+        true
     }
 
     async fn save_tokens(&mut self, after: Option<String>) -> Result<()> {
@@ -437,7 +435,7 @@ impl Run {
         Ok(())
     }
 
-    /// Adds the row of a basin, bucket or token, and returns it. What is damaged in the store keeps its row of the parent.
+    /// Adds the row of a basin, bucket or token, and returns it. One that is damaged in the store keeps its row of the parent.
     async fn add(&mut self, key: &str, row: Copied) -> Copied {
         let row = match row {
             Err(error) if error.is_damage() => {
@@ -452,19 +450,18 @@ impl Run {
         Ok(row)
     }
 
-    fn note_damage(&mut self, key: &str, message: String) {
+    /// Lists damage in the generation. The entry after the first [`DAMAGE_MAX`] is the last one, and says so.
+    fn note_damage(&mut self, key: &str, mut message: String) {
         let damage = &mut self.table.generation.damage;
-        if damage.len() <= DAMAGE_MAX {
-            let rest = "; more is damaged from here on than a generation can name";
-            let message = if damage.len() == DAMAGE_MAX {
-                message + rest
-            } else {
-                message
-            };
-            damage.push(Damage {
-                key: key.to_owned(),
-                message,
-            });
+        if damage.len() > DAMAGE_MAX {
+            return;
         }
+        if damage.len() == DAMAGE_MAX {
+            message.push_str("; more is damaged from here on than a generation can name");
+        }
+        damage.push(Damage {
+            key: key.to_owned(),
+            message,
+        });
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use crate::engine::Engine;
 use crate::storage::format::backup::{self, CLOCK_ERROR_MS_MAX, Generation, Subject};
 use crate::storage::{cas::document::Versioned, format::store_record::StoreRecord, key};
-use crate::tools::backup::table::{Parent, TableWriter};
+use crate::tools::backup::table::{TableReader, TableWriter};
 use crate::tools::backup::{
     Backup, Error, Findings, Result, Saved, copier::Copier, earlier::Earlier, run::Run,
 };
@@ -38,7 +38,8 @@ pub(super) async fn save(
         return Err(Error::Refused(format!("there is no {name}")));
     }
     let mut series = Series::find(backup, source, scope).await?;
-    // The interrupted run lacks what was appended since it began, so another one follows. It would be of no use to a full one.
+    // An interrupted run lacks what was appended since it began, so a new run follows it. A full run shares nothing with it, and so
+    // does not complete it.
     let resumed = if copies == Copies::Changes {
         series.resume().await?
     } else {
@@ -53,14 +54,12 @@ pub(super) async fn save(
 }
 
 pub(super) async fn load_record(store: &Engine) -> Result<Option<StoreRecord>> {
-    let record = store
-        .store()
-        .get(key::STORE)
-        .await?
-        .map(|object| StoreRecord::decode(&object.bytes));
-    record
-        .transpose()
-        .map_err(|why| Error::damaged(key::STORE, why))
+    let Some(object) = store.store().get(key::STORE).await? else {
+        return Ok(None);
+    };
+    let record =
+        StoreRecord::decode(&object.bytes).map_err(|why| Error::damaged(key::STORE, why))?;
+    Ok(Some(record))
 }
 
 /// The id of a store, as its generations have it.
@@ -77,7 +76,7 @@ pub(super) struct Series<'a> {
     record: Option<StoreRecord>,
     scope: Option<&'a ContainerName>,
     pub(super) complete: Option<Generation>,
-    /// It began after the complete one.
+    /// The newest unfinished generation that began after the complete one.
     pub(super) unfinished: Option<Versioned<Generation>>,
 }
 
@@ -157,6 +156,16 @@ impl<'a> Series<'a> {
         let started_ms = now_ms.max(last.map_or(0, |last| last.started_ms + 1));
         let parent = last.map(Generation::key);
         let needed = backup::needed(&complete);
+        let compared = needed
+            .iter()
+            .filter(|key| Some(*key) != parent.as_ref())
+            .cloned()
+            .collect();
+        let superseded = complete
+            .iter()
+            .map(Generation::key)
+            .filter(|key| !needed.contains(key))
+            .collect();
         let doc = Generation {
             run: ObjectId::fresh().to_string(),
             started_ms,
@@ -164,16 +173,8 @@ impl<'a> Series<'a> {
             source: self.source_id(),
             source_url: self.backup.source_url.clone(),
             scope: self.scope_key(),
-            compared: needed
-                .iter()
-                .filter(|key| Some(*key) != parent.as_ref())
-                .cloned()
-                .collect(),
-            superseded: complete
-                .iter()
-                .map(Generation::key)
-                .filter(|key| !needed.contains(key))
-                .collect(),
+            compared,
+            superseded,
             parent,
             is_full: copies == Copies::Everything,
             ..Generation::default()
@@ -181,19 +182,19 @@ impl<'a> Series<'a> {
         drop(complete);
         let etag = self.backup.archive.commit(&doc, None).await?;
         let copier = self.copier(&doc);
-        self.run(
-            Versioned { doc, etag },
-            copier,
-            self.backup.accepts_losses.then(Findings::default),
-        )
-        .await
+        let given_up = self.backup.accepts_losses.then(Findings::default);
+        self.run(Versioned { doc, etag }, copier, given_up).await
     }
 
-    /// Fails if the clock is behind the last generation and one earlier date. If it is behind only one, that may be the wrong one.
+    /// Fails if the clock is behind two dates: that of the last generation, and that of the generation before it or else of the
+    /// creation of the store. If the clock is behind only one date, that date may be wrong instead.
     fn check_clock(&self, now_ms: u64, complete: &[Generation]) -> Result<()> {
         let mut dates = complete.iter().rev().map(Generation::began_ms);
         let created_ms = self.record.as_ref().map(|record| record.created_at_ms);
-        let (Some(last_ms), Some(earlier_ms)) = (dates.next(), dates.next().or(created_ms)) else {
+        let Some(last_ms) = dates.next() else {
+            return Ok(());
+        };
+        let Some(earlier_ms) = dates.next().or(created_ms) else {
             return Ok(());
         };
         if now_ms + CLOCK_ERROR_MS_MAX >= last_ms.min(earlier_ms) {
@@ -223,7 +224,7 @@ impl<'a> Series<'a> {
         }
     }
 
-    /// `given_up` is `None` unless the operator accepts losses.
+    /// Writes the rest of a generation. `given_up` is `None` unless the operator accepts losses.
     async fn run(
         &mut self,
         generation: Versioned<Generation>,
@@ -237,7 +238,7 @@ impl<'a> Series<'a> {
         } else {
             std::mem::take(&mut earlier.sections_of_parent)
         };
-        let table = TableWriter::new(generation, Parent::new(&archive.strict(), shared));
+        let table = TableWriter::new(generation, TableReader::new(&archive.strict(), shared));
         let copier = Copier {
             expired_ms: earlier.began_ms().unwrap_or(0).min(copier.started_ms),
             ..copier

@@ -12,7 +12,8 @@ use crate::tools::backup::{
 use crate::types::error::describe;
 use crate::types::time::{Deadline, rfc3339};
 
-/// A step that comes this much too early begins the next generation. Otherwise each would be one step later than the last.
+/// A step that comes this much too early begins the next generation. Otherwise each generation would begin one step later
+/// than the one before.
 const EARLY_MS: u128 = 5 * 60 * 1_000;
 
 /// When generations are made and removed.
@@ -25,7 +26,7 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// Works on the generation that is due, or prunes after the last one, and yields the newest complete one. Fails for as long as
-    /// an operator is needed. Most steps have no work, so only the others run the consistency probe.
+    /// an operator is needed. Most steps have no work, and only those with work run the consistency probe.
     pub(crate) async fn step(
         &self,
         backup: &Backup,
@@ -48,42 +49,22 @@ impl Schedule {
                     None => series.start(Copies::Changes).await,
                 }
             };
-            let late = begun_ms.filter(|begun_ms| age_ms(*begun_ms) > self.interval.as_millis());
-            match (
-                timeout(deadline.remaining(), Box::pin(run)).await,
-                late.map(rfc3339),
-            ) {
-                (Ok(saved), _) => {
-                    saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?;
-                }
-                (Err(_elapsed), None) => {
-                    tracing::info!("the time is over; the next invocation continues");
-                }
-                (Err(_elapsed), Some(begun)) => {
-                    return Err(Error::Refused(format!(
-                        "the generation of {begun} takes longer than the interval"
-                    )));
-                }
+            if let Ok(saved) = timeout(deadline.remaining(), Box::pin(run)).await {
+                let saved = saved?;
+                tracing::info!("{}", saved.to_string().trim_end());
+            } else if let Some(begun_ms) = begun_ms
+                && age_ms(begun_ms) > self.interval.as_millis()
+            {
+                let begun = rfc3339(begun_ms);
+                return Err(Error::Refused(format!(
+                    "the generation of {begun} takes longer than the interval"
+                )));
+            } else {
+                tracing::info!("the time is over; the next invocation continues");
             }
-        } else if let Some((keep_ms, newest)) = self
-            .keep_ms
-            .zip(series.complete.as_ref().map(Generation::key))
-            && backup
-                .archive
-                .store
-                .get(PRUNED)
-                .await?
-                .is_none_or(|pruned| pruned.bytes != newest)
-        {
-            let backup = probed(backup).await?;
-            let prune = Box::pin(backup.prune_older_than(keep_ms, now_ms, Mode::Apply));
-            let slow =
-                "pruning takes longer than an invocation: run `leat generations --keep-days`";
-            let pruned = timeout(deadline.remaining(), prune)
-                .await
-                .map_err(|_elapsed| Error::Refused(slow.to_owned()))??;
-            tracing::info!("{}", pruned.to_string().trim_end());
-            backup.archive.store.put(PRUNED, newest.into()).await?;
+        } else if let Some(newest) = &series.complete {
+            self.prune_once(backup, newest.key(), now_ms, deadline)
+                .await?;
         }
         match series.complete.as_ref().map(Summary::from) {
             Some(newest) if newest.damage.count > 0 => Err(Error::Refused(format!(
@@ -92,6 +73,32 @@ impl Schedule {
             ))),
             newest => Ok(newest),
         }
+    }
+
+    /// Prunes, unless that was already done after the generation with the key `newest`.
+    async fn prune_once(
+        &self,
+        backup: &Backup,
+        newest: String,
+        now_ms: u64,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let Some(keep_ms) = self.keep_ms else {
+            return Ok(());
+        };
+        let pruned_after = backup.archive.store.get(PRUNED).await?;
+        if pruned_after.is_some_and(|key| key.bytes == newest) {
+            return Ok(());
+        }
+        let backup = probed(backup).await?;
+        let prune = Box::pin(backup.prune_older_than(keep_ms, now_ms, Mode::Apply));
+        let slow = "pruning takes longer than an invocation: run `leat generations --keep-days`";
+        let pruned = timeout(deadline.remaining(), prune)
+            .await
+            .map_err(|_elapsed| Error::Refused(slow.to_owned()))??;
+        tracing::info!("{}", pruned.to_string().trim_end());
+        backup.archive.store.put(PRUNED, newest.into()).await?;
+        Ok(())
     }
 }
 

@@ -27,6 +27,7 @@ impl Selection {
         }
     }
 
+    /// Whether the row with this key is selected. Basins and buckets that were deleted while they were saved are left out.
     pub(super) fn contains(&self, generation: &Generation, key: &str) -> bool {
         let is_named = if let Self::Stream(..) = self {
             key == self.key()
@@ -51,12 +52,17 @@ impl Selection {
             return Ok(false);
         }
         let is_deleted = |row: &Row| {
-            row.manifest()
-                .is_ok_and(|saved| saved.log.durable.is_some_and(|it| it.stage != Stage::Ready))
+            row.manifest().is_ok_and(|saved| {
+                saved
+                    .log
+                    .durable
+                    .is_some_and(|durable| durable.stage != Stage::Ready)
+            })
         };
-        Ok(*self == Self::Store
-            || load_row(archive, generation, &key)
-                .await?
-                .is_some_and(|row| !is_deleted(&row)))
+        if *self == Self::Store {
+            return Ok(true);
+        }
+        let row = load_row(archive, generation, &key).await?;
+        Ok(row.is_some_and(|row| !is_deleted(&row)))
     }
 }

@@ -26,12 +26,12 @@ fn followed_stream(document: &Bytes) -> Option<String> {
 }
 
 impl SavedSubscriptions {
-    /// Those in the row of a basin or bucket that follow its feed.
+    /// The subscriptions in the row of a basin or bucket that follow its feed.
     pub(super) fn of_feed(container: &ContainerName, row: &Row) -> Self {
         Self::select(container, row, |stream| stream.is_none())
     }
 
-    /// Those that follow one stream.
+    /// The subscriptions in the row of a basin or bucket that each follow one stream.
     pub(super) fn of_streams(container: &ContainerName, row: &Row) -> Self {
         Self::select(container, row, |stream| stream.is_some())
     }
@@ -49,13 +49,13 @@ impl SavedSubscriptions {
         }
     }
 
-    /// Leaves out those that follow another stream.
+    /// Leaves out the subscriptions that follow another stream.
     pub(super) fn keep_only(&mut self, stream: &str) {
         self.documents
             .retain(|_, saved| followed_stream(saved).is_some_and(|followed| followed == stream));
     }
 
-    /// Creates those that the store lacks, paused, at their saved position or another one.
+    /// Creates the subscriptions that the store lacks. They are paused, at `position` or else at their saved position.
     pub(super) async fn restore(
         &self,
         restorer: &Restorer,
@@ -88,27 +88,28 @@ impl SavedSubscriptions {
                 }
                 found => found?.is_some(),
             };
-            existing.extend(exists.then_some(name));
+            if exists {
+                existing.insert(name);
+            }
         }
-        for (name, saved) in self
-            .documents
-            .iter()
-            .filter(|(name, _)| !existing.contains(*name))
-        {
-            if Box::pin(self.has_lost_its_stream(restorer, saved)).await? {
+        for (name, saved) in &self.documents {
+            if existing.contains(name)
+                || Box::pin(self.has_lost_its_stream(restorer, saved)).await?
+            {
                 continue;
             }
-            let created = Box::pin(manage.restore_subscription(container, saved, position));
-            match if restorer.mode == Mode::DryRun {
-                Ok(())
-            } else {
-                created.await
-            } {
+            let created = match restorer.mode {
+                Mode::DryRun => Ok(()),
+                Mode::Apply => {
+                    Box::pin(manage.restore_subscription(container, saved, position)).await
+                }
+            };
+            match created {
                 Ok(()) => report.subscriptions += 1,
                 Err(SubscriptionError::Taken(_)) => report.problems.add(format!(
                     "{container}: another bucket has the name of its subscription {name:?}"
                 )),
-                // It has ended with its stream, or the report names that stream.
+                // The subscription has ended with its stream, or the report already names that stream.
                 Err(error) if error.is_missing_stream() => {}
                 Err(error) => return Err(failed(error)),
             }
@@ -134,7 +135,7 @@ impl SavedSubscriptions {
             Ok(current) if current.doc.header.incarnation == doc.feed => return Ok(false),
             Ok(current) => Some(current),
             Err(error) if error.is_missing_stream() || error.is_missing_container() => None,
-            // The restore itself reports it, after it has restored the streams.
+            // The real restore reports this error, after it has restored the streams.
             Err(_) if restorer.mode == Mode::DryRun => None,
             Err(error) => return Err(Error::Creation(error.into())),
         };

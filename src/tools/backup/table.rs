@@ -28,12 +28,13 @@ pub(super) async fn load_section(archive: &Archive, section: &Section) -> Result
     Ok(load_with_replaced(archive, section).await?.0)
 }
 
-/// Also yields the keys of the rows of which its packs still contain an earlier state.
+/// Loads the rows of a section, and the keys of the rows of which its packs still contain an earlier state.
 async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Rows, Vec<String>)> {
     let packs = try_join_all(section.packs.iter().map(|pack| archive.load_pack(pack))).await?;
     let mut rows = Rows::new();
     let mut replaced = Vec::new();
     for row in packs.into_iter().flatten() {
+        // A row without a document stands for a removal.
         let earlier = if row.document.is_empty() {
             rows.remove(&row.key)
         } else {
@@ -57,27 +58,27 @@ pub(super) async fn load_row(
     generation: &Generation,
     key: &str,
 ) -> Result<Option<Row>> {
-    let Some(section) = generation
-        .sections
-        .get(section_of(&generation.sections, key))
-    else {
+    let index = section_of(&generation.sections, key);
+    let Some(section) = generation.sections.get(index) else {
         return Ok(None);
     };
     Ok(load_section(archive, section).await?.remove(key))
 }
 
-/// The rows of an earlier generation. Keeps the last section that was needed in memory.
-pub(super) struct Parent {
+/// Reads the rows of an earlier generation. Keeps the last section that was needed in memory.
+pub(super) struct TableReader {
     archive: Archive,
     sections: Vec<Section>,
+    /// Index of the section in memory.
     loaded: Option<usize>,
     rows: Rows,
+    /// Keys of the rows of which the packs of that section still contain an earlier state.
     replaced: Vec<String>,
     /// Whether a section could not be read.
     pub(super) has_damage: bool,
 }
 
-impl Parent {
+impl TableReader {
     pub(super) fn new(archive: &Archive, sections: Vec<Section>) -> Self {
         Self {
             archive: archive.clone(),
@@ -90,21 +91,16 @@ impl Parent {
     }
 
     pub(super) async fn row(&mut self, key: &str) -> Result<Option<Row>> {
-        Ok(self
-            .section(section_of(&self.sections, key))
-            .await?
-            .1
-            .get(key)
-            .cloned())
+        let (_, rows) = self.section(section_of(&self.sections, key)).await?;
+        Ok(rows.get(key).cloned())
     }
 
     /// The first key after this one.
     pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
-        for index in self
+        let first = self
             .sections
-            .partition_point(|section| *section.last_key <= *key)
-            ..self.sections.len()
-        {
+            .partition_point(|section| *section.last_key <= *key);
+        for index in first..self.sections.len() {
             let (_, rows) = self.section(index).await?;
             if let Some((next, _)) = rows
                 .range::<str, _>((Bound::Excluded(key), Bound::Unbounded))
@@ -121,7 +117,8 @@ impl Parent {
         let Some(section) = self.sections.get(index) else {
             return Ok((&[], &self.rows));
         };
-        if self.loaded.replace(index) != Some(index) {
+        if self.loaded != Some(index) {
+            self.loaded = Some(index);
             self.rows.clear();
             match load_with_replaced(&self.archive, section).await {
                 Err(error) if error.is_damage() => {
@@ -134,14 +131,10 @@ impl Parent {
                 rows => (self.rows, self.replaced) = rows?,
             }
         }
-        Ok((
-            if self.rows.is_empty() {
-                &[]
-            } else {
-                &section.packs
-            },
-            &self.rows,
-        ))
+        if self.rows.is_empty() {
+            return Ok((&[], &self.rows));
+        }
+        Ok((&section.packs, &self.rows))
     }
 }
 
@@ -153,7 +146,7 @@ pub(super) struct TableWriter {
     /// Keys of the rows whose earlier states may have erased records. No pack with such a state is used again (I-41).
     pub(super) erased: BTreeSet<String>,
     etag: ETag,
-    parent: Parent,
+    parent: TableReader,
     /// Rows after the last section, and their size.
     rows: Vec<Row>,
     row_bytes: u64,
@@ -163,20 +156,14 @@ pub(super) struct TableWriter {
 
 impl TableWriter {
     /// Continues a generation after its last section.
-    pub(super) fn new(
-        Versioned {
-            doc: generation,
-            etag,
-        }: Versioned<Generation>,
-        parent: Parent,
-    ) -> Self {
+    pub(super) fn new(stored: Versioned<Generation>, parent: TableReader) -> Self {
         let checkpoint = Deadline::after(CHECKPOINT_EVERY);
         let section_end = Deadline::after(SECTION_TIME_MAX);
         Self {
-            generation,
+            generation: stored.doc,
             written_bytes: 0,
             erased: BTreeSet::new(),
-            etag,
+            etag: stored.etag,
             parent,
             rows: Vec::new(),
             row_bytes: 0,
@@ -240,7 +227,7 @@ impl TableWriter {
         self.commit().await
     }
 
-    /// Writes the first rows, and from time to time saves that they need not be written again.
+    /// Writes the first rows as a section. From time to time it commits the generation, so that an interrupted run continues there.
     async fn close_section(&mut self, count: usize) -> Result<()> {
         let before = self.written_bytes;
         self.write_section(count).await?;
@@ -277,7 +264,7 @@ impl TableWriter {
             .parent
             .section(section_of(&self.parent.sections, &last_key))
             .await?;
-        let packs = packs.to_vec();
+        let mut packs = packs.to_vec();
         let changes = changes(old, &rows);
         let has_erased = changes
             .iter()
@@ -289,16 +276,17 @@ impl TableWriter {
             .map(|pack| pack.row_bytes)
             .chain(changes.iter().map(Row::bytes))
             .sum();
-        let is_old = |changes: &PackRef| {
-            changes.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX
+        // The second pack of a section has its oldest changes.
+        let is_old = |pack: &PackRef| {
+            pack.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX
         };
         let is_outdated =
             packs.len() >= PACKS_MAX || stored > bytes * 3 / 2 || packs.get(1).is_some_and(is_old);
-        let (mut packs, new) = if is_outdated || has_erased {
-            (Vec::new(), rows)
-        } else {
-            (packs, changes)
-        };
+        let mut new = changes;
+        if is_outdated || has_erased {
+            packs.clear();
+            new = rows;
+        }
         if !new.is_empty() {
             let pack = self.parent.archive.put_pack(&self.generation, new).await?;
             self.written_bytes += pack.bytes;

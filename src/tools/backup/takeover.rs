@@ -20,14 +20,14 @@ use crate::storage::{
     damaged::set_aside, lost_stream::LostStream, unusable_manifest::UnusableManifest,
 };
 use crate::store::{Store, list_all};
-use crate::tools::backup::{Error, Mode, Result};
+use crate::tools::backup::{Error, Mode, Result, job::Job};
 use crate::tools::walk::{self, Container};
 use crate::types::id::{Incarnation, StreamHash};
 
 /// For each stream in a journal, the entry with its newest records.
 type Newest = BTreeMap<StreamHash, u64>;
 
-/// What one restore has found out about lost things in its store.
+/// What one restore has found out about the journals, basins and buckets of its store.
 #[derive(Default)]
 pub(super) struct Takeover {
     /// What [`walk::unowned_catalogs`] has found.
@@ -37,19 +37,27 @@ pub(super) struct Takeover {
     containers: OnceCell<(HashSet<Incarnation>, usize)>,
     /// Number of the searches for journals that have begun.
     searches: AtomicU64,
-    /// Number of the last complete search, and the journals that were ended. Those without records have no streams here.
-    journals: Mutex<(u64, BTreeMap<Incarnation, Newest>)>,
+    journals: Mutex<EndedJournals>,
+}
+
+/// The journals that a restore has ended.
+#[derive(Default)]
+struct EndedJournals {
+    /// Number of the last complete search.
+    last_search: u64,
+    /// The streams in each journal. A journal whose records are all in manifests has none here.
+    streams: BTreeMap<Incarnation, Newest>,
 }
 
 /// Whether a name without a live stream may get a restored one.
 pub(super) enum Vacancy {
-    /// It may. `has_remains` says that chunks of the lost stream stay for a repair.
+    /// The name is free. `has_remains` says that chunks of the lost stream stay for a repair.
     Free { has_remains: bool },
     /// The lost stream has newer records than the backup, and the restore would destroy them.
     HasNewerRecords,
     /// The stream is still there, in a basin or bucket that has lost its record.
     HasLostContainer,
-    /// Its manifest must be loaded again.
+    /// The manifest of the name has changed, and must be loaded again.
     Changed,
 }
 
@@ -84,8 +92,8 @@ impl Takeover {
         Ok(())
     }
 
-    /// Stops all appends to a saved stream in an earlier basin or bucket of its name, if it has lost its manifest there. A server may
-    /// not know that the name has a new record.
+    /// Stops all appends to the saved stream under its `former` identity, in an earlier basin or bucket of the same name, if it has
+    /// lost its manifest there. A server may not know that the name of the basin or bucket has a new record.
     pub(super) async fn vacate_former(
         &self,
         target: &Engine,
@@ -96,23 +104,25 @@ impl Takeover {
         let store = &**target.store();
         let free = Ok(Vacancy::Free { has_remains: false });
         let found = UnusableManifest::load(store, former).await?;
-        let is_tombstone = found.intact.as_ref().is_some_and(|of| !of.header.is_live());
+        let is_tombstone = found
+            .intact
+            .as_ref()
+            .is_some_and(|manifest| !manifest.header.is_live());
         if found.object.is_some() && !is_tombstone {
-            let owned = self
+            let (owned, _damaged) = self
                 .containers
                 .get_or_try_init(|| Box::pin(walk::incarnations(store)))
                 .await?;
-            return if owned.0.contains(&former.container) {
+            return if owned.contains(&former.container) {
                 free
             } else {
                 Ok(Vacancy::HasLostContainer)
             };
         }
-        if mode == Mode::DryRun
-            || found
-                .intact
-                .is_some_and(|of| !of.header.was_lost_since(&saved.header))
-        {
+        let was_deleted = found
+            .intact
+            .is_some_and(|tombstone| !tombstone.header.was_lost_since(&saved.header));
+        if mode == Mode::DryRun || was_deleted {
             return free;
         }
         self.end_journals(target, Mode::Apply).await?;
@@ -126,19 +136,21 @@ impl Takeover {
     }
 
     /// Stops all appends to an earlier stream of a name, if its manifest may have been lost. `current` is the tombstone of the
-    /// name, which this may replace. `has_damage` says that the generation reports a problem with the stream.
+    /// name, which this call may replace.
     pub(super) async fn vacate(
         &self,
         target: &Engine,
-        (identity, current): (&Identity, Option<&Manifest>),
-        (saved, has_damage): (&Manifest, bool),
+        job: &Job,
+        identity: &Identity,
+        current: Option<&Manifest>,
         mode: Mode,
     ) -> Result<Vacancy> {
         let store = &**target.store();
+        let saved = &job.saved;
         let hash = identity.hash();
         let may_be_lost = match current {
             // The saved stream may itself have taken the place of a lost one.
-            _ if has_damage => true,
+            _ if job.has_damage => true,
             Some(tombstone) => tombstone.header.was_lost_since(&saved.header),
             None if saved.hash == hash => true,
             None => {
@@ -151,7 +163,8 @@ impl Takeover {
         }
         self.end_journals(target, mode).await?;
         let found = UnusableManifest::load(store, identity).await?;
-        if found.intact.as_ref().map(|of| &of.header) != current.map(|of| &of.header) {
+        let found_header = found.intact.as_ref().map(|manifest| &manifest.header);
+        if found_header != current.map(|manifest| &manifest.header) {
             return Ok(Vacancy::Changed);
         }
         let mut logs = self.in_journals(store, &hash).await?;
@@ -165,14 +178,15 @@ impl Takeover {
             }
         }
         let is_newer = |log: &LogState| {
-            (log.last_arrival_ms, log.next_seq_num)
-                > (saved.log.last_arrival_ms, saved.log.next_seq_num)
-                && found
-                    .entries
-                    .last()
-                    .is_some_and(|entry| entry.created_at_ms <= log.last_arrival_ms)
+            let end = (log.last_arrival_ms, log.next_seq_num);
+            let saved_end = (saved.log.last_arrival_ms, saved.log.next_seq_num);
+            let is_of_listed_stream = found
+                .entries
+                .last()
+                .is_some_and(|entry| entry.created_at_ms <= log.last_arrival_ms);
+            end > saved_end && is_of_listed_stream
         };
-        // Only then can a repair save them.
+        // A repair can save the newer records only while the name has no manifest.
         if found.object.is_none() && logs.iter().any(is_newer) {
             return Ok(Vacancy::HasNewerRecords);
         }
@@ -190,13 +204,13 @@ impl Takeover {
     async fn end_journals(&self, target: &Engine, mode: Mode) -> Result<()> {
         let store = &**target.store();
         let begun = self.searches.load(Ordering::SeqCst);
-        let (completed, ended) = &mut *self.journals.lock().await;
-        if *completed > begun {
+        let mut ended = self.journals.lock().await;
+        if ended.last_search > begun {
             return Ok(());
         }
         let search = self.searches.fetch_add(1, Ordering::SeqCst) + 1;
         let mut ids = journal_survey::ids(store).await?;
-        ids.retain(|id| !ended.contains_key(id));
+        ids.retain(|id| !ended.streams.contains_key(id));
         let end = move |id| async move {
             if mode == Mode::Apply {
                 journal_survey::end(store, id, target.clock().now_ms()).await?;
@@ -206,24 +220,24 @@ impl Takeover {
                 Some(number) => journal_survey::entry(store, id, *number).await?,
                 None => None,
             };
-            // I-22
-            let is_settled =
-                matches!(last, Some(Entry { content: Content::Append(of), .. }) if of.is_empty());
+            // The sweeper empties the last entry of a journal once all its records are in manifests (I-22).
+            let is_settled = matches!(last, Some(Entry { content: Content::Append(portions), .. }) if portions.is_empty());
             Ok::<_, Error>((id, if is_settled { Newest::new() } else { newest }))
         };
         let mut ends = stream::iter(ids).map(end).buffered(READS_AT_ONCE).boxed();
         while let Some((id, newest)) = ends.try_next().await? {
-            ended.insert(id, newest);
+            ended.streams.insert(id, newest);
         }
-        *completed = search;
+        ended.last_search = search;
         Ok(())
     }
 
     /// The last state of a stream in each journal that has records of it.
     async fn in_journals(&self, store: &dyn Store, hash: &StreamHash) -> Result<Vec<LogState>> {
         let entries: Vec<_> = {
-            let (_, journals) = &*self.journals.lock().await;
-            journals
+            let ended = self.journals.lock().await;
+            ended
+                .streams
                 .iter()
                 .filter_map(|(id, newest)| Some((*id, *newest.get(hash)?)))
                 .collect()

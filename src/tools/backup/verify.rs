@@ -36,7 +36,7 @@ pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
                 vec![problem(error)?],
             ),
         };
-        // The objects of a generation are pruned after it.
+        // Objects are pruned after their generation. So missing ones are no problem if the generation is gone by now.
         if !problems.is_empty() && matches!(archive.load(key).await, Ok(None)) {
             continue;
         }
@@ -73,21 +73,23 @@ pub(super) struct Check {
 impl Check {
     pub(super) fn new(archive: &Archive) -> Self {
         let progress = archive.progress(|| Progress::show("Verifying", "objects"));
-        let (report, intact, problems_of_packs) = Default::default();
         Self {
             archive: archive.strict(),
             progress,
-            report,
-            intact,
-            problems_of_packs,
+            report: Verified::default(),
+            intact: HashSet::new(),
+            problems_of_packs: HashMap::new(),
         }
     }
 
     /// Leaves out the chunks that a generation names, as far as it can be read.
     pub(super) async fn skip_chunks_of(&mut self, generation: &Generation) -> Result<()> {
         for pack in generation.packs().filter(|pack| pack.names_chunks) {
-            let rows = self.archive.load_pack(pack).await;
-            for row in rows.or_else(|error| problem(error).map(|_| Vec::new()))? {
+            let rows = match self.archive.load_pack(pack).await {
+                Err(error) if error.is_damage() => continue,
+                rows => rows?,
+            };
+            for row in rows {
                 let chunks = row
                     .manifest()
                     .map(|manifest| row.chunks(&manifest))
@@ -107,13 +109,9 @@ impl Check {
                 let found = self.pack(pack).await?;
                 self.problems_of_packs.insert(pack.key.clone(), found);
             }
-            problems.extend(
-                self.problems_of_packs
-                    .get(&pack.key)
-                    .into_iter()
-                    .flatten()
-                    .cloned(),
-            );
+            if let Some(found) = self.problems_of_packs.get(&pack.key) {
+                problems.extend(found.iter().cloned());
+            }
         }
         Ok(problems.into_iter().collect())
     }
@@ -132,16 +130,17 @@ impl Check {
             let manifest = row
                 .manifest()
                 .map_err(|why| Error::damaged(&pack.key, why))?;
-            let new = row.chunks(&manifest).into_iter();
-            let new = new.filter(|(_, key)| !self.intact.contains(&parse_object_key(key)));
-            chunks
-                .extend(new.map(|(r, key)| (row.key.clone(), manifest.header.incarnation, r, key)));
+            for (chunk, key) in row.chunks(&manifest) {
+                if !self.intact.contains(&parse_object_key(&key)) {
+                    chunks.push((row.key.clone(), manifest.header.incarnation, chunk, key));
+                }
+            }
         }
-        let reads = stream::iter(chunks).map(|(row, incarnation, r, key)| async move {
+        let reads = stream::iter(chunks).map(|(row, incarnation, chunk, key)| async move {
             let read = archive
-                .load_chunk(&*archive.store, &key, r, incarnation)
+                .load_chunk(&*archive.store, &key, chunk, incarnation)
                 .await;
-            (row, key, read.map(|_| r.chunk_bytes()))
+            (row, key, read.map(|_| chunk.chunk_bytes()))
         });
         let mut reads = reads.buffered(CHUNKS_AT_ONCE);
         while let Some((row, key, read)) = reads.next().await {
