@@ -15,6 +15,7 @@ use crate::tools::repair::feed::header_with_feed;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::walk::{self, Container};
 use crate::types::config::{BasinConfig, RetentionPolicy};
+use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, BucketName, ContainerName};
 
@@ -32,15 +33,16 @@ pub(super) async fn replace_container(work: &mut Work<'_>, name: &ContainerName)
     };
     let listed: Vec<_> = basin_entries(work.store()).await?;
     let (catalogs, damaged) = walk::unowned_catalogs(work.store(), kind).await?;
+    // A catalog belongs to the record if the list of basins or the remains of the record name it, or if nothing else can own it.
     let is_named = |id: &&Incarnation| {
         listed.contains(&(name.clone(), **id))
             || object
                 .bytes
                 .windows(Incarnation::BYTES)
-                .any(|at| at == id.as_bytes())
+                .any(|bytes| bytes == id.as_bytes())
     };
     let is_only = |id: &&Incarnation| {
-        (catalogs.len(), damaged) == (1, 1) && listed.iter().all(|(_, of)| of != *id)
+        catalogs.len() == 1 && damaged == 1 && listed.iter().all(|(_, listed_id)| listed_id != *id)
     };
     let found = catalogs
         .iter()
@@ -50,22 +52,17 @@ pub(super) async fn replace_container(work: &mut Work<'_>, name: &ContainerName)
         Some(_) => "write a new record, which keeps all streams",
         None => "write a new record without streams, because none are known to belong to it",
     });
-    write_record(
-        work,
-        name,
-        found.copied().unwrap_or_else(Incarnation::fresh),
-        Some(&object),
-    )
-    .await
+    let id = found.copied().unwrap_or_else(Incarnation::fresh);
+    write_record(work, name, id, Some(&object)).await
 }
 
 /// Corrects a flipped bit. Returns the object if it has other damage.
 async fn correct<D: Document>(work: &mut Work<'_>, name: &D::Id) -> Result<Option<Object>> {
     match salvage::<D>(work.store(), name).await? {
-        Some((Salvaged::Corrected(_, original), object)) => work
-            .correct(&D::key(name), original, &object)
-            .await
-            .map(|()| None),
+        Some((Salvaged::Corrected(_, original), object)) => {
+            work.correct(&D::key(name), original, &object).await?;
+            Ok(None)
+        }
         Some((Salvaged::Destroyed, object)) => Ok(Some(object)),
         Some((Salvaged::Intact(_), _)) | None => Err(Error::Changed),
     }
@@ -85,11 +82,10 @@ pub(super) async fn add_container(
             ContainerName::Bucket(BucketName::try_from(text.as_str()).expect(valid))
         }
     };
-    for (former, _) in basin_entries(work.store())
-        .await?
-        .into_iter()
-        .filter(|(_, of)| *of == id)
-    {
+    for (former, listed_id) in basin_entries(work.store()).await? {
+        if listed_id != id {
+            continue;
+        }
         match Container::load(work.store(), &former).await? {
             None => name = former,
             Some(found) if found.header().incarnation == id => return Err(Error::Changed),
@@ -129,15 +125,8 @@ async fn write_record(
         }
     };
     work.loses("its time of creation, protection and configuration: new streams keep their records for ever");
-    let newer = |newest: (u64, _), listed: crate::store::Listed| async move {
-        let entry = key::parse_catalog_entry(id, &listed.key)
-            .filter(|entry| entry.created_at_ms >= newest.0);
-        Ok(entry.map_or(newest, |entry| (entry.created_at_ms, entry.cipher)))
-    };
-    // New streams must not be stored unencrypted.
-    let (_, stream_cipher) = walk::objects(work.store(), &key::catalog(id), None)
-        .try_fold((0, None), newer)
-        .await?;
+    // New streams must not be stored unencrypted, so the basin gets the cipher of its newest stream.
+    let stream_cipher = newest_cipher(work.store(), id).await?;
     let mut config = BasinConfig {
         stream_cipher,
         ..BasinConfig::default()
@@ -157,17 +146,33 @@ async fn write_record(
         .await
 }
 
+/// The cipher of the stream in a catalog that was created last.
+async fn newest_cipher(store: &dyn Store, container: Incarnation) -> Result<Option<Cipher>> {
+    let mut newest_ms = 0;
+    let mut cipher = None;
+    let mut entries = walk::objects(store, &key::catalog(container), None);
+    while let Some(listed) = entries.try_next().await? {
+        if let Some(entry) = key::parse_catalog_entry(container, &listed.key)
+            && entry.created_at_ms >= newest_ms
+        {
+            newest_ms = entry.created_at_ms;
+            cipher = entry.cipher;
+        }
+    }
+    Ok(cipher)
+}
+
+/// Name and incarnation of each entry in the list of basins.
 async fn basin_entries(store: &dyn Store) -> Result<Vec<(ContainerName, Incarnation)>> {
     let parse = |key: &str| {
-        Some((
-            ContainerName::Basin(key::parse_basin_entry(key)?),
-            Incarnation::parse(key.rsplit('!').next()?)?,
-        ))
+        let name = ContainerName::Basin(key::parse_basin_entry(key)?);
+        let incarnation = Incarnation::parse(key.rsplit('!').next()?)?;
+        Some((name, incarnation))
     };
-    Ok(list_all(store, key::BASIN_ENTRIES.to_owned())
-        .await?
+    let entries = list_all(store, key::BASIN_ENTRIES.to_owned()).await?;
+    Ok(entries
         .iter()
-        .filter_map(|of| parse(&of.key))
+        .filter_map(|listed| parse(&listed.key))
         .collect())
 }
 
@@ -197,12 +202,10 @@ pub(super) async fn list_stream(work: &mut Work<'_>, identity: &Identity) -> Res
     let key = key::catalog_entry(identity.container, &entry);
     work.does("add its catalog entry");
     if work.may_commit()? {
-        // It is sent once (I-20). A deletion that has ended meanwhile has missed it.
+        // The PUT is sent once (I-20). A deletion that has ended meanwhile has missed the entry, so it is removed again.
         work.overwrite(&key, Bytes::new(), None).await?;
-        if load_live(work, identity)
-            .await?
-            .is_none_or(|now| now.header.incarnation != entry.incarnation)
-        {
+        let current = load_live(work, identity).await?;
+        if current.is_none_or(|now| now.header.incarnation != entry.incarnation) {
             work.store().delete(&key).await?;
         }
     }
@@ -235,11 +238,10 @@ pub(super) async fn find_by_marker(
     let text = hash.to_string();
     let mut markers = walk::objects(store, key::DUE, None);
     while let Some(listed) = markers.try_next().await? {
-        let object = if listed.key.contains(&text) {
-            store.get(&listed.key).await?
-        } else {
-            None
-        };
+        if !listed.key.contains(&text) {
+            continue;
+        }
+        let object = store.get(&listed.key).await?;
         let marker = object.and_then(|object| DueMarker::decode(&object.bytes).ok());
         let Some(DueMarker::Stream {
             kind,
@@ -252,19 +254,14 @@ pub(super) async fn find_by_marker(
             continue;
         };
         for class in DataClass::ALL {
-            if walk::objects(store, &key::chunks(class, hash, incarnation), None)
-                .try_next()
-                .await?
-                .is_some()
-            {
-                return Ok(Some((
-                    Identity {
-                        kind,
-                        container,
-                        name,
-                    },
-                    incarnation,
-                )));
+            let mut chunks = walk::objects(store, &key::chunks(class, hash, incarnation), None);
+            if chunks.try_next().await?.is_some() {
+                let identity = Identity {
+                    kind,
+                    container,
+                    name,
+                };
+                return Ok(Some((identity, incarnation)));
             }
         }
     }

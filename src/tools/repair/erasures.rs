@@ -7,15 +7,12 @@ use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key}
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::{error::describe, id::Incarnation, time::Deadline};
 
-/// Removes the record of an erasure that is destroyed. Any other gets its marker from [`repeat_all`].
+/// Removes the record of an erasure that is destroyed. A readable record gets its marker from [`repeat_all`].
 pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
     let object = work.store().get(key).await?.ok_or(Error::Changed)?;
     let read = Salvaged::read(&object.bytes, Erasure::from_stored);
-    if read
-        .map_err(|why| storage::Error::damaged(key, why))?
-        .into_doc()
-        .is_some()
-    {
+    let read = read.map_err(|why| storage::Error::damaged(key, why))?;
+    if read.into_doc().is_some() {
         work.does("continue the erasure, and write its marker again");
         return Ok(());
     }
@@ -28,12 +25,13 @@ pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
     Ok(())
 }
 
-/// Tells the operator if an erasure still has work in a stream that gets another name, because it does not follow there.
+/// Tells the operator if an erasure still has work in a stream that gets another name, because the erasure does not follow it.
 pub(super) async fn warn_of_new_name(work: &mut Work<'_>, renamed: &Identity) -> Result<()> {
     let erasures = StoredErasure::list_pending(work.store()).await?.erasures;
     let mut origins = erasures.iter().map(|stored| stored.doc.own().identity());
-    if origins.any(|of| {
-        of.container == renamed.container && [of.name, parked_name()].contains(&renamed.name)
+    if origins.any(|origin| {
+        origin.container == renamed.container
+            && [origin.name, parked_name()].contains(&renamed.name)
     }) {
         work.loses("the effect of recent erasures: send their requests again, for its new name");
     }
@@ -41,7 +39,7 @@ pub(super) async fn warn_of_new_name(work: &mut Work<'_>, renamed: &Identity) ->
 }
 
 /// Tells the operator if a deleted stream returns whose name has an erasure that began in another incarnation, because an erasure
-/// follows only its own.
+/// applies only to its own incarnation.
 pub(super) async fn warn_of_revival(
     work: &mut Work<'_>,
     revived: &Identity,
@@ -62,11 +60,9 @@ pub(super) async fn warn_of_revival(
 /// Repeats every erasure whose bytes may still be in the store (I-38). If one fails, or the repair is interrupted, the sweeper
 /// continues it.
 pub(super) async fn repeat_all(service: &Service) -> service::Result<()> {
-    for mut stored in StoredErasure::list_pending(&**service.engine().store())
-        .await?
-        .erasures
-    {
-        // Damage that a later plan repairs may be in its way.
+    let pending = StoredErasure::list_pending(&**service.engine().store()).await?;
+    for mut stored in pending.erasures {
+        // Damage that a later plan repairs may be in the way of the erasure.
         if let Err(error) = Box::pin(repeat(service, &mut stored)).await {
             tracing::warn!(
                 error = describe(&error),

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 
-use crate::engine::Updated;
 use crate::service::{Options, Service, durable};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
@@ -25,11 +24,8 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     let mut documents = Vec::new();
     work.does("build the feed again from the streams");
     work.loses("the positions of its readers, which must start over, and changes of its retention");
-    for entry in subscriptions::entries(work.store(), container)
-        .await?
-        .into_iter()
-        .filter(|entry| entry.stream.is_none())
-    {
+    let entries = subscriptions::entries(work.store(), container).await?;
+    for entry in entries.into_iter().filter(|entry| entry.stream.is_none()) {
         let name = entry.name.to_string();
         match subscriptions::load_listed(work.store(), &entry, Some(lost.feed.id)).await {
             Ok(Some(found)) => {
@@ -138,14 +134,14 @@ pub(super) async fn add_member(
     }
     let now_ms = work.now_ms();
     let join = |now: &Manifest| {
-        let mut next = (now.header.feed_role() == base.header.feed_role()).then(|| now.next())?;
+        if now.header.feed_role() != base.header.feed_role() {
+            return None;
+        }
+        let mut next = now.next();
         show_again(&mut next, feed.clone(), now_ms);
         Some(next)
     };
-    if work.may_commit()? && matches!(stream.update(join).await?, Updated::Unchanged(_)) {
-        return Err(Error::Changed);
-    }
-    Ok(())
+    work.update(&stream, join).await
 }
 
 /// The feed whose events belong under this name.
@@ -177,14 +173,12 @@ pub(super) async fn header_with_feed(
         let Found::Stream(found) = found else {
             continue;
         };
-        let version = found.version.or_else(|error| {
-            if error.is_damage() {
-                Ok(None)
-            } else {
-                Err(error)
-            }
-        })?;
-        let Some(version) = version else { continue };
+        let version = match found.version {
+            Ok(Some(version)) => version,
+            Ok(None) => continue,
+            Err(error) if error.is_damage() => continue,
+            Err(error) => return Err(error.into()),
+        };
         let Some(FeedRole::Events { feed, .. }) = version.doc.header.feed_role() else {
             continue;
         };
@@ -208,7 +202,7 @@ pub(super) async fn header_with_feed(
             Err(crate::engine::Error::Unreadable { .. }) => Vec::new(),
             batch => batch?.records,
         };
-        // Copies that nobody wanted could not be taken back.
+        // The feed copies bodies only if it has recently done so, because copies that nobody wanted could not be taken back.
         let bodies = newest
             .iter()
             .filter_map(FeedEvent::parse)

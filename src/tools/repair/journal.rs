@@ -43,11 +43,11 @@ struct DamagedJournal {
 /// What a journal still has of a stream.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// By their first sequence number.
+    /// The commits, by their first sequence number.
     commits: BTreeMap<u64, InlineCommit>,
-    /// State after the last of them.
+    /// State of the stream after the last commit.
     pub(super) log: LogState,
-    /// Entry with that state.
+    /// Number of the entry with that state.
     newest: Option<u64>,
     /// Entry from which on the journal has nothing of this attachment.
     left_at: Option<u64>,
@@ -66,9 +66,11 @@ impl Pending {
         commits.detach();
         let mut seq_num = portion.log.next_seq_num.saturating_sub(commits.count());
         for commit in commits.0 {
-            seq_num += self.commits.entry(seq_num).or_insert(commit).count;
+            let commit = self.commits.entry(seq_num).or_insert(commit);
+            seq_num += commit.count;
         }
-        (self.log, self.newest) = (portion.log.clone(), Some(number));
+        self.log = portion.log.clone();
+        self.newest = Some(number);
     }
 
     /// Sequence number and arrival time of the first record.
@@ -82,19 +84,18 @@ impl Pending {
     pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) {
         let mut end = next.log.next_seq_num;
         let mut timestamp = next.log.last_timestamp;
-        for (seq_num, commit) in self
-            .commits
-            .range(end..)
-            .filter(|(_, of)| of.arrival_ms >= next.log.last_arrival_ms)
-        {
+        for (seq_num, commit) in self.commits.range(end..) {
+            if commit.arrival_ms < next.log.last_arrival_ms {
+                continue;
+            }
             if *seq_num > end {
-                next.tail
-                    .0
-                    .push(writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms));
+                let lost = writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms);
+                next.tail.0.push(lost);
             }
             if *seq_num >= end {
                 next.tail.0.push(commit.clone());
-                (end, timestamp) = (seq_num + commit.count, commit.last_timestamp);
+                end = seq_num + commit.count;
+                timestamp = commit.last_timestamp;
             }
         }
         if end > next.log.next_seq_num {
@@ -113,12 +114,8 @@ impl Journals {
         let mut journals = Self::default();
         for damage in all {
             if let Damage::Attached(identity, at) = damage {
-                journals
-                    .damaged
-                    .entry(at.journal)
-                    .or_default()
-                    .streams
-                    .insert(identity.hash(), at.from);
+                let journal = journals.damaged.entry(at.journal).or_default();
+                journal.streams.insert(identity.hash(), at.from);
             } else if let Damage::Manifest(identity) | Damage::LostManifest(identity, _) = damage {
                 journals.searched.insert(identity.hash());
             }
@@ -132,11 +129,9 @@ impl Journals {
         work: &Work<'_>,
         hash: &StreamHash,
     ) -> Result<Option<&Pending>> {
-        Ok(self
-            .found
-            .get_or_try_init(|| Box::pin(self.search_all(work)))
-            .await?
-            .get(hash))
+        let search_all = || Box::pin(self.search_all(work));
+        let found = self.found.get_or_try_init(search_all).await?;
+        Ok(found.get(hash))
     }
 
     async fn search_all(&self, work: &Work<'_>) -> Result<ByStream> {
@@ -147,12 +142,11 @@ impl Journals {
         }
         let search = |id| async move {
             let mut found = Vec::new();
-            for (hash, newest) in Survey::of(store, id)
-                .await?
-                .newest
-                .into_iter()
-                .filter(|(of, _)| self.searched.contains(of))
-            {
+            let survey = Survey::of(store, id).await?;
+            for (hash, newest) in survey.newest {
+                if !self.searched.contains(&hash) {
+                    continue;
+                }
                 let portion = async |number| {
                     journal_survey::entry(store, id, number)
                         .await
@@ -163,10 +157,9 @@ impl Journals {
                 };
                 let mut pending = Pending::default();
                 for number in &last.earlier {
-                    portion(*number)
-                        .await?
-                        .iter()
-                        .for_each(|earlier| pending.add(*number, earlier));
+                    if let Some(earlier) = portion(*number).await? {
+                        pending.add(*number, &earlier);
+                    }
                 }
                 pending.add(newest, &last);
                 found.push((hash, pending));
@@ -176,12 +169,12 @@ impl Journals {
         let mut searches = stream::iter(journal_survey::ids(store).await?)
             .map(search)
             .buffered(READS_AT_ONCE);
-        let age = |of: &Pending| (of.log.last_arrival_ms, of.log.next_seq_num);
+        let end = |pending: &Pending| (pending.log.last_arrival_ms, pending.log.next_seq_num);
         while let Some(mut more) = searches.try_next().await? {
             more.retain(|(hash, pending)| {
                 found
                     .get(hash)
-                    .is_none_or(|known| age(known) < age(pending))
+                    .is_none_or(|known| end(known) < end(pending))
             });
             found.extend(more);
         }
@@ -200,9 +193,10 @@ impl DamagedJournal {
             .map(|hash| (*hash, Pending::default()))
             .collect();
         let streams = &self.streams;
-        let each = |Entry {
-                        number, content, ..
-                    }: &Entry| {
+        let each = |entry: &Entry| {
+            let Entry {
+                number, content, ..
+            } = entry;
             let counts = |hash: &StreamHash| streams.get(hash).is_some_and(|from| from <= number);
             match content {
                 Content::Append(portions) => {
@@ -212,11 +206,8 @@ impl DamagedJournal {
                 }
                 Content::Release(hashes) => {
                     for hash in hashes.iter().filter(|hash| counts(hash)) {
-                        found
-                            .entry(*hash)
-                            .or_default()
-                            .left_at
-                            .get_or_insert(*number);
+                        let pending = found.entry(*hash).or_default();
+                        pending.left_at.get_or_insert(*number);
                     }
                 }
                 Content::End => {}
@@ -244,22 +235,22 @@ pub(super) async fn detach(
         .get_or_try_init(|| Box::pin(journal.read(work, at.journal)))
         .await?;
     let base = load::<Manifest>(work.store(), identity).await?;
-    let base = base
-        .filter(|base| {
-            base.doc.journal
-                == Some(Attachment {
-                    included: at.from,
-                    ..at
-                })
-        })
-        .ok_or(Error::Changed)?;
+    let base = base.ok_or(Error::Changed)?;
+    let attachment = Attachment {
+        included: at.from,
+        ..at
+    };
+    if base.doc.journal != Some(attachment) {
+        return Err(Error::Changed);
+    }
     check_writer(&base.doc, identity)?;
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
     let mut next = base.doc.next();
     let mut writer = Writer::new(work, &base.doc);
     pending.append_to(&mut next, &mut writer);
     writer.shrink(&mut next).await?;
-    let saved = next.log.next_seq_num - base.doc.log.next_seq_num - writer.finish();
+    let lost = writer.finish();
+    let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;
     work.does(format!(
         "take the stream out of the journal, with {} from there",
         count(saved, "record")
@@ -339,27 +330,19 @@ pub(super) async fn repair(work: &mut Work<'_>, id: Incarnation) -> Result<()> {
     }
     for number in survey.damaged {
         let key = key::journal_entry(id, number);
-        match salvage::<Entry>(
-            store,
-            &EntryId {
-                journal: id,
-                number,
-            },
-        )
-        .await?
-        {
+        let entry = EntryId {
+            journal: id,
+            number,
+        };
+        match salvage::<Entry>(store, &entry).await? {
             Some((Salvaged::Corrected(_, original), object)) => {
                 work.correct(&key, original, &object).await?;
             }
             _ => work.set_aside(&key).await?,
         }
     }
-    match survey
-        .lost
-        .iter()
-        .map(|lost| lost.end - lost.start)
-        .sum::<u64>()
-    {
+    let lost_entries: u64 = survey.lost.iter().map(|lost| lost.end - lost.start).sum();
+    match lost_entries {
         0 if survey.has_index => return Ok(()),
         0 => work.does("rebuild the index from the entries"),
         lost => {

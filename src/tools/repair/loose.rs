@@ -18,18 +18,19 @@ use crate::store::{Store, list_all};
 use crate::tools::repair::work::{Result, Work};
 use crate::tools::repair::writer::{Writer, span};
 use crate::types::display::records;
-use crate::types::{display::count, feed::FeedEvent, id::ObjectId, record::SequencedRecord};
+use crate::types::{display::count, feed::FeedEvent, id::ObjectId};
 
 /// Chunks that are read at the same time.
 const READS_AT_ONCE: usize = 4;
 
+/// The chunks of a stream that no intact ref names. A chunk has a *place* once a new ref gives it sequence numbers.
 #[derive(Default)]
 pub(super) struct Loose {
     /// Keys of the chunks that have no place yet, readable or not.
     keys: BTreeMap<ObjectId, String>,
-    /// Those with an intact footer, in order of arrival.
+    /// The chunks with an intact footer, in order of arrival.
     chunks: Vec<Chunk>,
-    /// Refs to them from index pages, in order.
+    /// Refs to the chunks from index pages, in the order of their sequence numbers.
     numbered: Vec<Ref>,
     /// Whether a chunk without a place may have records that count as lost.
     has_doubts: bool,
@@ -37,7 +38,8 @@ pub(super) struct Loose {
 
 #[derive(Clone, Copy)]
 struct Chunk {
-    r: Ref,
+    /// A ref that is made of its footer, without a sequence number.
+    summary: Ref,
     /// Arrival time and checksum of the first and of the last record.
     ends: [Option<(u64, u32)>; 2],
     is_json: bool,
@@ -47,9 +49,9 @@ struct Chunk {
 
 impl Chunk {
     fn read(stream: &Manifest, object: &Bytes, id: ObjectId, class: DataClass) -> Option<Self> {
-        let r = salvage::ref_to(object, id, class, stream.header.incarnation)?;
+        let mut summary = salvage::ref_to(object, id, class, stream.header.incarnation)?;
         let is_durable = stream.identity.as_ref()?.kind == StreamKind::Durable;
-        let slots = salvage::records(object, &r, stream.header.incarnation);
+        let slots = salvage::records(object, &summary, stream.header.incarnation);
         let all = || slots.iter().flatten().map(|(_, record)| record);
         let end = |slot: Option<&Slot>| {
             slot?
@@ -57,22 +59,23 @@ impl Chunk {
                 .map(|(at_ms, record)| (*at_ms, crc32c::crc32c(&record.body)))
         };
         // Snapshots and producer pages have no timestamp.
-        (!is_durable || r.last_timestamp > 0).then(|| Self {
-            r: Ref {
-                metered_bytes: all().map(|record| metered_bytes(stream, record)).sum(),
-                ..r
-            },
+        if is_durable && summary.last_timestamp == 0 {
+            return None;
+        }
+        summary.metered_bytes = all().map(|record| metered_bytes(stream, record)).sum();
+        Some(Self {
+            summary,
             ends: [end(slots.first()), end(slots.last())],
-            is_json: is_durable && all().all(|of| is_json_message(&of.body)),
-            is_text: is_durable && all().all(|of| std::str::from_utf8(&of.body).is_ok()),
+            is_json: is_durable && all().all(|record| is_json_message(&record.body)),
+            is_text: is_durable && all().all(|record| std::str::from_utf8(&record.body).is_ok()),
             is_of_feed: all().next().is_some_and(is_feed_event),
         })
     }
 
-    /// Whether a chunk that does not begin later has its records, too.
+    /// Whether the `other` chunk, which does not begin later than this one, has all records of this one.
     fn is_part_of(&self, other: &Self) -> bool {
-        let own = self.r;
-        let outer = other.r;
+        let own = self.summary;
+        let outer = other.summary;
         let shares_end = self
             .ends
             .iter()
@@ -87,26 +90,16 @@ impl Chunk {
 }
 
 fn is_feed_event(record: &StampedRecord) -> bool {
-    let StampedRecord {
-        timestamp,
-        headers,
-        body,
-    } = record.clone();
-    FeedEvent::parse(&SequencedRecord {
-        seq_num: 0,
-        timestamp,
-        headers,
-        body,
-    })
-    .is_some()
+    FeedEvent::parse(&record.clone().at(0)).is_some()
 }
 
-fn times(r: &Ref) -> [u64; 4] {
+/// The times by which chunks are ordered.
+fn times(chunk: &Ref) -> [u64; 4] {
     [
-        r.first_arrival_ms,
-        r.timestamp_floor,
-        r.last_arrival_ms,
-        r.last_timestamp,
+        chunk.first_arrival_ms,
+        chunk.timestamp_floor,
+        chunk.last_arrival_ms,
+        chunk.last_timestamp,
     ]
 }
 
@@ -117,7 +110,7 @@ fn is_ordered(chunks: &[Ref]) -> bool {
 
 /// Puts a chunk at the start of a span, and removes its records from the span.
 fn place(chunk: Ref, rest: &mut Ref) -> Ref {
-    let r = Ref {
+    let placed = Ref {
         base_seq: rest.base_seq,
         timestamp_floor: rest.timestamp_floor,
         last_timestamp: chunk.last_timestamp.max(rest.timestamp_floor),
@@ -125,16 +118,16 @@ fn place(chunk: Ref, rest: &mut Ref) -> Ref {
         last_arrival_ms: chunk.last_arrival_ms.max(rest.first_arrival_ms),
         ..chunk
     };
-    *rest = after(&r, rest);
-    r
+    *rest = after(&placed, rest);
+    placed
 }
 
 /// The part of a span that follows a ref.
-fn after(r: &Ref, all: &Ref) -> Ref {
+fn after(earlier: &Ref, all: &Ref) -> Ref {
     span(
-        r.end_seq()..all.end_seq(),
-        (r.last_timestamp, all.last_timestamp),
-        (r.last_arrival_ms, all.last_arrival_ms),
+        earlier.end_seq()..all.end_seq(),
+        earlier.last_timestamp..=all.last_timestamp,
+        earlier.last_arrival_ms..=all.last_arrival_ms,
     )
 }
 
@@ -150,15 +143,15 @@ impl Loose {
         let mut loose = Self::default();
         // Segments of an event index lie among the index pages, but have no object id.
         let unused = async |prefix| -> Result<Vec<(ObjectId, String)>> {
-            let listed = list_all(store, prefix).await?.into_iter();
-            Ok(listed
-                .filter_map(|of| {
-                    Some((
-                        key::object_id(&of.key).filter(|id| !used.contains(id))?,
-                        of.key,
-                    ))
-                })
-                .collect())
+            let mut unused = Vec::new();
+            for listed in list_all(store, prefix).await? {
+                if let Some(id) = key::object_id(&listed.key)
+                    && !used.contains(&id)
+                {
+                    unused.push((id, listed.key));
+                }
+            }
+            Ok(unused)
         };
         for class in DataClass::ALL {
             let keys = unused(key::chunks(class, hash, incarnation)).await?;
@@ -183,37 +176,46 @@ impl Loose {
             loose.numbered.extend(
                 page.into_iter()
                     .flat_map(|page| page.refs)
-                    .filter(|r| loose.keys.contains_key(&r.id)),
+                    .filter(|chunk| loose.keys.contains_key(&chunk.id)),
             );
         }
         loose.forget_copies();
-        loose
-            .chunks
-            .sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count));
+        loose.chunks.sort_by_key(|chunk| {
+            (
+                chunk.summary.first_arrival_ms,
+                u64::MAX - chunk.summary.count,
+            )
+        });
         loose
             .numbered
-            .sort_by_key(|r| (r.base_seq, u64::MAX - r.count));
+            .sort_by_key(|chunk| (chunk.base_seq, u64::MAX - chunk.count));
         Ok(loose)
     }
 
-    /// Leaves out the copies of chunks that an earlier repair has made, or else their originals if a page names the copy.
+    /// Keeps one of each set of equal chunks, because an earlier repair may have made copies. A chunk that a page names always stays.
     fn forget_copies(&mut self) {
-        let content = |r: &Ref| match r.target {
+        let content = |chunk: &Ref| match chunk.target {
             Target::Chunk {
                 footer_crc, bytes, ..
-            } => Some((footer_crc, bytes, r.last_arrival_ms)),
+            } => Some((footer_crc, bytes, chunk.last_arrival_ms)),
             Target::Page { .. } => None,
         };
-        let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
+        let numbered: HashSet<_> = self.numbered.iter().map(|chunk| chunk.id).collect();
         let mut seen: HashSet<_> = self
             .chunks
             .iter()
-            .filter(|of| numbered.contains(&of.r.id))
-            .map(|of| content(&of.r))
+            .filter(|chunk| numbered.contains(&chunk.summary.id))
+            .map(|chunk| content(&chunk.summary))
             .collect();
-        let is_copy = |of: &mut Chunk| !numbered.contains(&of.r.id) && !seen.insert(content(&of.r));
+        let is_copy = |chunk: &mut Chunk| {
+            if numbered.contains(&chunk.summary.id) {
+                return false;
+            }
+            let is_first = seen.insert(content(&chunk.summary));
+            !is_first
+        };
         for copy in self.chunks.extract_if(.., is_copy) {
-            self.keys.remove(&copy.r.id);
+            self.keys.remove(&copy.summary.id);
         }
     }
 
@@ -235,9 +237,9 @@ impl Loose {
 
     /// Number of the records in chunks that were complete at this time.
     pub(super) fn records_until(&self, arrival_ms: u64) -> u64 {
-        self.select(|r| r.last_arrival_ms <= arrival_ms)
+        self.select(|chunk| chunk.last_arrival_ms <= arrival_ms)
             .iter()
-            .map(|r| r.count)
+            .map(|chunk| chunk.count)
             .sum()
     }
 
@@ -246,45 +248,48 @@ impl Loose {
         let mut chunks: Vec<_> = self
             .chunks
             .iter()
-            .filter(|of| self.keys.contains_key(&of.r.id) && is_wanted(&of.r))
+            .filter(|chunk| self.keys.contains_key(&chunk.summary.id) && is_wanted(&chunk.summary))
             .collect();
         chunks.dedup_by(|later, earlier| later.is_part_of(earlier));
-        chunks.sort_by_key(|chunk| times(&chunk.r));
-        chunks.into_iter().map(|chunk| chunk.r).collect()
+        chunks.sort_by_key(|chunk| times(&chunk.summary));
+        chunks.into_iter().map(|chunk| chunk.summary).collect()
     }
 
     /// Selects the chunks that lie within the times of a span and have no sequence number.
     fn within(&self, span: &Ref) -> Vec<Ref> {
-        let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
-        self.select(|r| {
-            let has_arrived = r.first_arrival_ms >= span.first_arrival_ms
-                && r.last_arrival_ms <= span.last_arrival_ms;
-            has_arrived && r.last_timestamp <= span.last_timestamp && !numbered.contains(&r.id)
+        let numbered: HashSet<_> = self.numbered.iter().map(|chunk| chunk.id).collect();
+        self.select(|chunk| {
+            let has_arrived = chunk.first_arrival_ms >= span.first_arrival_ms
+                && chunk.last_arrival_ms <= span.last_arrival_ms;
+            has_arrived
+                && chunk.last_timestamp <= span.last_timestamp
+                && !numbered.contains(&chunk.id)
         })
     }
 
-    /// The records of a chunk from those into which or from which it was merged, if their number, size and times agree.
+    /// Finds the records of a lost chunk in the chunks into which or from which it was merged. Their number, size and times must agree
+    /// with its ref.
     pub(super) async fn copy_of(
         &mut self,
         writer: &Writer<'_, '_>,
         lost: &Ref,
     ) -> Result<Option<Vec<Slot>>> {
         let arrivals = lost.first_arrival_ms..=lost.last_arrival_ms;
-        let chunks = self.select(|r| {
-            r.first_arrival_ms <= lost.last_arrival_ms
-                && r.last_arrival_ms >= lost.first_arrival_ms
-                && r.id != lost.id
+        let chunks = self.select(|chunk| {
+            chunk.first_arrival_ms <= lost.last_arrival_ms
+                && chunk.last_arrival_ms >= lost.first_arrival_ms
+                && chunk.id != lost.id
         });
         let mut found = Vec::new();
-        for r in &chunks {
+        for chunk in &chunks {
             let object = writer
                 .work
                 .store()
-                .get(&writer.key(r))
+                .get(&writer.key(chunk))
                 .await?
-                .map(|of| of.bytes)
+                .map(|object| object.bytes)
                 .unwrap_or_default();
-            let slots = salvage::records(&object, r, writer.stream.header.incarnation);
+            let slots = salvage::records(&object, chunk, writer.stream.header.incarnation);
             found.extend(
                 slots
                     .into_iter()
@@ -300,8 +305,9 @@ impl Loose {
             .last()
             .map_or(0, |(_, record)| record.timestamp)
             .max(lost.timestamp_floor);
-        let agrees = (found.len() as u64, metered, last)
-            == (lost.count, lost.metered_bytes, lost.last_timestamp)
+        let agrees = found.len() as u64 == lost.count
+            && metered == lost.metered_bytes
+            && last == lost.last_timestamp
             && is_ordered(&chunks);
         self.has_doubts |= !agrees && !found.is_empty();
         Ok(agrees.then(|| found.into_iter().map(Some).collect()))
@@ -324,14 +330,14 @@ impl Loose {
         writer: &mut Writer<'_, '_>,
         first: u64,
     ) -> Result<Vec<Ref>> {
-        let first = self.numbered.first().map_or(first, |r| r.base_seq);
-        let mut rest = span(first..u64::MAX, (0, u64::MAX), (0, u64::MAX));
+        let first = self.numbered.first().map_or(first, |chunk| chunk.base_seq);
+        let mut rest = span(first..u64::MAX, 0..=u64::MAX, 0..=u64::MAX);
         let mut refs = self.cover_numbered(writer, &mut rest).await?;
         let estimated = rest.base_seq;
         let chunks = self.within(&rest);
         refs.extend(self.take(writer, chunks, &mut rest).await?);
         note_estimate(writer.work, &(estimated..rest.base_seq));
-        let readable: HashSet<_> = self.chunks.iter().map(|chunk| chunk.r.id).collect();
+        let readable: HashSet<_> = self.chunks.iter().map(|chunk| chunk.summary.id).collect();
         let others = self.keys.keys().filter(|id| !readable.contains(id)).count() as u64;
         if others > 0 {
             writer.work.loses(format!(
@@ -350,20 +356,17 @@ impl Loose {
         rest: &mut Ref,
     ) -> Result<Vec<Ref>> {
         let mut refs = Vec::new();
-        for r in self.numbered.clone() {
-            if r.base_seq >= rest.base_seq && r.end_seq() <= rest.end_seq() {
-                let timestamps = (rest.timestamp_floor, r.timestamp_floor);
-                let arrivals_ms = (rest.first_arrival_ms, r.first_arrival_ms);
-                refs.extend(
-                    self.fill(
-                        writer,
-                        span(rest.base_seq..r.base_seq, timestamps, arrivals_ms),
-                    )
-                    .await?,
+        for chunk in self.numbered.clone() {
+            if chunk.base_seq >= rest.base_seq && chunk.end_seq() <= rest.end_seq() {
+                let gap = span(
+                    rest.base_seq..chunk.base_seq,
+                    rest.timestamp_floor..=chunk.timestamp_floor,
+                    rest.first_arrival_ms..=chunk.first_arrival_ms,
                 );
-                refs.push(r);
-                self.keys.remove(&r.id);
-                *rest = after(&r, rest);
+                refs.extend(self.fill(writer, gap).await?);
+                refs.push(chunk);
+                self.keys.remove(&chunk.id);
+                *rest = after(&chunk, rest);
             }
         }
         Ok(refs)
@@ -375,22 +378,21 @@ impl Loose {
             return Ok(Vec::new());
         }
         let mut chunks = self.within(&gap);
-        let sums = |chunks: &[Ref]| {
-            chunks
-                .iter()
-                .fold((0, 0), |sum, r| (sum.0 + r.count, sum.1 + r.metered_bytes))
+        let count_of = |chunks: &[Ref]| chunks.iter().map(|chunk| chunk.count).sum::<u64>();
+        let all_count = count_of(&chunks);
+        let all_bytes: u64 = chunks.iter().map(|chunk| chunk.metered_bytes).sum();
+        // The chunk of a failed append is recognised if the others fill the gap exactly, and no other chunk has its size.
+        let is_surplus = |chunk: &Ref| {
+            gap.count + chunk.count == all_count
+                && gap.metered_bytes + chunk.metered_bytes == all_bytes
         };
-        let all = sums(&chunks);
-        // The chunk of a failed append is recognised if no other one has its size.
-        let is_surplus =
-            |r: &Ref| (gap.count + r.count, gap.metered_bytes + r.metered_bytes) == all;
-        if chunks.iter().filter(|r| is_surplus(r)).count() == 1 {
-            chunks.retain(|r| !is_surplus(r));
+        if chunks.iter().filter(|chunk| is_surplus(chunk)).count() == 1 {
+            chunks.retain(|chunk| !is_surplus(chunk));
         }
-        let is_exact = sums(&chunks).0 == gap.count && is_ordered(&chunks);
+        let is_exact = count_of(&chunks) == gap.count && is_ordered(&chunks);
         let mut taken = 0;
-        chunks.retain(|r| {
-            taken += r.count;
+        chunks.retain(|chunk| {
+            taken += chunk.count;
             taken <= gap.count
         });
         let mut rest = gap;
@@ -403,16 +405,18 @@ impl Loose {
         Ok(refs)
     }
 
-    /// Puts copies of chunks at the start of a span. A running server may have uploaded one in advance, and still removes it.
+    /// Puts copies of chunks at the start of a span. They are copied because a running server may have uploaded one in advance, and
+    /// may still remove it.
     async fn take(
         &mut self,
         writer: &Writer<'_, '_>,
         chunks: Vec<Ref>,
         rest: &mut Ref,
     ) -> Result<Vec<Ref>> {
-        let placed = chunks
-            .into_iter()
-            .filter_map(|chunk| self.keys.remove(&chunk.id).map(|_| place(chunk, rest)));
+        let placed = chunks.into_iter().filter_map(|chunk| {
+            self.keys.remove(&chunk.id)?;
+            Some(place(chunk, rest))
+        });
         let copy = |chunk: Ref| async move {
             let copy = Ref {
                 id: ObjectId::fresh(),

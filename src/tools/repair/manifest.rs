@@ -19,7 +19,7 @@ use crate::storage::format::{
 use crate::storage::format::{manifest::Manifest, salvage::Salvaged, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
-use crate::storage::placement::{Pointer, is_lost};
+use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};
 use crate::storage::{self, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
 use crate::tools::repair::erasures::warn_of_new_name;
@@ -43,10 +43,8 @@ pub(super) async fn replace_damaged(
     journals: &Journals,
     identity: &Identity,
 ) -> Result<()> {
-    if restore(work, Some(journals), &identity.hash())
-        .await?
-        .is_none()
-    {
+    let destroyed = restore(work, Some(journals), &identity.hash()).await?;
+    if destroyed.is_none() {
         return Ok(());
     }
     let found = UnusableManifest::load(work.store(), identity).await?;
@@ -71,7 +69,8 @@ pub(super) async fn replace_stray(
 ) -> Result<()> {
     let mut object = match work.store().get(&key::manifest(hash)).await {
         Err(error) if is_lost(&error) => {
-            return restore(work, Some(journals), hash).await.map(drop);
+            restore(work, Some(journals), hash).await?;
+            return Ok(());
         }
         found => found?,
     };
@@ -80,20 +79,15 @@ pub(super) async fn replace_stray(
             return Ok(());
         };
         if let Some((identity, id)) = find_by_marker(work, hash).await? {
-            return match list_all(
-                work.store(),
-                key::catalog_name(identity.container, &identity.name),
-            )
-            .await?
-            .is_empty()
-            {
-                true => list_again(work, &identity, id).await,
-                false => Box::pin(replace_damaged(work, journals, &identity)).await,
-            };
+            let prefix = key::catalog_name(identity.container, &identity.name);
+            if list_all(work.store(), prefix).await?.is_empty() {
+                return list_again(work, &identity, id).await;
+            }
+            return Box::pin(replace_damaged(work, journals, &identity)).await;
         }
         object = Some(destroyed);
     }
-    // A server may still append to it.
+    // The search ends all journals, in which a server may still append to the stream.
     journals.search(work, hash).await?;
     work.does("mark the stream as deleted");
     work.loses("the stream, unless it was deleted");
@@ -123,23 +117,21 @@ async fn restore(
     };
     if let Some(object) = &found {
         let decode = |bytes: &Bytes| {
-            let manifest = Manifest::decode_any(
-                Pointer::decode(bytes)?
-                    .as_ref()
-                    .map_or(bytes, |of| &of.copy),
-            )?;
+            let pointer = Pointer::decode(bytes)?;
+            let manifest =
+                Manifest::decode_any(pointer.as_ref().map_or(bytes, |pointer| &pointer.copy))?;
             if manifest.hash == *hash {
                 Ok(())
             } else {
                 Err(Damaged::new("manifest", "it belongs to another stream"))
             }
         };
-        match Salvaged::read(&object.bytes, decode)
-            .map_err(|why| storage::Error::damaged(&key, why))?
-        {
+        let read = Salvaged::read(&object.bytes, decode);
+        match read.map_err(|why| storage::Error::damaged(&key, why))? {
             Salvaged::Intact(()) => return Err(Error::Changed),
             Salvaged::Corrected((), original) => {
-                // Otherwise a flipped bit in the version behind it would look like the same problem again.
+                // This step needs a description of its own. Otherwise a flipped bit in the version behind the pointer would look
+                // like the same problem again in the next plan.
                 if Place::of(&original) == Place::Pointer {
                     work.does("find the stream in the express store again");
                 }
@@ -148,12 +140,9 @@ async fn restore(
             Salvaged::Destroyed => work.set_aside(&key).await?,
         }
     }
-    let lost = match work
-        .placement
-        .find_unless(&key, |bytes| Manifest::decode_any(bytes).is_ok())
-        .await
-    {
-        Err(store::Error::Refused { source, .. }) if source.is::<Damaged>() => None,
+    let is_intact = |bytes: &Bytes| Manifest::decode_any(bytes).is_ok();
+    let lost = match work.placement.find_unless(&key, is_intact).await {
+        Err(error) if is_damaged_pointer(&error) => None,
         lost => lost?,
     };
     let Some(lost) = lost else {
@@ -184,7 +173,7 @@ async fn reset_usage(
     if !work.may_commit()? {
         return Ok(());
     }
-    // It names sequence numbers of the other one.
+    // The stream of hours names sequence numbers of the stream of minutes, so it ends, too.
     let hours = UsageStream::Hours.identity();
     let sums = UnusableManifest::load(work.store(), &hours).await?;
     if hours != *identity
@@ -209,24 +198,14 @@ pub(super) async fn replace_lost(
     if !found.entries.contains(entry) || found.object.is_some() != found.intact.is_some() {
         return Err(Error::Changed);
     }
-    match found
-        .intact
-        .as_ref()
-        .map(|of| (of.header.incarnation == entry.incarnation, of.header.state))
-    {
-        None | Some((false, State::Tombstone))
-            if is_being_restored(work, identity, entry).await? =>
-        {
-            return Err(Error::Impossible(
-                "its restore is not complete; let `leat restore` finish it".to_owned(),
-            ));
+    match found.intact.as_ref().map(|manifest| &manifest.header) {
+        Some(header) if header.incarnation == entry.incarnation => {
+            if header.is_live() {
+                return Err(Error::Changed);
+            }
+            work.does("complete the deletion of the stream");
         }
-        None | Some((false, State::Tombstone)) => {
-            return rebuild(work, journals, identity, &found, entry).await;
-        }
-        Some((true, State::Live)) => return Err(Error::Changed),
-        Some((true, _)) => work.does("complete the deletion of the stream"),
-        Some((false, _)) => {
+        Some(header) if header.state != State::Tombstone => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
             warn_of_new_name(work, identity).await?;
             stop_appends(work, journals, identity, entry.incarnation).await?;
@@ -236,6 +215,15 @@ pub(super) async fn replace_lost(
                 None => format!("lost-{}", entry.incarnation),
             };
             copy_to_free_name(work, identity, entry, &name).await?;
+        }
+        // The name is free: it has no manifest, or the tombstone of another incarnation.
+        _ => {
+            if is_being_restored(work, identity, entry).await? {
+                return Err(Error::Impossible(
+                    "its restore is not complete; let `leat restore` finish it".to_owned(),
+                ));
+            }
+            return rebuild(work, journals, identity, &found, entry).await;
         }
     }
     if work.may_commit()? {
@@ -259,11 +247,8 @@ async fn stop_appends(
     }
     journals.search(work, &identity.hash()).await?;
     for listed in list_all(work.store(), key::all_in_express(&Manifest::key(identity))).await? {
-        let version = work
-            .store()
-            .get(&listed.key)
-            .await?
-            .and_then(|of| Manifest::decode_any(&of.bytes).ok());
+        let object = work.store().get(&listed.key).await?;
+        let version = object.and_then(|object| Manifest::decode_any(&object.bytes).ok());
         if version.is_some_and(|version| version.header.incarnation == lost) {
             work.set_aside(&listed.key).await?;
             work.store().delete(&listed.key).await?;
@@ -293,40 +278,42 @@ async fn copy_to_free_name(
 ) -> Result<()> {
     // The incarnation stays, because encrypted records depend on it.
     let id = entry.incarnation;
-    let prefixes = |of: &Identity| {
-        let chunks = DataClass::ALL.map(|class| key::chunks(class, &of.hash(), id));
-        [&chunks[..], &[key::pages(&of.hash(), id)]].concat()
+    let prefixes = |stream: &Identity| {
+        let chunks = DataClass::ALL.map(|class| key::chunks(class, &stream.hash(), id));
+        [&chunks[..], &[key::pages(&stream.hash(), id)]].concat()
     };
     // The sweeper removes everything below the former prefixes, so the name must lead to others.
-    let names = (0..64)
-        .filter_map(|n| StreamName::try_from(format!("{name}{}", "-".repeat(n)).as_str()).ok());
+    let names = (0..64).filter_map(|hyphens| {
+        StreamName::try_from(format!("{name}{}", "-".repeat(hyphens)).as_str()).ok()
+    });
     let free = names
         .map(|name| Identity {
             name,
             ..identity.clone()
         })
-        .find(|of| prefixes(of) != prefixes(identity));
+        .find(|candidate| prefixes(candidate) != prefixes(identity));
     let free = free.expect("one name in 256 has the same prefixes");
     work.does(format!("move its records to the stream {}", free.name));
     let store = work.store();
-    if !work.may_commit()?
-        || !list_all(store, key::catalog_name(free.container, &free.name))
-            .await?
-            .is_empty()
-    {
+    if !work.may_commit()? {
+        return Ok(());
+    }
+    let entries = list_all(store, key::catalog_name(free.container, &free.name)).await?;
+    if !entries.is_empty() {
         return Ok(());
     }
     for (from, to) in prefixes(identity).iter().zip(&prefixes(&free)) {
         let copy = |listed: store::Listed| async move {
+            let new_key = listed.key.replacen(from, to, 1);
             store
-                .copy(&listed.key, &listed.key.replacen(from, to, 1))
+                .copy(&listed.key, &new_key)
                 .await
-                .map(drop)
-                .map_err(storage::Error::Store)
+                .map_err(storage::Error::Store)?;
+            Ok(())
         };
         // Segments of an event index have no object id, and are of no use to the rebuilt stream.
         let objects = walk::objects(store, from, None)
-            .try_filter(|of| ready(key::object_id(&of.key).is_some()));
+            .try_filter(|listed| ready(key::object_id(&listed.key).is_some()));
         objects.try_for_each_concurrent(16, copy).await?;
     }
     let entry = CatalogEntry {
@@ -365,10 +352,11 @@ async fn rebuild(
         && found
             .intact
             .iter()
-            .all(|of| of.created_at_ms < entry.created_at_ms);
+            .all(|current| current.created_at_ms < entry.created_at_ms);
     let pending = journals.search(work, &identity.hash()).await?;
     let mut since_ms = entry.created_at_ms;
-    // It has the time of creation of its predecessor. For other streams, the time of the object may be that of a copy.
+    // A restored stream has the time of creation of its predecessor, so the date of its catalog entry counts instead. For other
+    // streams that date is not used, because it may be the date of a copy.
     if key::is_restored(entry.incarnation) {
         let listed = work
             .store()
@@ -398,9 +386,9 @@ async fn rebuild(
     }
     let stream = next.clone();
     let mut writer = Writer::new(work, &stream);
-    pending
-        .iter()
-        .for_each(|pending| pending.append_to(&mut next, &mut writer));
+    if let Some(pending) = pending {
+        pending.append_to(&mut next, &mut writer);
+    }
     writer.shrink(&mut next).await?;
     writer.finish();
     work.does(format!(
@@ -435,9 +423,9 @@ async fn newest_in_express(
         );
     }
     versions.retain(|version| version.header.incarnation == entry.incarnation);
-    versions
-        .iter()
-        .try_for_each(|version| check_writer(version, identity))?;
+    for version in &versions {
+        check_writer(version, identity)?;
+    }
     // Any number of commits may have followed one that has left the express store.
     let newest = versions
         .into_iter()
@@ -509,11 +497,8 @@ async fn from_chunks(
     if next.cipher.is_some() && !chunks.is_empty() {
         // The key of a restored stream depends on the incarnation that wrote its oldest chunks.
         let own = next.header.incarnation;
-        match chunks
-            .iter()
-            .map(|chunk| chunk.target.written_by(own))
-            .find(|writer| *writer != own)
-        {
+        let mut writers = chunks.iter().map(|chunk| chunk.target.written_by(own));
+        match writers.find(|writer| *writer != own) {
             Some(origin) => next.header.set_origin(origin),
             None if key::is_restored(own) => {
                 let why =
@@ -530,8 +515,9 @@ async fn from_chunks(
         .map_or(known.trim_point, |first| first.base_seq);
     log.next_seq_num = log.trim_point;
     if let Some(last) = chunks.last() {
-        (log.next_seq_num, log.last_timestamp, log.last_arrival_ms) =
-            (last.end_seq(), last.last_timestamp, last.last_arrival_ms);
+        log.next_seq_num = last.end_seq();
+        log.last_timestamp = last.last_timestamp;
+        log.last_arrival_ms = last.last_arrival_ms;
         log.trim_point = known.trim_point.clamp(log.trim_point, log.next_seq_num);
         // Lifecycle rules would remove the chunks after the former retention.
         next.maintenance.copy = Some(PendingCopy {
@@ -540,6 +526,8 @@ async fn from_chunks(
             since_ms: work.now_ms(),
         });
     }
-    chunks.into_iter().for_each(|chunk| next.push_chunk(chunk));
+    for chunk in chunks {
+        next.push_chunk(chunk);
+    }
     Ok(next)
 }

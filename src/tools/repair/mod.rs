@@ -58,8 +58,36 @@ pub struct Repairer {
 #[derive(Debug)]
 pub struct Plan {
     streams: u64,
-    /// Each with its effect, or with the reason why it cannot be repaired.
+    /// Each finding with the effect of its repair, or with the reason why it cannot be repaired.
     steps: Vec<(Finding, Result<Effect, String>)>,
+}
+
+/// The repair of one finding.
+struct Step<'a> {
+    finding: &'a Finding,
+    /// The effect that the operator has accepted; `None` while the step is planned.
+    accepted: Option<&'a Effect>,
+}
+
+impl Step<'_> {
+    /// Whether a stream may still be attached to a damaged journal after this step.
+    fn may_leave_attached(&self, outcome: &Result<Effect, String>) -> bool {
+        match self.finding.damage {
+            Damage::Attached(..) => outcome.is_err(),
+            Damage::Objects(..)
+            | Damage::EventIndex(..)
+            | Damage::LostEvents(..)
+            | Damage::Marker(_)
+            | Damage::JournalMarker(_)
+            | Damage::Feed(_)
+            | Damage::Checkpoint(..)
+            | Damage::Member(..)
+            | Damage::Erasure(_)
+            | Damage::UnlistedBasin(..)
+            | Damage::LostManifest(..) => false,
+            _ => true,
+        }
+    }
 }
 
 impl Repairer {
@@ -120,7 +148,10 @@ impl Repairer {
         let steps: Vec<_> = verified
             .findings
             .iter()
-            .map(|finding| (finding, None))
+            .map(|finding| Step {
+                finding,
+                accepted: None,
+            })
             .collect();
         let effects = self.run(&steps, self.progress("Planning", "repairs")).await;
         Ok(Plan {
@@ -131,54 +162,43 @@ impl Repairer {
 
     /// Carries out a plan. Returns the steps that have failed, or would have lost more than the plan says.
     pub async fn apply(&self, plan: &Plan) -> Vec<Problem> {
-        let steps = plan
-            .steps
-            .iter()
-            .filter_map(|(finding, effect)| Some((finding, Some(effect.as_ref().ok()?))));
+        let steps = plan.steps.iter().filter_map(|(finding, effect)| {
+            let accepted = Some(effect.as_ref().ok()?);
+            Some(Step { finding, accepted })
+        });
         let (journals, others): (Vec<_>, Vec<_>) =
-            steps.partition(|(of, _)| matches!(of.damage, Damage::Journal(_)));
+            steps.partition(|step| matches!(step.finding.damage, Damage::Journal(_)));
         let mut effects = self
             .run(&others, self.progress("Repairing", "problems"))
             .await;
-        // A stream that is still in a journal when its gaps are closed would lose records without being named.
-        let may_be_attached =
-            |((finding, _), done): (&(&Finding, _), &Result<_, _>)| match finding.damage {
-                Damage::Attached(..) => done.is_err(),
-                Damage::Objects(..)
-                | Damage::EventIndex(..)
-                | Damage::LostEvents(..)
-                | Damage::Marker(_)
-                | Damage::JournalMarker(_)
-                | Damage::Feed(_)
-                | Damage::Checkpoint(..)
-                | Damage::Member(..)
-                | Damage::Erasure(_)
-                | Damage::UnlistedBasin(..)
-                | Damage::LostManifest(..) => false,
-                _ => true,
-            };
-        let is_unknown = |(finding, effect): &(Finding, Result<_, _>)| {
-            effect.is_err() && finding.damage != Damage::Inconsistent
-        };
-        if !others.iter().zip(&effects).any(may_be_attached) && !plan.steps.iter().any(is_unknown) {
-            effects.extend(
-                self.run(&journals, self.progress("Repairing", "journals"))
-                    .await,
-            );
+
+        // A stream that is still attached to a journal when the gaps in it are closed would lose records without being named.
+        let may_be_attached = others
+            .iter()
+            .zip(&effects)
+            .any(|(step, outcome)| step.may_leave_attached(outcome));
+        let has_unplanned = plan
+            .steps
+            .iter()
+            .any(|(finding, effect)| effect.is_err() && finding.damage != Damage::Inconsistent);
+        if !may_be_attached && !has_unplanned {
+            let progress = self.progress("Repairing", "journals");
+            effects.extend(self.run(&journals, progress).await);
         }
         let waits =
             "a journal is repaired after the other problems, which may hide streams that need it";
         effects.resize(others.len() + journals.len(), Err(waits.to_owned()));
         let erasures = self.repeat_erasures().await;
-        let done = others.iter().chain(&journals).zip(effects);
-        done.filter_map(|((of, _), done)| {
-            Some(Problem {
-                message: done.err()?,
-                ..of.problems.first()?.clone()
+        let outcomes = others.iter().chain(&journals).zip(effects);
+        outcomes
+            .filter_map(|(step, outcome)| {
+                Some(Problem {
+                    message: outcome.err()?,
+                    ..step.finding.problems.first()?.clone()
+                })
             })
-        })
-        .chain(erasures)
-        .collect()
+            .chain(erasures)
+            .collect()
     }
 
     async fn repeat_erasures(&self) -> Option<Problem> {
@@ -205,20 +225,17 @@ impl Repairer {
         })
     }
 
-    /// Plans the steps without an accepted effect, and carries out the others.
-    async fn run(
-        &self,
-        steps: &[(&Finding, Option<&Effect>)],
-        progress: Progress,
-    ) -> Vec<Result<Effect, String>> {
+    /// Carries out the steps that have an accepted effect, and plans the others.
+    async fn run(&self, steps: &[Step<'_>], progress: Progress) -> Vec<Result<Effect, String>> {
         let engine = self.engine();
         let large = Semaphore::new(LARGE_STEPS_AT_ONCE);
-        let journals = Journals::new(steps.iter().map(|(finding, _)| &finding.damage));
+        let journals = Journals::new(steps.iter().map(|step| &step.finding.damage));
         let engine = &engine;
         let journals = &journals;
         let large = &large;
         let progress = &progress;
-        let runs = stream::iter(steps).map(|&(Finding { damage, .. }, accepted)| async move {
+        let runs = stream::iter(steps).map(|step| async move {
+            let damage = &step.finding.damage;
             let is_large = matches!(
                 damage,
                 Damage::Objects(..) | Damage::Manifest(_) | Damage::LostManifest(..)
@@ -231,10 +248,10 @@ impl Repairer {
             let mut work = Work {
                 engine,
                 placement: &self.placement,
-                accepted,
+                accepted: step.accepted,
                 effect: Effect::default(),
             };
-            let done = step(&mut work, journals, damage).await;
+            let done = repair(&mut work, journals, damage).await;
             progress.add(1);
             done.map(|()| work.effect).map_err(|error| describe(&error))
         });
@@ -244,7 +261,8 @@ impl Repairer {
     }
 }
 
-fn step<'a>(
+/// Plans or carries out the repair of one kind of damage.
+fn repair<'a>(
     work: &'a mut Work<'_>,
     journals: &'a Journals,
     damage: &'a Damage,
@@ -281,7 +299,9 @@ fn step<'a>(
         Damage::Checkpoint(events, link) => {
             feed::replace_checkpoint(work, events, link).boxed_local()
         }
-        Damage::Member(identity, of) => feed::add_member(work, identity, of).boxed_local(),
+        Damage::Member(identity, feed_ref) => {
+            feed::add_member(work, identity, feed_ref).boxed_local()
+        }
         Damage::Erasure(key) => erasures::repair(work, key).boxed_local(),
         Damage::Inconsistent => {
             impossible("its checksums are valid; delete the stream, and restore it from a backup")
@@ -319,18 +339,17 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (finding, effect) in &self.steps {
-            finding
-                .problems
-                .iter()
-                .try_for_each(|problem| writeln!(f, "{problem}"))?;
+            for problem in &finding.problems {
+                writeln!(f, "{problem}")?;
+            }
             match effect {
                 Ok(Effect { actions, losses }) => {
-                    actions
-                        .iter()
-                        .try_for_each(|action| writeln!(f, "  repair: {action}"))?;
-                    losses
-                        .iter()
-                        .try_for_each(|loss| writeln!(f, "  LOST:   {loss}"))?;
+                    for action in actions {
+                        writeln!(f, "  repair: {action}")?;
+                    }
+                    for loss in losses {
+                        writeln!(f, "  LOST:   {loss}")?;
+                    }
                 }
                 Err(why) => writeln!(f, "  stays as it is: {why}")?,
             }

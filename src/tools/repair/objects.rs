@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::engine::Updated;
 use crate::storage::cas::{commit::check_writer, header::DocumentHeader};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::salvage::{self, Slot};
@@ -26,46 +25,41 @@ pub(super) async fn replace(
     let mut index =
         Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
     let mut replaced = HashMap::new();
-    for r in base.levels.iter().rev().flatten() {
-        let new = index.rewrite(*r).await?;
-        replaced.extend((new != *r).then_some((r.id, Some(new))));
+    for old in base.levels.iter().rev().flatten() {
+        let new = index.rewrite(*old).await?;
+        if new != *old {
+            replaced.insert(old.id, Some(new));
+        }
     }
     if let Some(durable) = &base.log.durable {
-        let snapshot = durable
-            .snapshot_ref
-            .as_ref()
-            .map(|of| (of.object, format!("the snapshot at offset {:016x}", of.at)));
-        let producers = "the state of older producers: their repeated appends are not recognised";
-        let producers = durable
-            .producers
-            .page
-            .map(|of| (of.object, producers.to_owned()));
-        for (r, loss) in snapshot
-            .into_iter()
-            .chain(producers)
-            .filter(|(r, _)| damaged.contains(&r.id))
+        if let Some(snapshot) = &durable.snapshot_ref
+            && damaged.contains(&snapshot.object.id)
         {
-            replaced.insert(r.id, index.rewrite_side_object(r, loss).await?);
+            let loss = format!("the snapshot at offset {:016x}", snapshot.at);
+            let new = index.rewrite_side_object(snapshot.object, loss).await?;
+            replaced.insert(snapshot.object.id, new);
+        }
+        if let Some(page) = durable.producers.page
+            && damaged.contains(&page.object.id)
+        {
+            let loss = "the state of older producers: their repeated appends are not recognised";
+            let new = index
+                .rewrite_side_object(page.object, loss.to_owned())
+                .await?;
+            replaced.insert(page.object.id, new);
         }
     }
     let Rewrite { writer, loose, .. } = index;
     let all = base.log.next_seq_num - base.log.trim_point;
-    let kept = all - writer.finish();
+    let lost = writer.finish();
+    let kept = all - lost;
     work.does(format!(
         "replace {}, and keep {kept} of {}",
         count(damaged.len() as u64, "object"),
         count(all, "record")
     ));
     loose.set_aside(work).await?;
-    if work.may_commit()?
-        && matches!(
-            stream.update(|now| edit(base, now, &replaced)).await?,
-            Updated::Unchanged(_)
-        )
-    {
-        return Err(Error::Changed);
-    }
-    Ok(())
+    work.update(&stream, |now| edit(base, now, &replaced)).await
 }
 
 /// Replaces the event index with this id by one without segments. Queries and the sweeper build them from the records.
@@ -105,18 +99,14 @@ async fn replace_event_index(
     check_writer(&stream.refresh_live().await?.doc, identity)?;
     work.does("start a new event index; queries are slower until a sweep has built it");
     let renew = |now: &Manifest| {
-        let mut next = now
-            .header
-            .event_index()
-            .filter(|index| index.id == id)
-            .map(|_| now.next())?;
+        if now.header.event_index()?.id != id {
+            return None;
+        }
+        let mut next = now.next();
         replace(&mut next.header);
         Some(next)
     };
-    if work.may_commit()? && matches!(stream.update(renew).await?, Updated::Unchanged(_)) {
-        return Err(Error::Changed);
-    }
-    Ok(())
+    work.update(&stream, renew).await
 }
 
 /// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).
@@ -129,8 +119,9 @@ fn edit(
     let found = replace_objects(&mut next, replaced);
     next.header.renew_event_index();
     next.classes_used |= base.data_class().bit();
-    let context = |of: &Manifest| (of.header.incarnation, of.collection_epoch);
-    (context(now) == context(base) && found == replaced.len()).then_some(next)
+    let may_name_new_objects = now.header.incarnation == base.header.incarnation
+        && now.collection_epoch == base.collection_epoch;
+    (may_name_new_objects && found == replaced.len()).then_some(next)
 }
 
 /// Rewrites the index of one version.
@@ -156,21 +147,22 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         );
         let mut used = HashSet::new();
         let mut pages = HashMap::new();
-        while let Some(r) = open.pop() {
-            // An intact object may lie under the key of another one.
-            used.extend(Some(r.id).filter(|id| !damaged.contains(id)));
-            let Target::Page { .. } = r.target else {
+        while let Some(object) = open.pop() {
+            // A damaged object is searched for records, too: an intact chunk may lie under the key of another one.
+            if !damaged.contains(&object.id) {
+                used.insert(object.id);
+            }
+            let Target::Page { .. } = object.target else {
                 continue;
             };
-            match StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &r)
-                .await?
-                .salvage()?
-            {
+            let stored =
+                StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &object).await?;
+            match stored.salvage()? {
                 Some(page) => {
                     open.extend(&page.refs);
-                    pages.insert(r.id, page.refs);
+                    pages.insert(object.id, page.refs);
                 }
-                None if damaged.contains(&r.id) => {}
+                None if damaged.contains(&object.id) => {}
                 None => return Err(Error::Changed),
             }
         }
@@ -183,59 +175,67 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     }
 
     /// A ref to the same records that leads to no damaged object.
-    async fn rewrite(&mut self, r: Ref) -> Result<Ref> {
-        let is_damaged = self.damaged.contains(&r.id);
-        let Target::Page { level, .. } = r.target else {
+    async fn rewrite(&mut self, object: Ref) -> Result<Ref> {
+        let is_damaged = self.damaged.contains(&object.id);
+        let Target::Page { level, .. } = object.target else {
             return if is_damaged {
-                self.rewrite_chunk(r).await
+                self.rewrite_chunk(object).await
             } else {
-                Ok(r)
+                Ok(object)
             };
         };
         let mut refs = Vec::new();
-        if let Some(old) = self.pages.remove(&r.id) {
-            for r in &old {
-                refs.push(Box::pin(self.rewrite(*r)).await?);
+        if let Some(old) = self.pages.remove(&object.id) {
+            for child in &old {
+                refs.push(Box::pin(self.rewrite(*child)).await?);
             }
             if refs == old && !is_damaged {
-                return Ok(r);
+                return Ok(object);
             }
         } else {
-            refs = self.loose.cover(&mut self.writer, r).await?;
+            refs = self.loose.cover(&mut self.writer, object).await?;
             for below in 0..level {
                 refs = self.writer.pages(below, &refs).await?;
             }
         }
         if is_damaged {
-            self.writer.work.set_aside(&self.writer.key(&r)).await?;
+            self.writer
+                .work
+                .set_aside(&self.writer.key(&object))
+                .await?;
         }
         self.writer.page(level, refs).await
     }
 
-    async fn rewrite_chunk(&mut self, r: Ref) -> Result<Ref> {
-        let mut slots = self.salvage(&r).await?;
+    async fn rewrite_chunk(&mut self, chunk: Ref) -> Result<Ref> {
+        let mut slots = self.salvage(&chunk).await?;
         if slots.contains(&None) {
-            slots = self.loose.copy_of(&self.writer, &r).await?.unwrap_or(slots);
+            slots = self
+                .loose
+                .copy_of(&self.writer, &chunk)
+                .await?
+                .unwrap_or(slots);
         }
-        self.writer.chunk(r, slots).await
+        self.writer.chunk(chunk, slots).await
     }
 
-    async fn rewrite_side_object(&mut self, r: Ref, loss: String) -> Result<Option<Ref>> {
-        let slots = self.salvage(&r).await?;
+    /// Writes a snapshot or producer page again. If its content is lost, this reports the `loss` and returns `None`.
+    async fn rewrite_side_object(&mut self, object: Ref, loss: String) -> Result<Option<Ref>> {
+        let slots = self.salvage(&object).await?;
         if slots.contains(&None) {
             self.writer.work.loses(loss);
             return Ok(None);
         }
         Ok(Some(Ref {
-            metered_bytes: r.metered_bytes,
-            ..self.writer.chunk(r, slots).await?
+            metered_bytes: object.metered_bytes,
+            ..self.writer.chunk(object, slots).await?
         }))
     }
 
     /// Sets a chunk aside, and reads what is left of it.
-    async fn salvage(&self, r: &Ref) -> Result<Vec<Slot>> {
+    async fn salvage(&self, chunk: &Ref) -> Result<Vec<Slot>> {
         let work = &self.writer.work;
-        let key = self.writer.key(r);
+        let key = self.writer.key(chunk);
         work.set_aside(&key).await?;
         let object = work
             .store()
@@ -245,7 +245,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
             .unwrap_or_default();
         Ok(salvage::records(
             &object,
-            r,
+            chunk,
             self.writer.stream.header.incarnation,
         ))
     }

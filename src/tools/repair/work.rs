@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 
-use crate::engine::{self, Engine};
+use crate::engine::{self, Engine, Stream, Updated};
+use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, damaged, placement::Placement};
 use crate::store::{self, Object, Store};
 
@@ -33,6 +34,7 @@ pub(super) struct Effect {
     pub(super) losses: Vec<String>,
 }
 
+/// The store and the effect of one step.
 pub(super) struct Work<'a> {
     pub(super) engine: &'a Engine,
     pub(super) placement: &'a Placement,
@@ -50,10 +52,12 @@ impl<'a> Work<'a> {
         self.engine.clock().now_ms()
     }
 
+    /// Describes an action of the step for the operator.
     pub(super) fn does(&mut self, action: impl Into<String>) {
         self.effect.actions.push(action.into());
     }
 
+    /// Describes a loss for the operator.
     pub(super) fn loses(&mut self, loss: impl Into<String>) {
         self.effect.losses.push(loss.into());
     }
@@ -67,19 +71,14 @@ impl<'a> Work<'a> {
 
     /// Whether the step may take effect: not while it is planned. It is an error if it would lose more than was accepted.
     pub(super) fn may_commit(&self) -> Result<bool> {
-        match self.accepted {
-            None => Ok(false),
-            Some(accepted)
-                if self
-                    .effect
-                    .losses
-                    .iter()
-                    .all(|loss| accepted.losses.contains(loss)) =>
-            {
-                Ok(true)
-            }
-            Some(_) => Err(Error::Changed),
+        let Some(accepted) = self.accepted else {
+            return Ok(false);
+        };
+        let mut losses = self.effect.losses.iter();
+        if losses.any(|loss| !accepted.losses.contains(loss)) {
+            return Err(Error::Changed);
         }
+        Ok(true)
     }
 
     /// Writes an object that replaces nothing.
@@ -122,6 +121,21 @@ impl<'a> Work<'a> {
             damaged::set_aside(self.store(), key, base.bytes.clone()).await?;
         }
         Ok(damaged::overwrite(self.store(), key, bytes, base.map(|base| &base.etag)).await?)
+    }
+
+    /// Commits the version that `edit` makes of the current one. It is an error if `edit` makes none.
+    pub(super) async fn update(
+        &self,
+        stream: &Stream,
+        edit: impl Fn(&Manifest) -> Option<Manifest>,
+    ) -> Result<()> {
+        if !self.may_commit()? {
+            return Ok(());
+        }
+        if let Updated::Unchanged(_) = stream.update(edit).await? {
+            return Err(Error::Changed);
+        }
+        Ok(())
     }
 
     /// Puts the original bytes in the place of a document with a flipped bit.

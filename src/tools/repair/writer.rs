@@ -1,6 +1,6 @@
 //! Writes the chunks and index pages of a repaired stream.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::placeholder::{
@@ -15,6 +15,7 @@ use crate::types::{display::records, id::ObjectId};
 /// Placeholders in one chunk.
 const PLACEHOLDERS_MAX: u32 = 100_000;
 
+/// Writes the objects of one stream, and counts its lost records.
 pub(super) struct Writer<'a, 'w> {
     pub(super) work: &'a mut Work<'w>,
     /// The stream, for its keys and settings.
@@ -24,16 +25,20 @@ pub(super) struct Writer<'a, 'w> {
 }
 
 /// Numbers and times of some records, as a ref without an object.
-pub(super) fn span(seq_nums: Range<u64>, timestamps: (u64, u64), arrivals_ms: (u64, u64)) -> Ref {
+pub(super) fn span(
+    seq_nums: Range<u64>,
+    timestamps: RangeInclusive<u64>,
+    arrivals_ms: RangeInclusive<u64>,
+) -> Ref {
     Ref {
         id: ObjectId::fresh(),
         target: Target::Page { level: 0, refs: 0 },
         base_seq: seq_nums.start,
         count: seq_nums.end - seq_nums.start,
-        timestamp_floor: timestamps.0,
-        last_timestamp: timestamps.1.max(timestamps.0),
-        first_arrival_ms: arrivals_ms.0,
-        last_arrival_ms: arrivals_ms.1.max(arrivals_ms.0),
+        timestamp_floor: *timestamps.start(),
+        last_timestamp: *timestamps.end().max(timestamps.start()),
+        first_arrival_ms: *arrivals_ms.start(),
+        last_arrival_ms: *arrivals_ms.end().max(arrivals_ms.start()),
         metered_bytes: 0,
     }
 }
@@ -47,8 +52,8 @@ impl<'a, 'w> Writer<'a, 'w> {
         }
     }
 
-    pub(super) fn key(&self, r: &Ref) -> String {
-        r.key(&self.stream.hash, self.stream.header.incarnation)
+    pub(super) fn key(&self, object: &Ref) -> String {
+        object.key(&self.stream.hash, self.stream.header.incarnation)
     }
 
     /// Reports the lost records, apart from trimmed ones. Returns their number.
@@ -71,8 +76,9 @@ impl<'a, 'w> Writer<'a, 'w> {
     /// Writes a chunk with the numbers and times of `span`. Records beyond the slots are lost.
     pub(super) async fn chunk(&mut self, span: Ref, slots: Vec<Slot>) -> Result<Ref> {
         let Rebuilt { chunk, bytes, lost } = rebuild(self.stream, span, slots);
-        lost.into_iter()
-            .for_each(|lost| add_range(&mut self.lost, lost));
+        for range in lost {
+            add_range(&mut self.lost, range);
+        }
         self.work.put(&self.key(&chunk), bytes).await?;
         Ok(chunk)
     }
@@ -81,19 +87,12 @@ impl<'a, 'w> Writer<'a, 'w> {
     pub(super) async fn lost_chunks(&mut self, mut rest: Ref) -> Result<Vec<Ref>> {
         let mut chunks = Vec::new();
         while rest.count > 0 {
-            let chunk = self
-                .chunk(
-                    Ref {
-                        count: rest.count.min(PLACEHOLDERS_MAX.into()),
-                        ..rest
-                    },
-                    Vec::new(),
-                )
-                .await?;
+            let count = rest.count.min(PLACEHOLDERS_MAX.into());
+            let chunk = self.chunk(Ref { count, ..rest }, Vec::new()).await?;
             rest = span(
                 chunk.end_seq()..rest.end_seq(),
-                (rest.last_timestamp, 0),
-                (rest.last_arrival_ms, 0),
+                rest.last_timestamp..=rest.last_timestamp,
+                rest.last_arrival_ms..=rest.last_arrival_ms,
             );
             chunks.push(chunk);
         }
@@ -110,7 +109,9 @@ impl<'a, 'w> Writer<'a, 'w> {
         add_range(&mut self.lost, lost.clone());
         let record = placeholder(self.stream, last_timestamp);
         let mut run = RunWriter::default();
-        lost.for_each(|_| run.push(last_timestamp, &record.headers, &record.body));
+        for _ in lost {
+            run.push(last_timestamp, &record.headers, &record.body);
+        }
         let count = run.count();
         let metered_bytes = run.count() * metered_bytes(self.stream, &record);
         InlineCommit {
@@ -124,15 +125,15 @@ impl<'a, 'w> Writer<'a, 'w> {
 
     /// Writes one index page with refs of this level.
     pub(super) async fn page(&self, level: u8, refs: Vec<Ref>) -> Result<Ref> {
-        let r = Ref::over(ObjectId::fresh(), level, &refs)
+        let page_ref = Ref::over(ObjectId::fresh(), level, &refs)
             .expect("a ref has records, so something replaces it");
         let page = Page {
             incarnation: self.stream.header.incarnation,
             level,
             refs,
         };
-        self.work.put(&self.key(&r), page.encode()).await?;
-        Ok(r)
+        self.work.put(&self.key(&page_ref), page.encode()).await?;
+        Ok(page_ref)
     }
 
     /// Writes as many index pages as refs of this level need.
@@ -160,9 +161,9 @@ impl<'a, 'w> Writer<'a, 'w> {
         {
             let pages = self.pages(level, &std::mem::take(refs)).await?;
             level += 1;
-            pages
-                .into_iter()
-                .for_each(|page| next.push_ref(level.into(), page));
+            for page in pages {
+                next.push_ref(level.into(), page);
+            }
         }
         Ok(())
     }
