@@ -59,7 +59,7 @@
       new: return Ok(())
     - &unchecked-pages
       file: src/storage/format/index.rs
-      old: debug_assert_eq!(r.base_seq, seq, "a list of refs is contiguous")
+      old: debug_assert_eq!(object.base_seq, seq, "a list of refs is contiguous")
       new: ()
 
 - name: timestamps-decrease
@@ -502,7 +502,7 @@
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
       new: 'false'
     - file: src/tools/backup/takeover.rs
-      old: owned.0.contains(&former.container)
+      old: owned.contains(&former.container)
       new: 'true'
 
 - name: vanished-journal-passes-for-empty
@@ -581,8 +581,8 @@
   edits:
     - file: src/storage/cas/header.rs
       function: restored
-      old: 'self.event_index.map(EventIndex::renewed)'
-      new: 'self.event_index'
+      old: 'self.features.event_index.map(EventIndex::renewed)'
+      new: 'self.features.event_index'
 
 - name: index-survives-repair
   invariant: I-34
@@ -591,8 +591,8 @@
   edits:
     - file: src/storage/cas/header.rs
       function: renew_event_index
-      old: 'self.event_index.map(EventIndex::renewed)'
-      new: 'self.event_index'
+      old: 'self.features.event_index.map(EventIndex::renewed)'
+      new: 'self.features.event_index'
 
 - name: missing-segment-has-no-match
   invariant: I-35
