@@ -666,6 +666,12 @@ paths:
           in: query
           description: The `history` of an earlier page. The read gets 409 if the stream has another one
           schema: { type: string }
+        - name: state
+          in: query
+          description: >-
+            Begin after the saved state with this name and the query of this read, if there is a valid one. It cannot be combined with
+            `after`, `before`, `backwards`, `wait` or server-sent events
+          schema: { type: string }
         - name: backwards
           in: query
           description: Newest first. `1` is true as well
@@ -770,6 +776,43 @@ paths:
                 query: { $ref: '#/components/schemas/EventQuery' }
             example: { query: [{ tags: ['course:c1'] }] }
       responses: *event_read_responses
+
+  /v1/streams/{stream}/state:
+    parameters:
+      - $ref: '#/components/parameters/StreamInPath'
+      - $ref: '#/components/parameters/Basin'
+      - $ref: '#/components/parameters/BasinInQuery'
+    put:
+      operationId: saveState
+      summary: Save the result of a fold, so that later reads can begin after it
+      description: It replaces the state with this name and query. It needs the permissions to read and to append.
+      tags: [Events]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name, query, position, edition, data]
+              additionalProperties: false
+              properties:
+                name: { type: string, minLength: 1, maxLength: 512, description: Stands for the fold and its version }
+                query: { $ref: '#/components/schemas/EventQuery' }
+                position: { $ref: '#/components/schemas/Number', description: The `head` of the last page that was folded }
+                edition: { type: string, description: The `edition` of all pages that were folded }
+                data: { description: Any JSON value of up to 1 MiB }
+            example: { name: seats-1, query: [{ tags: ['course:c1'] }], position: 0, edition: 5e0c7a41b3d2f968, data: { taken: 1 } }
+      responses:
+        '204': { description: The state is saved }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409':
+          description: The stream has another edition, or lacks the position. Nothing was saved
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsDeclined' }
+        '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
 
   /v1/streams/{stream}/erase:
     parameters:
@@ -2822,6 +2865,13 @@ components:
           types: { type: [array, 'null'], items: { type: string }, description: The event must have one of them }
           tags: { type: [array, 'null'], items: { type: string }, description: The event must have all of them }
           stream: { type: [string, 'null'], description: Only for feeds }
+          tolerate:
+            type: [integer, 'null']
+            minimum: 0
+            maximum: 1000
+            description: >-
+              Only for the condition of an append whose first event has an `id`. The item fails it if more events than this match.
+              All items together may tolerate 1,000
     EventAppend:
       type: object
       required: [events]
@@ -2929,6 +2979,14 @@ components:
         has_more: { type: boolean }
         oldest: { type: integer, description: First position that the stream keeps }
         history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
+        edition: { type: string, description: 'Changes with erasures, repairs, trims and expiry. Only streams with an index have one' }
+        state:
+          type: object
+          description: The fold of all matches up to `position`, if the read has asked for a state and there is a valid one
+          required: [position, data]
+          properties:
+            position: { $ref: '#/components/schemas/Number' }
+            data: { description: The saved JSON }
         warning: { type: string, description: Present if the stream deletes events by age }
     IndexStatus:
       type: object

@@ -56,8 +56,8 @@ pub mod types;
 #[doc(hidden)]
 pub use crate::compat::root::*;
 pub use library::{
-    AppendError, Basin, Builder, Event, Events, Feed, FeedError, Leat, Matches, OpenError, Records,
-    Stream,
+    AppendError, Basin, Builder, Event, Events, Feed, FeedError, Leat, Matches, Model, OpenError,
+    Records, Stream,
 };
 #[doc(inline)]
 pub use service::{Error, Result};

@@ -57,6 +57,7 @@ pub(crate) use stream::index::StreamIndex;
 pub use stream::reader::Reader;
 pub(crate) use stream::rewrite::Rewrite;
 pub use stream::settle::Settled;
+pub(crate) use stream::states::States;
 pub use usage::meter::Meter;
 pub use versions::{Attempt, ManifestVersion, Updated};
 

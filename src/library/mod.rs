@@ -4,10 +4,13 @@
 
 mod basin;
 mod builder;
+mod command;
 mod feed;
+mod folding;
 #[cfg(test)]
 mod full_disk;
 mod matches;
+mod model;
 mod stream;
 
 use std::{sync::Arc, time::Duration};
@@ -20,6 +23,7 @@ pub use basin::Basin;
 pub use builder::{Builder, OpenError};
 pub use feed::{Event, Events, Feed, FeedError};
 pub use matches::Matches;
+pub use model::Model;
 pub use stream::{AppendError, Records, Stream};
 
 use crate::api::{
@@ -80,6 +84,8 @@ struct Shared {
     stop_deliveries: watch::Sender<bool>,
     /// Work that can be interrupted at any point. It ends with the last handle.
     tasks: Mutex<JoinSet<()>>,
+    states: folding::StateCache,
+    turns: command::Turns,
 }
 
 impl Leat {
@@ -125,6 +131,8 @@ impl Leat {
         Self(Arc::new(Shared {
             service,
             process,
+            states: folding::StateCache::default(),
+            turns: command::Turns::default(),
             draining: watch::Sender::new(false),
             stop_deliveries,
             tasks: tasks.into(),

@@ -4,12 +4,17 @@ use std::{task::Poll, vec};
 
 use futures::FutureExt;
 
+use crate::library::command::Command;
 use crate::library::matches::{AtEnd, Matches};
+use crate::library::model::Model;
 use crate::library::{Leat, closed, invalid};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{Error, Result};
 use crate::types::erasure::{Erase, Erased};
-use crate::types::event::{Appended, Condition, Declined, EventRead, IndexStatus, NewEvent};
+use crate::types::event::{
+    Appended, Condition, Declined, EventRead, IndexStatus, NewEvent, StoredEvent,
+};
+use crate::types::query::Query;
 use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
     SequencedRecord, StreamPosition,
@@ -219,6 +224,32 @@ impl Stream {
             AtEnd::Stop,
         )
         .await
+    }
+
+    /// The last event that matches a query, if there is one.
+    pub async fn last_event(&self, query: impl Into<Query>) -> Result<Option<StoredEvent>> {
+        let read = EventRead::from(query).backwards();
+        self.read_events(read).await?.next().await
+    }
+
+    /// The state of a model, with all events that were appended before this call.
+    ///
+    /// Fails at the placeholder of a lost event, until that is [erased](Self::erase).
+    pub async fn state<S>(&self, model: &Model<S>) -> Result<S> {
+        Command::new(self, model)?.state().await
+    }
+
+    /// Passes the state of a model to `decide`, and appends the events that it returns, unless other events have made the decision
+    /// wrong meanwhile. Then it decides again, for up to 30 seconds. Yields `None` if the decision has no events.
+    ///
+    /// `decide` can run several times, so it should change nothing else. After [`Error::Indefinite`], the events may be stored.
+    pub async fn decide<S, E: From<AppendError>>(
+        &self,
+        model: &Model<S>,
+        decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
+    ) -> std::result::Result<Option<Appended>, E> {
+        let command = Command::new(self, model).map_err(AppendError::from)?;
+        command.decide(decide).await
     }
 
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes

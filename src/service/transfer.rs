@@ -186,14 +186,14 @@ impl RecordSearch {
     /// The next matches, or none at the end.
     pub(crate) async fn next_batch(&mut self) -> Result<Vec<SequencedRecord>> {
         while !self.rest.is_empty() {
-            let wanted = (Pattern::Query(&self.query), Direction::Forwards);
             let limit = Limit {
                 count: BATCH_RECORDS_MAX,
                 bytes: BATCH_METERED_BYTES_MAX,
             };
             let page = Box::pin(Events(&self.stream).read(
                 &self.version,
-                wanted,
+                Pattern::Query(&self.query),
+                Direction::Forwards,
                 self.rest.clone(),
                 limit,
             ))

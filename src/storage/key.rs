@@ -19,6 +19,7 @@
 //! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
 //! | `index/<hh>/<incarnation>/00…0` | empty; the stream is being restored |
 //! | `index/<hh>/<incarnation>/events/<id>/<size>/<start>-<level>-<shard>` | segment of an event index: the positions of types, tags and ids |
+//! | `index/<hh>/<incarnation>/events/<a constant id>/<edition>-<hash>` | saved state: the result of a fold by a client |
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |

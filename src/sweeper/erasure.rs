@@ -11,7 +11,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::{cas::header::State, journal_survey, key};
 use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::compaction::UnusedObject;
-use crate::sweeper::{Error, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
+use crate::sweeper::{Error, Result, garbage, report::Report, states, visit::ATTEMPTS_MAX};
 use crate::types::{error::ErrorWithCause, time::Deadline};
 
 /// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
@@ -162,6 +162,8 @@ impl<'a> ErasureVisit<'a> {
             // The visits to a deleted stream remove all else that it had.
             return Ok(listed.is_empty() && found.doc.header.state != State::Deleting);
         }
+        let states = states::outdated(&stream, &found.doc, &listed, now_ms).await;
+        garbage::remove(store, &states, self.report).await?;
         listed.extend(submissions);
         if garbage::orphans(store, &found.doc, &listed, now_ms)
             .await?

@@ -22,6 +22,7 @@ mod event_index;
 mod garbage;
 mod plan;
 mod report;
+mod states;
 mod visit;
 
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::engine::{self, ManifestVersion, Stream, Updated};
+use crate::engine::{self, ManifestVersion, States, Stream, Updated};
 use crate::service::EntryState;
 use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
@@ -19,7 +19,7 @@ use crate::sweeper::compaction::{Compaction, UnusedObject};
 use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::plan::{Progress, has_late_copies};
-use crate::sweeper::{Error, Result, Sweeper, report::Report};
+use crate::sweeper::{Error, Result, Sweeper, report::Report, states};
 use crate::types::error::describe;
 use crate::types::{error::ErrorWithCause, id::Incarnation, limits::UPLOAD_AGE_MS_MAX};
 
@@ -368,11 +368,19 @@ impl Sweeper {
         }
         let newest = due.stream.known().unwrap_or_else(|| found.clone());
         let mut orphans = garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?;
+        let states = if listed.is_empty() && states::may_lose_events(base) {
+            let listed = States(&due.stream).list(base).await?;
+            states::outdated(&due.stream, &newest.doc, &listed, started_ms).await
+        } else {
+            states::outdated(&due.stream, &newest.doc, &listed, started_ms).await
+        };
         if self.options.dry_run {
             report.orphans_removed += orphans.len() as u64;
             garbage::count(&orphans, report);
+            garbage::count(&states, report);
             return Ok(Attempt::Finished);
         }
+        garbage::remove(&*due.store, &states, report).await?;
         let mut index = IndexWork::default();
         if base.header.event_index().is_some() {
             index = Box::pin(IndexWork::run(&due.stream, started_ms))

@@ -4,6 +4,7 @@ use std::{error::Error, fmt};
 
 use futures::TryStreamExt;
 
+use crate::service::Denial;
 use crate::service::{self, Service};
 use crate::storage::format::basin::BasinRecord;
 use crate::tools::progress::Progress;
@@ -89,10 +90,11 @@ impl<'a> Plan<'a> {
     /// Fails before anything is changed. Each change checks the protection again.
     pub(crate) fn check_protection(&self) -> service::Result<()> {
         if self.basin.header().is_protected() && self.shortens() {
-            return Err(service::Error::protected(&format!(
-                "basin `{}` is protected: a retention cannot be shortened",
-                self.name
-            )));
+            let denial = Denial::Protected {
+                container: self.name.into(),
+                refusal: "a retention cannot be shortened".to_owned(),
+            };
+            return Err(denial.into());
         }
         Ok(())
     }

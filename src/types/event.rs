@@ -11,6 +11,7 @@ use crate::types::error::{Invalid, check_length};
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
 use crate::types::record::{Header, Record, SequencedRecord};
+use crate::types::state::{Edition, SavedState, StateName};
 
 /// An event to append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,13 +210,18 @@ impl FromStr for History {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_hex && let Ok(number) = u64::from_str_radix(text, 16) {
-            return Ok(Self(number));
-        }
-        Err(Invalid(
-            "`history` must be the 16 hexadecimal digits that a read has returned".to_owned(),
-        ))
+        parse_hex_id("history", text).map(Self)
+    }
+}
+
+/// Parses a history or an edition.
+pub(super) fn parse_hex_id(field: &str, text: &str) -> Result<u64, Invalid> {
+    let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u64::from_str_radix(text, 16) {
+        Ok(id) if is_hex => Ok(id),
+        _ => Err(Invalid(format!(
+            "`{field}` must be the 16 hexadecimal digits that a read has returned"
+        ))),
     }
 }
 
@@ -289,7 +295,7 @@ pub enum Declined {
         "the event at position {position} matches the condition: read the events again, and decide again"
     )]
     ConditionFailed {
-        /// Position of the first match.
+        /// Position of the first match that the condition does not tolerate.
         position: u64,
     },
     /// The id of the first event is in use by an append with other events.
@@ -321,6 +327,11 @@ pub enum Declined {
         /// First position that is kept.
         oldest: u64,
     },
+    /// A state was folded from events that have changed since.
+    #[error(
+        "the stream has another `edition`, or none, so the state was not saved: drop it, and fold the events again when you need it"
+    )]
+    OtherEdition,
 }
 
 /// Order in which events are read.
@@ -349,6 +360,8 @@ pub struct EventRead {
     pub direction: Direction,
     /// The read may miss events that other processes have appended within this time. It then needs no request to find the end.
     pub max_age: Duration,
+    /// The read begins after the state with this name, if there is a valid one.
+    pub(crate) state: Option<StateName>,
 }
 
 impl EventRead {
@@ -427,6 +440,10 @@ pub struct EventPage {
     pub history: Option<History>,
     /// Age at which the stream deletes events; `None` if it keeps them.
     pub(crate) retention_secs: Option<u64>,
+    /// That of the version with which the page began; `None` if the stream has no index.
+    pub(crate) edition: Option<Edition>,
+    /// The fold of all matches before the events of this page.
+    pub(crate) state: Option<SavedState>,
 }
 
 /// State of the index of a stream.

@@ -35,6 +35,10 @@ pub(crate) const EVENT_TAGS_MAX: usize = 100;
 pub(crate) const PAGE_HEADERS_MAX: usize = 32 * 1024;
 /// Positions in one request to erase.
 pub(crate) const ERASED_POSITIONS_MAX: usize = 1_000;
+/// Matches that the items of one condition may tolerate together.
+pub(crate) const TOLERATED_MAX: u32 = 1_000;
+/// JSON of a saved state.
+pub(crate) const STATE_BYTES_MAX: usize = 1024 * 1024;
 /// Items of one query.
 pub(crate) const QUERY_ITEMS_MAX: usize = 256;
 /// Types, tags and streams in all items of one query.

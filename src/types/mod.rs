@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`record`] | records, positions, and the requests and results of appends and reads |
 //! | [`event`], [`query`] | events, their conditions and reads; queries |
+//! | `state` | saved states, and editions |
 //! | [`erasure`] | requests to erase records |
 //! | [`name`] | names of basins, buckets and streams |
 //! | [`config`] | configuration of streams and basins |
@@ -41,6 +42,7 @@ pub mod record;
 pub mod sample;
 pub mod secret;
 pub(crate) mod spelling;
+pub(crate) mod state;
 pub(crate) mod store_time;
 pub mod stream;
 pub(crate) mod subscription;

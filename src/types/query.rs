@@ -4,12 +4,18 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::types::error::{Invalid, check_length};
 use crate::types::id::ObjectId;
-use crate::types::limits::{QUERY_BYTES_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX, TERM_BYTES_MAX};
+use crate::types::limits::{
+    QUERY_BYTES_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX, TERM_BYTES_MAX, TOLERATED_MAX,
+};
 
 /// Names of the headers of an event.
 pub(crate) const TYPE: &str = "type";
 pub(crate) const TAG: &str = "tag";
 pub(crate) const ID: &str = "id";
+
+/// Message for a read or an erasure with `tolerate`.
+pub(crate) const ONLY_CONDITIONS_TOLERATE: &str =
+    "only the condition of an append can `tolerate` events: leave the field out";
 
 /// Selects events: one of its items must match. A query without items matches every event.
 ///
@@ -46,6 +52,10 @@ pub struct QueryItem {
     /// In a feed, the stream that the event must come from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
+    /// In a condition, the number of matches that do not fail it. Reads and erasures refuse any other value than 0.
+    // A submission stores it beside the query, because release 0.1.3 refuses unknown fields there.
+    #[serde(skip)]
+    pub tolerate: u32,
 }
 
 /// Reads `null` as an empty list.
@@ -84,6 +94,14 @@ impl QueryItem {
     #[must_use]
     pub fn with_stream(mut self, stream: impl Into<String>) -> Self {
         self.stream = Some(stream.into());
+        self
+    }
+
+    /// In a condition, lets this many matches pass. A buyer of one of 100 free seats tolerates 99 other sales. The first event of the
+    /// append needs an id.
+    #[must_use]
+    pub fn tolerating(mut self, matches: u32) -> Self {
+        self.tolerate = matches;
         self
     }
 
@@ -158,8 +176,45 @@ impl Query {
             .for_each(|stream| stream.insert_str(0, prefix));
     }
 
-    /// Checks the limits.
+    /// The matches that all items tolerate together.
+    pub(crate) fn tolerated(&self) -> u64 {
+        self.0.iter().map(|item| u64::from(item.tolerate)).sum()
+    }
+
+    /// Counts an event that matches this query against each item that it matches, and a placeholder against all (I-45). Returns
+    /// whether all of them have tolerated it.
+    pub(crate) fn try_tolerate(&mut self, terms: &Terms<'_>) -> bool {
+        for item in &mut self.0 {
+            if terms.is_lost || item.matches(terms) {
+                let Some(left) = item.tolerate.checked_sub(1) else {
+                    return false;
+                };
+                item.tolerate = left;
+            }
+        }
+        !self.0.is_empty()
+    }
+
+    /// Checks a query that selects events.
     pub(crate) fn check(&self) -> Result<(), Invalid> {
+        if self.tolerated() > 0 {
+            return Err(Invalid(ONLY_CONDITIONS_TOLERATE.to_owned()));
+        }
+        self.check_size()
+    }
+
+    /// Checks the query of a condition.
+    pub(crate) fn check_as_condition(&self) -> Result<(), Invalid> {
+        let tolerated = self.tolerated();
+        if tolerated > u64::from(TOLERATED_MAX) {
+            return Err(Invalid(format!(
+                "the items of a condition may `tolerate` at most {TOLERATED_MAX} events together, got {tolerated}: a lower number is safe"
+            )));
+        }
+        self.check_size()
+    }
+
+    fn check_size(&self) -> Result<(), Invalid> {
         let too_many = |what, max, got| {
             Err(Invalid(format!(
                 "a query may have at most {max} {what}, got {got}"
@@ -287,7 +342,7 @@ impl Pattern<'_> {
     }
 }
 
-/// What is left of a condition after a search has found nothing: no later event may match, or have the id.
+/// What is left of a condition after its search: no later event may have the id, or match an item beyond its tolerance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Guard {
     /// Id of the index on which the search ran.
@@ -296,9 +351,19 @@ pub(crate) struct Guard {
     pub(crate) searched_from: u64,
     /// Position of the first record that the search has not seen.
     pub(crate) searched_to: u64,
+    /// Its items tolerate what the search has left.
     pub(crate) query: Option<Query>,
     /// Id of the first event of the batch.
     pub(crate) id: Option<String>,
+}
+
+impl Guard {
+    /// Whether a later match may pass.
+    pub(crate) fn is_tolerant(&self) -> bool {
+        self.query
+            .as_ref()
+            .is_some_and(|query| query.tolerated() > 0)
+    }
 }
 
 #[cfg(test)]

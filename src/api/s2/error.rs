@@ -68,6 +68,7 @@ impl From<Declined> for DeclinedBody {
                 ("beyond_end", [("after", after), ("events", events)].into())
             }
             Declined::OtherHistory => ("other_history", BTreeMap::new()),
+            Declined::OtherEdition => ("other_edition", BTreeMap::new()),
             Declined::EventsGone { oldest } => ("events_gone", [("oldest", oldest)].into()),
         };
         Self {

@@ -100,6 +100,7 @@ pub(crate) fn routes() -> Router<Api> {
             get(events::read).post(events::append),
         )
         .route("/v1/streams/{stream}/events/query", post(events::query))
+        .route("/v1/streams/{stream}/state", put(events::save_state))
         .route("/v1/streams/{stream}/index", put(events::index))
         .route("/v1/streams/{stream}/erase", post(events::erase::in_basin))
         .route(

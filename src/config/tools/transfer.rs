@@ -193,7 +193,7 @@ impl ExportArgs {
         let item = QueryItem {
             types: self.types,
             tags: self.tags,
-            stream: None,
+            ..QueryItem::default()
         };
         let query = Some(Query::from(item)).filter(|query| !query.is_unrestricted());
         if let Some(Err(Invalid(why))) = query.as_ref().map(Query::check) {

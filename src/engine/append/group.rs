@@ -11,7 +11,7 @@ use crate::engine::append::admission::{Admission, Admitted};
 use crate::engine::append::group_chunk::GroupChunk;
 use crate::engine::append::queue::{QueuedBatch, Session};
 use crate::engine::contention::{LoadedSubmission, SubmissionId};
-use crate::engine::error::{AppendOutcome, Error};
+use crate::engine::error::{AppendFailure, AppendOutcome, Error};
 use crate::engine::freshness::Ticket;
 use crate::storage::format::inbox::{BatchOutcome, PendingSubmission};
 use crate::storage::format::manifest::Manifest;
@@ -315,6 +315,10 @@ impl BatchGroup {
                     tail,
                     incarnation,
                 })),
+                // Release 0.1.3 tolerates nothing, and would reject it again. A new search counts the matches so far.
+                None if batch.input.guard.as_deref().is_some_and(Guard::is_tolerant) => {
+                    batch.answer(Err(AppendFailure::GuardFailed { next: tail.seq_num }));
+                }
                 None => self.batches.push(batch),
             }
         }

@@ -20,8 +20,8 @@ pub(super) struct NewestEvents<'a> {
     by_tag: HashMap<&'a [u8], Vec<usize>>,
     /// Last position of each id.
     ids: HashMap<&'a [u8], u64>,
-    /// Last position of a placeholder for a lost event, which may have matched any query.
-    last_lost: Option<u64>,
+    /// Positions of the placeholders for lost events, which may have matched any query. They are not among `events`.
+    lost: Vec<u64>,
 }
 
 impl<'a> NewestEvents<'a> {
@@ -33,25 +33,51 @@ impl<'a> NewestEvents<'a> {
             events: Vec::new(),
             by_tag: HashMap::new(),
             ids: HashMap::new(),
-            last_lost: None,
+            lost: Vec::new(),
         }
     }
 
     /// Adds the next event.
     pub(super) fn push(&mut self, position: u64, terms: Terms<'a>) {
-        for tag in &terms.tags {
-            self.by_tag.entry(tag).or_default().push(self.events.len());
-        }
         if let Some(id) = terms.id {
             self.ids.insert(id, position);
         }
         if terms.is_lost {
-            self.last_lost = Some(position);
+            self.lost.push(position);
+            return;
+        }
+        let at = self.events.len();
+        for tag in &terms.tags {
+            let listed = self.by_tag.entry(tag).or_default();
+            // An event counts once, even if it repeats a tag.
+            if listed.last() != Some(&at) {
+                listed.push(at);
+            }
         }
         self.events.push((position, terms));
     }
 
-    /// Whether it is certain that no event since the search of a guard matches it or has its id (I-36).
+    /// The events from a position on that match an item, and the placeholders. It stops counting beyond the tolerance (I-45).
+    fn count_matches(&self, item: &QueryItem, from: u64) -> usize {
+        let count = |newest_first: &mut dyn Iterator<Item = &(u64, Terms<'_>)>| {
+            newest_first
+                .take_while(|(position, _)| *position >= from)
+                .filter(|(_, terms)| item.matches(terms))
+                .take((item.tolerate as usize).saturating_add(1))
+                .count()
+        };
+        let matches = match item.tags.first() {
+            Some(tag) => {
+                let listed = self.by_tag.get(tag.as_bytes()).into_iter().flatten();
+                count(&mut listed.rev().filter_map(|at| self.events.get(*at)))
+            }
+            None => count(&mut self.events.iter().rev()),
+        };
+        let lost = self.lost.len() - self.lost.partition_point(|position| *position < from);
+        matches + lost
+    }
+
+    /// Whether it is certain that no event since the search of a guard has its id, and that it tolerates their matches (I-36).
     pub(super) fn permit(&self, guard: &Guard) -> bool {
         let Guard {
             index,
@@ -61,28 +87,11 @@ impl<'a> NewestEvents<'a> {
             id,
         } = guard;
         let is_new = |position: &u64| position >= searched_to;
-        let has_match = |item: &QueryItem| {
-            let matches =
-                |(position, terms): &(u64, Terms<'_>)| is_new(position) && item.matches(terms);
-            match item.tags.first() {
-                Some(tag) => self
-                    .by_tag
-                    .get(tag.as_bytes())
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|at| self.events.get(*at))
-                    .any(matches),
-                None => self
-                    .events
-                    .iter()
-                    .rev()
-                    .take_while(|(position, _)| is_new(position))
-                    .any(matches),
-            }
-        };
+        let is_exceeded =
+            |item: &QueryItem| self.count_matches(item, *searched_to) > item.tolerate as usize;
         let is_matched = query.as_ref().is_some_and(|query| match query.items() {
-            [] => has_match(&QueryItem::default()),
-            items => self.last_lost.as_ref().is_some_and(is_new) || items.iter().any(has_match),
+            [] => is_exceeded(&QueryItem::default()),
+            items => items.iter().any(is_exceeded),
         });
         let is_repeat = id
             .as_ref()

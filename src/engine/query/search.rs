@@ -95,11 +95,13 @@ struct Hashes {
 
 impl Hashes {
     fn of(pattern: Pattern<'_>) -> Vec<Self> {
-        let of_item = |QueryItem {
-                           types,
-                           tags,
-                           stream,
-                       }: &QueryItem| {
+        let of_item = |item: &QueryItem| {
+            let QueryItem {
+                types,
+                tags,
+                stream,
+                ..
+            } = item;
             let tags = tags.iter().map(|tag| Term::Tag.hash(tag.as_bytes()));
             let all = tags
                 .chain(

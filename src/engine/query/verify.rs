@@ -23,7 +23,7 @@ pub(crate) enum SegmentFault {
     Damaged { key: String },
     /// It does not have exactly the terms of its records, so searches may miss events.
     Wrong { key: String },
-    /// It covers positions up to `end`, which the version does not have. Unless the stream has grown since, their events are lost.
+    /// It, or a saved state, covers positions up to `end`, which the version does not have. Unless the stream has grown since, their events are lost.
     BeyondTail { key: String, end: u64 },
 }
 

@@ -53,7 +53,8 @@ impl Events<'_> {
     pub(crate) async fn read(
         self,
         version: &Arc<ManifestVersion>,
-        (pattern, direction): (Pattern<'_>, Direction),
+        pattern: Pattern<'_>,
+        direction: Direction,
         range: Range<u64>,
         limit: Limit,
     ) -> Result<Page> {
@@ -246,9 +247,10 @@ impl Check<'_> {
         let has_all_events = from >= oldest;
         // A query cannot be judged if some events of its range are gone. A repeat is still recognised.
         let judged = if has_all_events { query } else { None };
+        let mut left = judged.cloned();
         let (repeat, matched) = tokio::join!(
-            self.first_match(id.map(Pattern::Id), range.clone()),
-            self.first_match(judged.map(Pattern::Query), range.clone())
+            self.find_id(id, range.clone()),
+            self.first_match_too_many(left.as_mut(), range.clone())
         );
         if let Some(first) = repeat? {
             return Box::pin(self.compare_repeat(first)).await;
@@ -263,7 +265,7 @@ impl Check<'_> {
             index: index.id,
             searched_from: from,
             searched_to: tail,
-            query: query.cloned(),
+            query: left,
             id: id.map(str::to_owned),
         };
         Ok(Checked::Passed {
@@ -292,20 +294,43 @@ impl Check<'_> {
         }
     }
 
-    /// Position of the first match, if there is a pattern.
-    async fn first_match(
-        &self,
-        pattern: Option<Pattern<'_>>,
-        mut rest: Range<u64>,
-    ) -> Result<Option<u64>> {
-        let Some(pattern) = pattern else {
+    /// Position of the first event with an id, if there is one.
+    async fn find_id(&self, id: Option<&str>, mut rest: Range<u64>) -> Result<Option<u64>> {
+        let Some(id) = id else {
             return Ok(None);
         };
         while !rest.is_empty() {
-            let found =
-                Box::pin(self.search(pattern).run(rest, Limit { count: 1, bytes: 0 })).await?;
+            let one = Limit { count: 1, bytes: 0 };
+            let found = Box::pin(self.search(Pattern::Id(id)).run(rest, one)).await?;
             if let Some(first) = found.records.first() {
                 return Ok(Some(first.seq_num));
+            }
+            rest = found.rest;
+        }
+        Ok(None)
+    }
+
+    /// Position of the first match that a query does not tolerate, if there is a query. Its items keep what is left of their
+    /// tolerances (I-45).
+    async fn first_match_too_many(
+        &self,
+        query: Option<&mut Query>,
+        mut rest: Range<u64>,
+    ) -> Result<Option<u64>> {
+        let Some(query) = query else {
+            return Ok(None);
+        };
+        while !rest.is_empty() {
+            let limit = Limit {
+                count: usize::try_from(query.tolerated() + 1).unwrap_or(usize::MAX),
+                bytes: BATCH_METERED_BYTES_MAX,
+            };
+            let found = Box::pin(self.search(Pattern::Query(query)).run(rest, limit)).await?;
+            for record in &found.records {
+                let terms = Header::terms(&record.headers, Source::Stream).unwrap_or_default();
+                if !query.try_tolerate(&terms) {
+                    return Ok(Some(record.seq_num));
+                }
             }
             rest = found.rest;
         }

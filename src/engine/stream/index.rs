@@ -8,6 +8,7 @@ use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::query::{Builder, SegmentFault, Segments, verify};
 use crate::engine::stream::Stream;
+use crate::engine::stream::states::States;
 use crate::engine::versions::{ManifestVersion, Updated};
 use crate::runtime::freeze::Stopwatch;
 use crate::storage::event_index::EventIndex;
@@ -112,14 +113,16 @@ impl StreamIndex<'_> {
         }))
     }
 
-    /// Compares all segments with the records of a version. [`Error::Missing`] asks for a newer version.
+    /// Compares all segments, and the positions of all states, with the records of a version. [`Error::Missing`] asks for a newer version.
     pub(crate) async fn verify(
         self,
         manifest: &Manifest,
     ) -> std::result::Result<Vec<SegmentFault>, Error> {
-        match Segments::of(&self.0.versions.shared, manifest) {
-            Some(segments) => verify(segments).await,
-            None => Ok(Vec::new()),
-        }
+        let Some(segments) = Segments::of(&self.0.versions.shared, manifest) else {
+            return Ok(Vec::new());
+        };
+        let mut faults = verify(segments).await?;
+        faults.extend(States(self.0).verify(manifest).await?);
+        Ok(faults)
     }
 }

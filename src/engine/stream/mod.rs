@@ -11,6 +11,7 @@ pub(crate) mod registry;
 mod repeat;
 pub(super) mod rewrite;
 pub(super) mod settle;
+pub(super) mod states;
 
 use std::sync::Arc;
 use std::time::Duration;

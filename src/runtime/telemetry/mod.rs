@@ -12,6 +12,7 @@
 //! | `leat_commit_records` | histogram | | records in one commit |
 //! | `leat_event_appends_total` | counter | `outcome` | appends of events: `stored`, `repeated`, `condition_failed`, `conflict`, `failed` |
 //! | `leat_index_segments_total` | counter | `outcome` | segments of event indexes that were `written`, or found `absent` or `damaged` |
+//! | `leat_states_total` | counter | `outcome` | saved states that were `found`, `absent`, `damaged` or `failed` to load, and that were `saved` or `refused` |
 //! | `leat_feed_events_total` | counter | | events that this process has added to feeds |
 //! | `leat_feed_delay_seconds` | histogram | | age of the oldest change in each append to a feed |
 //! | `leat_feed_obstacles` | gauge | `container`, `stream`, `remedy` | 1 while this process cannot add the changes of a stream to its feed |
@@ -46,6 +47,7 @@ pub(crate) const COMMIT_BATCHES: &str = "leat_commit_batches";
 pub(crate) const COMMIT_RECORDS: &str = "leat_commit_records";
 pub(crate) const EVENT_APPENDS: &str = "leat_event_appends_total";
 pub(crate) const INDEX_SEGMENTS: &str = "leat_index_segments_total";
+pub(crate) const STATES: &str = "leat_states_total";
 pub(crate) const FEED_EVENTS: &str = "leat_feed_events_total";
 pub(crate) const FEED_DELAY: &str = "leat_feed_delay_seconds";
 pub(crate) const FEED_OBSTACLES: &str = "leat_feed_obstacles";

@@ -91,12 +91,6 @@ impl Error {
     pub(crate) fn read_only(feed: &StreamName) -> Self {
         Denial::ReadOnly(feed.clone()).into()
     }
-
-    /// The error of a tool that finds a protection before it calls the service. `refusal` is the
-    /// message of [`Denial::Protected`] without its last words.
-    pub(crate) fn protected(refusal: &str) -> Self {
-        Self::Invalid(format!("{refusal}{UNTIL_LIFTED}"))
-    }
 }
 
 #[cfg(test)]
@@ -163,12 +157,6 @@ mod tests {
             "this stream is a feed: the token or link must cover all streams, or the read must \
              have the query parameter `prefix` with a value that it covers"
         );
-    }
-
-    #[test]
-    fn the_refusal_of_a_tool_is_a_denial() {
-        let error = Error::protected("basin `orders-eu` is protected: it cannot be deleted");
-        assert_eq!(error.denial(), Some(protected_basin()));
     }
 
     #[test]

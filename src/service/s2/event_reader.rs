@@ -3,15 +3,17 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::engine::{self, Limit, Page, Reader};
+use crate::engine::{self, Limit, Page, Reader, States};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
 use crate::service::lifecycle::container::Called;
 use crate::service::s2::{Events, StreamRef};
+use crate::storage::format::state;
 use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
+use crate::types::state::Fold;
 use crate::types::time::Deadline;
 
 /// Time after which a page of a feed is returned although changes are still being collected.
@@ -19,6 +21,8 @@ const COLLECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pages of a feed, and time, after which a read with a filter returns what it has selected.
 const SELECT_PAGES_MAX: usize = 16;
 const SELECT_TIME_MAX: Duration = Duration::from_millis(500);
+/// Largest state in a response, in pages. A gateway needs up to eight bytes for each byte of an event, and two for JSON.
+const STATE_PAGES_MAX: u64 = 4;
 /// Time between two looks for a stream that does not exist yet.
 const CREATION_POLL: Duration = Duration::from_millis(500);
 
@@ -115,6 +119,79 @@ impl EventReader {
         if let Err(declined) = self.check_position() {
             return Ok(Err(declined));
         }
+        let mut page = None;
+        if self.read.state.is_some() {
+            page = Box::pin(self.page_with_state(limit)).await?;
+        }
+        let page = match page {
+            Some(page) => Ok(page),
+            None => {
+                let limit = Limit {
+                    count: limit.min(BATCH_RECORDS_MAX),
+                    bytes: self.page_bytes_max,
+                };
+                self.page_after(self.read.after, limit).await?
+            }
+        };
+        self.read.state = None;
+        Ok(page)
+    }
+
+    /// The first page of a read that asks for a state; `None` if there is no valid one (I-43).
+    async fn page_with_state(&mut self, limit: usize) -> Result<Option<EventPage>> {
+        let (Some(name), Some(opened)) = (&self.read.state, &self.opened) else {
+            return Ok(None);
+        };
+        // A state has all matches, and a caller with a selection sees only some.
+        if opened
+            .feed
+            .as_ref()
+            .is_some_and(|feed| feed.selection().is_some())
+        {
+            return Ok(None);
+        }
+        let fold = Fold {
+            name,
+            query: &self.read.query,
+        };
+        let states = States(opened.reader.stream());
+        let Some(state) = states.load(opened.reader.manifest(), fold).await else {
+            return Ok(None);
+        };
+        let state_bytes = state.data().len() as u64;
+        if state_bytes > STATE_PAGES_MAX * self.page_bytes_max {
+            return Ok(None);
+        }
+        let bytes = self.page_bytes_max.saturating_sub(state_bytes);
+        // The first event of a page may have any size, so a large state gets a page of its own.
+        let is_large = state_bytes > self.page_bytes_max / 8;
+        let count = if is_large {
+            0
+        } else {
+            limit.min(BATCH_RECORDS_MAX)
+        };
+        match self
+            .page_after(Some(state.position), Limit { count, bytes })
+            .await?
+        {
+            Ok(page) if page.edition == Some(state.edition) => Ok(Some(EventPage {
+                state: Some(state),
+                ..page
+            })),
+            // Events have expired since the state was loaded.
+            _ => {
+                self.read.after = None;
+                Ok(None)
+            }
+        }
+    }
+
+    /// The page that follows a position. The read continues after it.
+    async fn page_after(
+        &mut self,
+        after: Option<u64>,
+        limit: Limit,
+    ) -> Result<std::result::Result<EventPage, Declined>> {
         let Self { read, opened, .. } = self;
         let Some(opened) = opened else {
             return Ok(Ok(EventPage {
@@ -122,13 +199,11 @@ impl EventReader {
                 ..EventPage::default()
             }));
         };
-        let history = opened.reader.manifest().header.history();
+        let began = opened.reader.version().clone();
+        let history = began.doc.header.history();
         read.history = Some(history);
-        let limit = Limit {
-            count: limit.min(BATCH_RECORDS_MAX),
-            bytes: self.page_bytes_max,
-        };
-        let range = read.first_position()..read.before.unwrap_or(u64::MAX);
+        let first = after.map_or(0, |after| after.saturating_add(1));
+        let range = first..read.before.unwrap_or(u64::MAX);
         let (
             Page {
                 records,
@@ -142,7 +217,7 @@ impl EventReader {
         if manifest.header.history() != history {
             return Ok(Err(Declined::OtherHistory));
         }
-        let asks_for_removed = read.after.is_some() && range.start < oldest.min(range.end);
+        let asks_for_removed = after.is_some() && range.start < oldest.min(range.end);
         let has_reached_them = read.direction == Direction::Forwards || rest.is_empty();
         if asks_for_removed && has_reached_them {
             return Ok(Err(Declined::EventsGone { oldest }));
@@ -151,7 +226,7 @@ impl EventReader {
         let (head, next) = match read.direction {
             Direction::Forwards => {
                 let head = if rest.is_empty() { end } else { rest.start }.checked_sub(1);
-                read.after = read.after.max(head);
+                read.after = after.max(head);
                 (head, read.after)
             }
             Direction::Backwards => {
@@ -171,6 +246,8 @@ impl EventReader {
             oldest,
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
+            edition: state::edition(&began.doc, oldest),
+            state: None,
         }))
     }
 
@@ -268,7 +345,8 @@ impl Opened {
             return events
                 .read(
                     version,
-                    (Pattern::Query(&read.query), read.direction),
+                    Pattern::Query(&read.query),
+                    read.direction,
                     range.clone(),
                     limit,
                 )
@@ -295,7 +373,8 @@ impl Opened {
             let found = events
                 .read(
                     version,
-                    (Pattern::Query(query), read.direction),
+                    Pattern::Query(query),
+                    read.direction,
                     page.rest.clone(),
                     whole,
                 )

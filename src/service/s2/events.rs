@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use metrics::counter;
 
-use crate::engine::{self, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex};
+use crate::engine::{
+    self, EventOutcome, Limit, ManifestVersion, Reader, States, Stream, StreamIndex,
+};
 use crate::runtime::telemetry::EVENT_APPENDS;
-use crate::service::error::{Error, Result, stream_error};
+use crate::service::error::{Denial, Error, Result, stream_error};
 use crate::service::feed::FeedReading;
 use crate::service::lifecycle::absence::check_nothing_lost;
 use crate::service::lifecycle::container::Called;
@@ -22,6 +24,7 @@ use crate::types::feed::FeedConfig;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Pattern, Query};
 use crate::types::record::{AppendInput, Record, Rejection, check_record_count};
+use crate::types::state::{Fold, SavedState};
 use crate::types::time::Deadline;
 
 /// Attempts of an append whose stream is deleted after it was created for the append.
@@ -42,7 +45,7 @@ impl Events {
         condition: Option<Condition>,
     ) -> Result<std::result::Result<Appended, Declined>> {
         let input =
-            to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::Invalid(why))?;
+            to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::invalid(why))?;
         let outcome = self.append_input(target, &input, condition.as_ref()).await;
         let label = match &outcome {
             Ok(Ok(Appended {
@@ -163,7 +166,7 @@ impl Events {
     pub async fn read(&self, target: &StreamRef, mut read: EventRead) -> Result<EventReader> {
         read.query
             .check()
-            .map_err(|Invalid(why)| Error::Invalid(why))?;
+            .map_err(|Invalid(why)| Error::invalid(why))?;
         let opened = match self.open(target, &read).await? {
             Called::Done(opened) => {
                 let manifest = opened.reader.manifest();
@@ -234,13 +237,71 @@ impl Events {
         let feed = FeedReading::open(&self.0.feeds, &version).await?;
         check_queryable(&version, name)?;
         if feed.is_none() {
-            check_no_stream(&read.query).map_err(|Invalid(why)| Error::Invalid(why))?;
+            check_no_stream(&read.query).map_err(|Invalid(why)| Error::invalid(why))?;
         }
         Ok(Called::Done(Opened {
             reader: Reader::new(stream, version, 0),
             feed,
             sees_all: self.0.feeds.view().has_streams(),
         }))
+    }
+
+    /// Saves the result of a fold, unless the events have changed since it was read. The inner error says why it was not saved.
+    pub(crate) async fn save_state(
+        &self,
+        StreamRef { basin, name, .. }: &StreamRef,
+        fold: Fold<'_>,
+        state: SavedState,
+    ) -> Result<std::result::Result<(), Declined>> {
+        fold.query
+            .check()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        let save = |stream: Arc<Stream>| {
+            let state = state.clone();
+            async move {
+                let version = match stream.known_live() {
+                    Ok(known) => known,
+                    Err(_) => stream.refresh_live().await?,
+                };
+                if let Err(refusal) = self.check_state_of(&version, name, fold.query) {
+                    return Ok(Err(refusal));
+                }
+                match Box::pin(States(&stream).save(fold, state)).await {
+                    Err(error @ engine::Error::Indefinite { .. }) => Ok(Err(Error::Indefinite {
+                        message: format!("{error}: it may or may not be saved, and either is safe"),
+                        source: Arc::new(error),
+                    })),
+                    outcome => outcome.map(Ok),
+                }
+            }
+        };
+        let containers = &self.0.containers;
+        match containers
+            .call_stream::<BasinRecord, _, _>(basin, name, save)
+            .await?
+        {
+            Called::Done(outcome) => outcome,
+            Called::NoStream(_) => Err(Error::StreamNotFound(name.to_string())),
+        }
+    }
+
+    /// Fails unless the caller sees all events of a stream, and can read them by this query.
+    fn check_state_of(
+        &self,
+        version: &ManifestVersion,
+        name: &StreamName,
+        query: &Query,
+    ) -> Result<()> {
+        let view = self.0.feeds.view();
+        view.check(&version.doc)?;
+        check_queryable(version, name)?;
+        if !version.doc.is_feed() {
+            return check_no_stream(query).map_err(|Invalid(why)| Error::invalid(why));
+        }
+        match view.selection() {
+            Some(_) => Err(Denial::FeedNotCovered.into()),
+            None => Ok(()),
+        }
     }
 
     /// Gives a stream or feed an index, and builds it for a few seconds. A repeated call continues, and so does the sweeper.
@@ -308,9 +369,14 @@ async fn last_bare_reference(
 ) -> engine::Result<Option<u64>> {
     let mut rest = 0..version.doc.log.next_seq_num;
     while !rest.is_empty() {
-        let wanted = (Pattern::BareReference, Direction::Backwards);
         let page = engine::Events(stream)
-            .read(version, wanted, rest, Limit { count: 1, bytes: 0 })
+            .read(
+                version,
+                Pattern::BareReference,
+                Direction::Backwards,
+                rest,
+                Limit { count: 1, bytes: 0 },
+            )
             .await?;
         if let Some(last) = page.records.first() {
             return Ok(Some(last.seq_num));
@@ -327,7 +393,14 @@ fn to_input(
     check_record_count(events.len())
         .map_err(|Invalid(why)| Invalid(why.replace("records", "events")))?;
     if let Some(condition) = condition {
-        condition.fail_if_events_match.check()?;
+        condition.fail_if_events_match.check_as_condition()?;
+        let has_id = events.first().is_some_and(|first| first.id.is_some());
+        if condition.fail_if_events_match.tolerated() > 0 && !has_id {
+            return Err(Invalid(
+                "with `tolerate`, the first event needs an `id`: otherwise a repeat of the append would tolerate its own first copy"
+                    .to_owned(),
+            ));
+        }
         check_no_stream(&condition.fail_if_events_match)?;
     }
     let mut records = Vec::with_capacity(events.len());

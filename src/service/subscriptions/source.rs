@@ -228,7 +228,8 @@ impl Source {
         };
         let read = engine::Events(&self.stream).read(
             &version,
-            (Pattern::Query(&query), Direction::Forwards),
+            Pattern::Query(&query),
+            Direction::Forwards,
             from..tail,
             limit,
         );

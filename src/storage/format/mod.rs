@@ -36,6 +36,7 @@ pub(crate) mod salvage;
 pub(crate) mod segment;
 pub(crate) mod segment_blocks;
 pub(crate) mod segment_set;
+pub(crate) mod state;
 pub mod store_record;
 pub mod submission;
 pub(crate) mod subscription;

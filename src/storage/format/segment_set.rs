@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use crate::storage::event_index::{EventIndex, LEVEL_MAX, LEVEL_MIN, SegmentId, Span};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::state;
 use crate::storage::key;
 use crate::types::id::ObjectId;
 
@@ -91,7 +92,9 @@ impl SegmentKeys {
         let id = key
             .split_once(&format!("/{FOLDER}"))
             .and_then(|(_, rest)| ObjectId::parse(rest.split('/').next()?));
-        id.is_some() && id != stream.header.event_index().map(|index| index.id)
+        id.is_some()
+            && id != Some(state::FOLDER_ID)
+            && id != stream.header.event_index().map(|index| index.id)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::types::durable::{
     AppendConditions, Closing, ContentType, CreationPart, Producer, StateTag, WriterSeq,
 };
 use crate::types::id::{Incarnation, ObjectId};
-use crate::types::query::Guard;
+use crate::types::query::{Guard, Query};
 use crate::types::record::{AppendInput, FencingToken, Record};
 
 /// A batch in a submission.
@@ -65,6 +65,9 @@ struct GuardProto {
     id: Option<String>,
     #[prost(uint64, tag = "5")]
     searched_from: u64,
+    /// What each item of the query tolerates, unless that is 0 for all. Release 0.1.3 ignores it, and rejects too much.
+    #[prost(uint32, repeated, tag = "6")]
+    tolerated: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -209,7 +212,14 @@ impl From<&Guard> for GuardProto {
             id,
         }: &Guard,
     ) -> Self {
+        let tolerated = match query {
+            Some(query) if query.tolerated() > 0 => {
+                query.items().iter().map(|item| item.tolerate).collect()
+            }
+            _ => Vec::new(),
+        };
         Self {
+            tolerated,
             index: Bytes::copy_from_slice(index.as_bytes()),
             searched_from: *searched_from,
             searched_to: *searched_to,
@@ -231,15 +241,23 @@ impl TryFrom<GuardProto> for Guard {
             searched_to,
             query,
             id,
+            tolerated,
         }: GuardProto,
     ) -> Result<Self, Damaged> {
         let index =
             ObjectId::from_slice(&index).ok_or_else(|| damaged("invalid id of an index"))?;
-        let query = query
+        let query: Option<Query> = query
             .as_deref()
             .map(serde_json::from_str)
             .transpose()
             .map_err(damaged)?;
+        let query = query.map(|query| {
+            let tolerated = tolerated.into_iter().chain(std::iter::repeat(0));
+            let items = query.items().iter().cloned().zip(tolerated);
+            items
+                .map(|(item, matches)| item.tolerating(matches))
+                .collect()
+        });
         Ok(Self {
             index,
             searched_from,

@@ -25,9 +25,11 @@ pub use verify::{Problem, Verification};
 
 use crate::engine::{self, Engine, JournalSummary};
 use crate::storage::cas::header::State;
+use crate::storage::format::state::StateKeys;
 use crate::storage::format::{identity::Identity, manifest::Manifest, store_record::StoreRecord};
 use crate::storage::{self, key};
 use crate::store::Store;
+use crate::store::list_all;
 use crate::tools::inspect::erasures::ErasuresReport;
 use crate::tools::inspect::show::{IndexReport, Settings};
 use crate::tools::walk::{self, Container};
@@ -154,7 +156,12 @@ impl Inspector {
             (Some(container), Some(stream)) => {
                 let manifest = self.load_live_stream(container, stream).await?;
                 let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
-                let event_indexes = IndexReport::new(stream, &manifest).into_iter().collect();
+                let mut event_indexes = Vec::from_iter(IndexReport::new(stream, &manifest));
+                if let Some(index) = event_indexes.first_mut() {
+                    let listed = list_all(&*self.store, StateKeys::new(&manifest).prefix).await;
+                    let states = listed.map_err(storage::Error::Store)?;
+                    index.saved_states = Some(states.len());
+                }
                 Overview {
                     report,
                     settings: Vec::new(),

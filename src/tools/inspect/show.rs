@@ -83,6 +83,9 @@ pub(super) struct IndexReport {
     id: String,
     /// `building` until a sweep has indexed the older records, then `ready`.
     state: &'static str,
+    /// Number of saved states. Only the report on one stream has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) saved_states: Option<usize>,
 }
 
 impl IndexReport {
@@ -98,6 +101,7 @@ impl IndexReport {
             stream: name.to_string(),
             id: index.id.to_string(),
             state,
+            saved_states: None,
         })
     }
 }
@@ -513,6 +517,9 @@ impl StreamReport {
         }
         if let Some(IndexReport { id, state, .. }) = index {
             write_property(f, "event index", format_args!("{state}, id {id}"))?;
+        }
+        if let Some(count @ 1..) = index.and_then(|index| index.saved_states) {
+            write_property(f, "saved states", count)?;
         }
         if self.merged_to > 0 {
             write_property(

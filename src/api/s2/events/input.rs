@@ -15,8 +15,9 @@ use crate::types::event::{Condition, NewEvent};
 use crate::types::limits::{
     BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX,
 };
-use crate::types::query::{Query, QueryItem};
+use crate::types::query::{ONLY_CONDITIONS_TOLERATE, Query, QueryItem};
 use crate::types::record::Header;
+use crate::types::state::{SavedState, StateName};
 use crate::types::text::{any_value, event_data, parse_json};
 
 #[derive(Debug, Deserialize)]
@@ -66,6 +67,26 @@ struct GivenItem {
     types: Option<Capped<String, QUERY_TERMS_MAX>>,
     tags: Option<Capped<String, QUERY_TERMS_MAX>>,
     stream: Option<String>,
+    tolerate: Option<u32>,
+}
+
+/// Body of a request to save a state.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenState<'a> {
+    name: String,
+    query: GivenQuery,
+    position: u64,
+    edition: String,
+    #[serde(borrow)]
+    data: &'a RawValue,
+}
+
+/// A state to save, and what it stands for.
+pub(super) struct NewState {
+    pub(super) name: StateName,
+    pub(super) query: Query,
+    pub(super) state: SavedState,
 }
 
 /// The elements of a list, unless it has too many.
@@ -133,17 +154,35 @@ pub(super) fn check_no_settings(json: &[u8]) -> Result<()> {
     }
 }
 
+/// Parses the body of a request to save a state.
+pub(super) fn parse_state(json: &[u8]) -> Result<NewState> {
+    let given: GivenState<'_> = parse(json)?;
+    let invalid = |Invalid(why)| Error::invalid(why);
+    let edition = given.edition.parse().map_err(invalid)?;
+    Ok(NewState {
+        name: StateName::new(given.name).map_err(invalid)?,
+        query: to_query(Some(given.query))?,
+        state: SavedState::new(edition, given.position, given.data.get()).map_err(invalid)?,
+    })
+}
+
+/// A query that selects events.
 fn to_query(given: Option<GivenQuery>) -> Result<Query> {
+    let mut items = given.iter().flat_map(|items| &items.kept);
+    if items.any(|Object(item)| item.tolerate.is_some()) {
+        return Err(Error::invalid(ONLY_CONDITIONS_TOLERATE));
+    }
+    to_query_of_condition(given)
+}
+
+fn to_query_of_condition(given: Option<GivenQuery>) -> Result<Query> {
     let terms = |list| elements(list, "a query", "types and tags");
-    let item = |Object(GivenItem {
-                    types,
-                    tags,
-                    stream,
-                })| {
+    let item = |Object(given): Object<GivenItem>| {
         Ok(QueryItem {
-            types: terms(types)?,
-            tags: terms(tags)?,
-            stream,
+            types: terms(given.types)?,
+            tags: terms(given.tags)?,
+            stream: given.stream,
+            tolerate: given.tolerate.unwrap_or(0),
         })
     };
     elements(given, "a query", "items")?
@@ -195,7 +234,7 @@ impl TryFrom<GivenCondition> for Condition {
             .transpose()
             .map_err(|Invalid(why)| Error::invalid(why))?;
         Ok(Self {
-            fail_if_events_match: to_query(fail_if_events_match)?,
+            fail_if_events_match: to_query_of_condition(fail_if_events_match)?,
             after,
             history,
         })

@@ -1,4 +1,4 @@
-//! Handlers for events: append on a condition, read by query, index.
+//! Handlers for events: append on a condition, read by query, save a state, index.
 
 mod append_body;
 pub(super) mod erase;
@@ -34,6 +34,7 @@ use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};
 use crate::types::name::{BasinName, StreamName};
+use crate::types::state::Fold;
 use crate::types::time::Deadline;
 
 /// `POST /v1/streams/{stream}/events`
@@ -153,6 +154,32 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
         StatusCode::OK,
         pages.encode(page, output::page_json).await?,
     ))
+}
+
+/// `PUT /v1/streams/{stream}/state`
+pub(crate) async fn save_state(
+    access: Access,
+    BasinHeader(basin): BasinHeader,
+    InPath(name): InPath<StreamName>,
+    State(api): State<Api>,
+    request: Request,
+) -> Result<StatusCode> {
+    let (Parts { uri, headers, .. }, body) = request.into_parts();
+    // A wrong state misleads other readers as a wrong event would.
+    let (service, name) = access.stream(&[Operation::Read, Operation::Append], &basin, &name)?;
+    params::check_none(&uri)?;
+    headers::check_json_content_type(&headers)?;
+    let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
+    // The body counts against the memory budget for the copy in the state.
+    let json = body.clone();
+    let new = cpu::run(json.len(), move || input::parse_state(&json)).await?;
+    let fold = Fold {
+        name: &new.name,
+        query: &new.query,
+    };
+    let stream = StreamRef::new(basin, name);
+    Box::pin(service.events().save_state(&stream, fold, new.state)).await??;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// `PUT /v1/streams/{stream}/index`

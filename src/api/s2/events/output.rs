@@ -19,6 +19,8 @@ pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
 
 #[derive(Serialize)]
 struct Page<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<State<'a>>,
     events: Vec<Event<'a>>,
     head: Option<u64>,
     next: Option<u64>,
@@ -26,7 +28,15 @@ struct Page<'a> {
     oldest: u64,
     history: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    edition: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
+}
+
+#[derive(Serialize)]
+struct State<'a> {
+    position: u64,
+    data: &'a RawValue,
 }
 
 #[derive(Serialize)]
@@ -65,9 +75,16 @@ impl<'a> From<&'a EventPage> for Page<'a> {
             oldest,
             history,
             retention_secs,
+            edition,
+            state,
         }: &'a EventPage,
     ) -> Self {
         Self {
+            state: state.as_ref().map(|state| State {
+                position: state.position,
+                data: serde_json::from_str(state.data()).expect("a state is JSON"),
+            }),
+            edition: edition.map(|edition| edition.to_string()),
             events: events.iter().map(Event::from).collect(),
             head: *head,
             next: *next,

@@ -118,10 +118,9 @@ impl Pages {
             drop(page);
             encoded
         } else {
-            cpu::run(page.events.iter().map(approximate_bytes).sum(), move || {
-                encode(&page)
-            })
-            .await
+            let state_bytes = page.state.as_ref().map_or(0, |state| state.data().len());
+            let event_bytes: usize = page.events.iter().map(approximate_bytes).sum();
+            cpu::run(state_bytes + event_bytes, move || encode(&page)).await
         };
         Ok(self.take(encoded.len()).await?.keep(encoded.into()))
     }

@@ -15,12 +15,13 @@ use crate::types::error::Invalid;
 use crate::types::event::{Direction, EventRead, History};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{self, QueryItem};
+use crate::types::state::StateName;
 
 /// Parameters that filter a feed, as in a read of its records.
 pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
 /// Parameters that replace headers.
 const COMMON: [&str; 2] = ["basin", "link"];
-const READ: [&str; 11] = [
+const READ: [&str; 12] = [
     "tag",
     "type",
     "stream",
@@ -32,6 +33,7 @@ const READ: [&str; 11] = [
     "limit",
     "wait",
     "max_age_ms",
+    "state",
 ];
 
 /// Parameters of a read.
@@ -73,7 +75,7 @@ impl Params {
         let wait = query
             .u32("wait")?
             .map(|secs| Duration::from_secs(secs.into()));
-        Ok(Self {
+        let params = Self {
             read: EventRead {
                 query: selection(query)?,
                 after: position(query, "after")?,
@@ -81,13 +83,23 @@ impl Params {
                 history,
                 direction: direction(query)?,
                 max_age: max_age(query)?,
+                state: state(query)?,
             },
             limit: limit.unwrap_or(BATCH_RECORDS_MAX),
             wait,
             is_slice: limit.is_some() && history.is_none() && wait.is_none(),
             needs_feed: filter
                 .is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
-        })
+        };
+        let read = &params.read;
+        let is_whole =
+            read.after.is_none() && read.before.is_none() && read.direction == Direction::Forwards;
+        if read.state.is_some() && (!is_whole || wait.is_some()) {
+            return Err(Error::invalid(
+                "`state` cannot be combined with `after`, `before`, `backwards` or `wait`: send it for the first page, and only `after` for further ones",
+            ));
+        }
+        Ok(params)
     }
 
     /// Adapts them to server-sent events, which continue after the id of the last one.
@@ -95,6 +107,11 @@ impl Params {
         if self.read.direction == Direction::Backwards {
             return Err(Error::invalid(
                 "server-sent events cannot go `backwards`: read pages instead",
+            ));
+        }
+        if self.read.state.is_some() {
+            return Err(Error::invalid(
+                "server-sent events cannot begin with a `state`: read a page with it, and follow after its `head`",
             ));
         }
         self.is_slice = false;
@@ -122,6 +139,7 @@ fn selection(query: &Query) -> Result<query::Query> {
         types: query.texts("type")?,
         tags: query.texts("tag")?,
         stream: query.text("stream")?,
+        tolerate: 0,
     };
     let has_item = item != QueryItem::default();
     match query.text("query")? {
@@ -148,6 +166,11 @@ fn history(query: &Query) -> Result<Option<History>> {
         .filter(|text| !matches!(text.as_str(), "" | "null"));
     text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why)))
         .transpose()
+}
+
+fn state(query: &Query) -> Result<Option<StateName>> {
+    let name = query.text("state")?.map(StateName::new).transpose();
+    name.map_err(|Invalid(why)| Error::invalid(why))
 }
 
 fn direction(query: &Query) -> Result<Direction> {

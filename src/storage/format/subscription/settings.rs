@@ -109,6 +109,7 @@ impl From<QueryItem> for QueryItemProto {
             types,
             tags,
             stream,
+            ..
         }: QueryItem,
     ) -> Self {
         Self {
@@ -150,6 +151,7 @@ impl Settings {
             types,
             tags,
             stream,
+            tolerate: 0,
         };
         self.query.iter().cloned().map(item).collect()
     }

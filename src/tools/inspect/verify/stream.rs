@@ -266,7 +266,7 @@ impl StreamCheck<'_> {
                     let tail = current.doc.log.next_seq_num;
                     if has_index && tail < end {
                         let message = format!(
-                            "segment `{key}` has the positions before {end}, but the stream has only {tail}: \
+                            "object `{key}` has the positions before {end}, but the stream has only {tail}: \
                              an earlier copy has replaced its manifest"
                         );
                         self.report(Damage::LostEvents(identity.clone(), index.id), [message]);

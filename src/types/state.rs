@@ -1,0 +1,84 @@
+//! Saved states: results of folds that clients leave with a stream.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde_json::value::RawValue;
+
+use crate::types::error::{Invalid, check_length};
+use crate::types::event::parse_hex_id;
+use crate::types::limits::{STATE_BYTES_MAX, TERM_BYTES_MAX};
+use crate::types::query::Query;
+
+/// Identifies the content of the existing events of a stream. Erasures, repairs, trims and expiry change it, and appends do not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Edition(pub(crate) u64);
+
+impl fmt::Display for Edition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for Edition {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        parse_hex_id("edition", text).map(Self)
+    }
+}
+
+/// Name of a fold and its version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StateName(String);
+
+impl StateName {
+    pub(crate) fn new(name: String) -> Result<Self, Invalid> {
+        check_length("the name of a state", name.len(), 1..=TERM_BYTES_MAX)?;
+        Ok(Self(name))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+/// What a state stands for: one fold of the events that match one query.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fold<'a> {
+    pub(crate) name: &'a StateName,
+    pub(crate) query: &'a Query,
+}
+
+/// The result of a fold up to a position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SavedState {
+    /// Edition in which the events were read.
+    pub(crate) edition: Edition,
+    /// The fold has all matches up to this position, and no later one.
+    pub(crate) position: u64,
+    /// Valid JSON.
+    data: String,
+}
+
+impl SavedState {
+    pub(crate) fn new(edition: Edition, position: u64, data: &str) -> Result<Self, Invalid> {
+        if data.len() > STATE_BYTES_MAX {
+            return Err(Invalid(format!(
+                "the `data` of a state may have at most {STATE_BYTES_MAX} bytes, got {}: keep less in it, or read without a state",
+                data.len()
+            )));
+        }
+        let data: &RawValue = serde_json::from_str(data)
+            .map_err(|why| Invalid(format!("the `data` of a state must be JSON: {why}")))?;
+        Ok(Self {
+            edition,
+            position,
+            data: data.get().to_owned(),
+        })
+    }
+
+    pub(crate) fn data(&self) -> &str {
+        &self.data
+    }
+}
