@@ -44,6 +44,7 @@ info:
     | 409 | `id_in_use` | an event has the id of the first event, but the events after it have other ids |
     | 409 | `beyond_end` | `after` of the condition is a position that the stream does not have |
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
+    | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
     | 409 | `events_gone` | events that the condition must check were trimmed or have expired |
     | 412 | `condition_failed` | an event matches the condition; read and decide again |
     | 421 | `misdirected_request` | the request is for another host |

@@ -160,7 +160,14 @@ impl<'a> ErasureVisit<'a> {
             let submissions: Vec<_> = submissions.into_iter().map(UnusedObject::from).collect();
             garbage::remove(store, &submissions, self.report).await?;
             // The visits to a deleted stream remove all else that it had.
-            return Ok(listed.is_empty() && found.doc.header.state != State::Deleting);
+            if found.doc.header.state == State::Deleting {
+                return Ok(false);
+            }
+            if !listed.is_empty() && !is_in_catalog(store, part).await? {
+                // Their due marker may be lost.
+                stream.schedule_visit(part.incarnation(), now_ms).await?;
+            }
+            return Ok(listed.is_empty());
         }
         let states = states::outdated(&stream, &found.doc, &listed, now_ms).await;
         garbage::remove(store, &states, self.report).await?;
@@ -189,6 +196,16 @@ impl<'a> ErasureVisit<'a> {
             .await
             .map(|()| true)
     }
+}
+
+/// Whether an incarnation still has a catalog entry. It may then wait for a repair, and every visit would fail.
+async fn is_in_catalog(store: &dyn Store, part: &Part) -> Result<bool> {
+    let stream = part.identity();
+    let listed = list_all(store, key::catalog_name(stream.container, &stream.name)).await?;
+    let mut entries = listed
+        .iter()
+        .filter_map(|listed| key::parse_catalog_entry(stream.container, &listed.key));
+    Ok(entries.any(|entry| entry.incarnation == part.incarnation()))
 }
 
 /// Lists the inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process

@@ -176,14 +176,10 @@ impl Stages<'_> {
     async fn add_feeds(self, erasure: &mut Erasure) -> Result<()> {
         let origin = erasure.own().identity();
         let container = erasure.container();
-        let request = ListRequest {
-            prefix: former_feeds(),
-            ..ListRequest::after(None)
+        let feed_named = |name| Identity {
+            name,
+            ..origin.clone()
         };
-        let former = list_catalog(self.context, origin.container, &request)
-            .await?
-            .items;
-        let mut names: Vec<_> = former.into_iter().map(|entry| entry.name).collect();
         if !erasure.origin.is_feed {
             let stream = self.context.engine.stream(&origin);
             stream
@@ -191,14 +187,18 @@ impl Stages<'_> {
                 .await
                 .map_err(|error| stream_error(&origin.name, error))?;
             self.feeds.settle_in_feed(&stream).await?;
-            names.extend(self.feed_name(&container).await?);
+            if let Some(name) = self.feed_name(&container).await? {
+                self.add_copies(erasure, &feed_named(name)).await?;
+            }
         }
-        for name in names {
-            let feed = Identity {
-                name,
-                ..origin.clone()
-            };
-            self.add_copies(erasure, &feed).await?;
+        // A repair lists a lost feed as a former one before it frees its name. In this order, the erasure meets one of the two.
+        let request = ListRequest {
+            prefix: former_feeds(),
+            ..ListRequest::after(None)
+        };
+        let former = list_catalog(self.context, origin.container, &request).await?;
+        for entry in former.items {
+            self.add_copies(erasure, &feed_named(entry.name)).await?;
         }
         Ok(())
     }

@@ -1,9 +1,15 @@
 //! What an erasure selects after a repair, and what it must leave alone.
 
+use std::sync::Arc;
+
+use leat::repair::Repairer;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::types::id::ObjectId;
 
 use super::*;
+
+/// The start of `$former-feed-`, as the keys of a catalog encode it.
+const FORMER_FEEDS_IN_KEYS: &str = "4hj6";
 
 async fn append_later(process: &Process, record: Record) {
     process.clock.advance_ms(10);
@@ -357,4 +363,79 @@ async fn sweeps_remove_the_index_of_a_deleted_stream_whose_tombstone_was_lost() 
     append_later(&process, note(1, 0)).await;
     clean_up(&cluster).await;
     assert!(process.service_list("index/").await.is_empty());
+}
+
+#[apply(simulated_test!)]
+async fn the_cleanup_removes_a_deleted_stream_whose_due_marker_was_lost() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100]).await;
+    let erasures = process.service.erasures();
+    erasures
+        .delete_and_erase(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("erased");
+    process.service.wait_until_idle().await;
+    for marker in process.service_list("due/0").await {
+        if !marker.key.contains("/erasure-") {
+            cluster.store.delete(&marker.key).await.expect("deleted");
+        }
+    }
+    clean_up(&cluster).await;
+    assert!(secrets(&process).await.is_empty());
+    assert!(!has_pending_erasure(&process).await);
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_does_not_miss_a_lost_feed_that_a_repair_renames_meanwhile() {
+    let (cluster, process) = with_feed().await;
+    let feed = manifest_key(&process, "$all").await;
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("deleted");
+    append_later(&process, note(4, 0)).await;
+    process.tail("$all").await.expect("collected");
+    cluster.store.delete(&feed).await.expect("deleted");
+
+    // A listing of the former feeds is made before the repair, and answered after it.
+    let process = cluster.process();
+    let entry = process.service_list("catalog/").await.remove(0).key;
+    let catalog: String = entry.split_inclusive('/').take(2).collect();
+    let late = Fault::AnswerLate(Duration::from_secs(2));
+    process.faults.inject(
+        Operation::List,
+        &format!("{catalog}{FORMER_FEEDS_IN_KEYS}"),
+        1,
+        late,
+    );
+    let repair_without_erasures = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let store = cluster.process().faults;
+        let repairer = Repairer::new(
+            Arc::new(store.clone()),
+            cluster.clock.clone(),
+            cluster.options.clone(),
+        );
+        let plan = repairer.plan(None, None).await.expect("planned");
+        store.inject(Operation::Get, "meta/erasures/", usize::MAX, Fault::Refused);
+        repairer.apply(&plan).await;
+    };
+    let request = odd();
+    let (erased, ()) = tokio::join!(erase(&process, &request), repair_without_erasures);
+    assert!(
+        !process
+            .service_list(&format!("{catalog}{FORMER_FEEDS_IN_KEYS}"))
+            .await
+            .is_empty()
+    );
+    repair(&cluster).await;
+    if erased.is_err() {
+        erase(&process, &odd()).await.expect("erased");
+    }
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2, 4]);
 }

@@ -208,6 +208,10 @@ fn with_events(plan: Plan) -> Plan {
     let mut jobs = [Decide, Decide, Decide, Guess, Repeat, Read].repeat(3);
     jobs.extend([NextPage; 5]);
     jobs.extend(one_in(2).then_some(Index));
+    if !one_in(3) {
+        jobs.extend([Fold; 6]);
+        jobs.extend([SaveState; 2]);
+    }
     if plan.feed.is_some() {
         jobs.extend([QueryFeed; 2]);
     } else if one_in(5) {

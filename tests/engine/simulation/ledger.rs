@@ -243,16 +243,19 @@ impl Ledger {
             assert!(!self.is_intact(), "nobody has appended {record:?}");
             return None;
         };
-        // A repair can return content for a moment, and a server may know nothing of a loss.
-        let is_in_time = self
-            .erased_ms
-            .get(&mark)
-            .is_none_or(|erased_ms| began_ms <= *erased_ms);
         assert!(
-            is_in_time || self.soundness == Soundness::Damaged,
+            self.may_show(mark, began_ms),
             "a later read has the erased record {mark}"
         );
         Some(mark)
+    }
+
+    /// Whether a call that has begun at this time may still have the content of a record.
+    pub(super) fn may_show(&self, mark: Mark, began_ms: u64) -> bool {
+        let erased_ms = self.erased_ms.get(&mark);
+        // A repair can return content for a moment, and a server may know nothing of a loss.
+        erased_ms.is_none_or(|erased_ms| began_ms <= *erased_ms)
+            || self.soundness == Soundness::Damaged
     }
 
     /// Those records that no user and no retention may have removed until this time.

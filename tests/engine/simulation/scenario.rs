@@ -170,7 +170,10 @@ impl Scenario {
         let job = self.site.workload(stream, |workload| workload.job(action));
         let is_append = match &job {
             Job::Call(Request::Append(_)) | Job::Session(_) | Job::Resend(..) => true,
-            Job::Events(job, _) => !matches!(job, EventJob::Read | EventJob::NextPage),
+            Job::Events(job, _) => !matches!(
+                job,
+                EventJob::Read | EventJob::NextPage | EventJob::Fold | EventJob::SaveState
+            ),
             _ => false,
         };
         let has_home = self.plan.has_cold_readers || is_append;

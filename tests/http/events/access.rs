@@ -10,7 +10,7 @@ use super::{EVENTS, add, event, get, page, positions, post, server};
 use crate::support::client::{Call, Client, unique};
 
 /// A token for the streams with a prefix, which it adds to names.
-async fn token(root: &Client, id: &str, prefix: &str, ops: &[&str]) -> Client {
+pub(super) async fn token(root: &Client, id: &str, prefix: &str, ops: &[&str]) -> Client {
     let scope =
         json!({"basins": {"exact": "test-basin"}, "streams": {"prefix": prefix}, "ops": ops});
     let body = json!({"id": id, "scope": scope, "auto_prefix_streams": !prefix.is_empty()});

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{EVENTS, add, event, get, page, positions, post, server, servers};
 use crate::support::client::{Client, records};
 
-async fn trim(client: &Client, base64_position: &str) {
+pub(super) async fn trim(client: &Client, base64_position: &str) {
     let trim = json!({"records": [{"headers": [["", "dHJpbQ=="]], "body": base64_position}]});
     client
         .post(&records("s"))

@@ -8,6 +8,8 @@ mod limits;
 mod losses;
 mod read;
 mod retention;
+mod states;
+mod tolerance;
 
 use std::sync::Arc;
 

@@ -23,15 +23,39 @@ use crate::simulation::world::{START_MS, World};
 const MIN_WRITER_AT: usize = 6;
 const EARLIER_WRITER: u8 = 6;
 
+/// Takes the place of the id of an index in the keys of states.
+const STATES_FOLDER: &str = "74686520736176656420737461746573";
+
 pub(super) fn matches(query: &Query, record: &SequencedRecord) -> bool {
     let has = |name, value: &String| values(record, name).any(|own| own == value.as_bytes());
     let item = |item: &QueryItem| {
         item.tags.iter().all(|tag| has("tag", tag))
             && (item.types.is_empty() || item.types.iter().any(|of| has("type", of)))
     };
-    let is_lost = values(record, "leat-lost").next().is_some();
+    let is_lost = values(record, "leat-lost").next().is_some()
+        || values(record, "leat-type").next() == Some(b"lost");
     values(record, "").next().is_none()
         && (is_lost || query.items().is_empty() || query.items().iter().any(item))
+}
+
+/// Position of the first of these records that is one more than an item of a condition tolerates.
+fn first_too_many(query: &Query, era: &Era, range: Range<u64>) -> Option<u64> {
+    let all = [QueryItem::default()];
+    let items = if query.items().is_empty() {
+        &all
+    } else {
+        query.items()
+    };
+    let too_many = |item: &QueryItem| {
+        let alone = Query::from(item.clone());
+        let mut matching = era
+            .within(range.clone())
+            .filter(|record| matches(&alone, record));
+        matching
+            .nth(item.tolerate as usize)
+            .map(|record| record.seq_num)
+    };
+    items.iter().filter_map(too_many).min()
 }
 
 fn is_erased(record: &SequencedRecord) -> bool {
@@ -217,9 +241,7 @@ fn check_stored(era: &Era, first: u64, at_ms: u64, append: &Append) {
                 .is_none_or(|history| Some(history) == era.history),
             "append {serial} is stored in another history"
         );
-        let matched = era
-            .within(from..first)
-            .find(|record| matches(&condition.fail_if_events_match, record));
+        let matched = first_too_many(&condition.fail_if_events_match, era, from..first);
         assert!(
             matched.is_none(),
             "append {serial} is stored at {first}, although its condition matches {matched:?}"
@@ -278,11 +300,11 @@ fn explains_answer(
                 }
         }
         Err(Declined::ConditionFailed { position }) => {
-            let first = era.within(from..tail).find(|record| {
-                condition.is_some_and(|of| matches(&of.fail_if_events_match, record))
+            let first = condition.and_then(|condition| {
+                first_too_many(&condition.fail_if_events_match, era, from..tail)
             });
             let is_repeat = (from..era.tail_min(append.sent_ms)).any(has_first_id);
-            first.is_some_and(|first| first.seq_num == position) && !is_repeat
+            first == Some(position) && !is_repeat
         }
         Err(Declined::IdInUse { position }) => {
             has_first_id(position)
@@ -423,6 +445,9 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
         else {
             continue;
         };
+        if rest.starts_with(STATES_FOLDER) {
+            continue;
+        }
         let [index, _, start, level, _] = rest.split(['/', '-']).collect::<Vec<_>>()[..] else {
             panic!("unknown key {rest}")
         };

@@ -8,6 +8,7 @@ use leat::{Appended, Condition, Declined, Direction, EventRead, NewEvent, Query,
 
 use super::STREAM;
 use super::check::matches;
+use super::folds::{Folded, Folder};
 use crate::cluster;
 use crate::erasure::secret;
 use crate::simulation::client::Client;
@@ -30,6 +31,10 @@ pub(in crate::simulation) enum EventJob {
     Read,
     /// Reads one page of a read that any process may have begun.
     NextPage,
+    /// Folds from a saved state, and compares that with the fold of all events.
+    Fold,
+    /// Saves a state that was folded earlier.
+    SaveState,
     Index,
     /// Gives the feed an index, and reads it by a query.
     QueryFeed,
@@ -64,6 +69,8 @@ pub(in crate::simulation) struct Answers {
     pub(super) pages: Vec<Page>,
     /// Reads that have further pages, with the bounds of the next one.
     unfinished: Vec<EventRead>,
+    /// States that a later job saves.
+    pub(super) unsaved: Vec<Folded>,
     /// Whether there are no faults any more.
     pub(in crate::simulation) must_succeed: bool,
 }
@@ -76,6 +83,22 @@ fn query(plan: &Plan) -> Query {
     };
     (0..pick(&[0, 1, 1, 1, 1, 1, 1, 1, 2, 3]))
         .map(item)
+        .collect()
+}
+
+fn is_tolerant(condition: &Condition) -> bool {
+    let items = condition.fail_if_events_match.items();
+    items.iter().any(|item| item.tolerate > 0)
+}
+
+/// Lets some items tolerate a few matches.
+fn with_tolerances(query: Query) -> Query {
+    if !one_in(3) {
+        return query;
+    }
+    let items = query.items().iter().cloned();
+    items
+        .map(|item| item.tolerating(pick(&[0, 1, 1, 2, 3, 6])))
         .collect()
 }
 
@@ -167,7 +190,7 @@ impl EventJob {
                     return;
                 };
                 let history = if one_in(2) { last.history } else { None };
-                let condition = Condition::no_match(query)
+                let condition = Condition::no_match(with_tolerances(query))
                     .after(last.head)
                     .in_history(history);
                 calls.append(events(plan), Some(condition)).await;
@@ -188,6 +211,10 @@ impl EventJob {
                     .read(if one_in(3) { read.backwards() } else { read })
                     .await;
             }
+            Self::Fold => {
+                Box::pin(Folder::new(client).fold()).await;
+            }
+            Self::SaveState => Folder::new(client).save_earlier().await,
             Self::Index => drop(client.service.events().index(&calls.target).await),
             Self::QueryFeed => {
                 drop(client.service.events().index(&feed).await);
@@ -273,7 +300,7 @@ impl EventCalls<'_> {
         ];
         let after = (!one_in(3)).then(|| pick(&positions));
         let history = if one_in(4) { earlier } else { None };
-        Condition::no_match(query(&self.client.plan))
+        Condition::no_match(with_tolerances(query(&self.client.plan)))
             .after(after)
             .in_history(history)
     }
@@ -304,6 +331,15 @@ impl EventCalls<'_> {
 
     async fn append(&self, mut events: Vec<NewEvent>, condition: Option<Condition>) {
         let client = self.client;
+        if condition.as_ref().is_some_and(is_tolerant) && events[0].id.is_none() {
+            if one_in(8) {
+                let calls = client.service.events();
+                let answer = calls.append(&self.target, events, condition).await;
+                let is_refused = matches!(answer, Err(Error::Invalid(_)));
+                return assert!(is_refused, "a tolerant append needs an id: {answer:?}");
+            }
+            events[0].id = Some(new_id());
+        }
         let sent_ms = client.host.now_ms();
         let mut marks = Vec::new();
         for event in &mut events {

@@ -3,11 +3,13 @@
 //! | file | content |
 //! |---|---|
 //! | `clients` | the calls, and what they have sent and received |
+//! | `folds` | the calls with saved states, and their checks |
 //! | `observer` | scans the stream between calls, and harms it |
 //! | `check` | the checks |
 
 mod check;
 mod clients;
+mod folds;
 mod observer;
 
 pub(super) use self::check::{check, check_segments};

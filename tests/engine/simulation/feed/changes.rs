@@ -165,10 +165,17 @@ impl Change {
                 call.response.status().start?,
             ))
         });
+        // A longer retention brings back expired records that are still stored.
+        let is_extended = history
+            .calls_of(self.stream)
+            .any(|call| matches!(call.request, Request::Configure(..)) && call.ended_ms > at_ms);
         of_s2
             .chain(of_durable)
             .any(|(began_ms, incarnation, start)| {
-                began_ms > at_ms && incarnation == self.incarnation && start <= start_max
+                !is_extended
+                    && began_ms > at_ms
+                    && incarnation == self.incarnation
+                    && start <= start_max
             })
     }
 }

@@ -1,0 +1,196 @@
+//! Models of the library: states, and commands that decide on them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::future::join_all;
+use leat::{
+    AppendError, BasinConfig, Erase, Error, Leat, Model, NewEvent, Query, QueryItem, Record, Stream,
+};
+
+async fn open(url: &str) -> (Leat, Stream) {
+    let leat = Leat::open(url).await.expect("opened");
+    let basin = leat.basin("my-tickets").expect("valid");
+    basin
+        .ensure(BasinConfig::event_store())
+        .await
+        .expect("created");
+    let stream = basin.stream("shop").expect("valid");
+    (leat, stream)
+}
+
+fn sale() -> NewEvent {
+    NewEvent::new("sold", "1").with_tag("show:1")
+}
+
+fn sales() -> QueryItem {
+    QueryItem::of_type("sold").with_tag("show:1")
+}
+
+/// Counts the sales that have data, and its own calls.
+fn sold(calls: &Arc<AtomicUsize>) -> Model<u64> {
+    let calls = calls.clone();
+    Model::new("sold-1", sales(), 0, move |sold, event| {
+        calls.fetch_add(1, Ordering::Relaxed);
+        *sold += u64::from(!event.is_erased);
+    })
+}
+
+async fn sell(stream: &Stream, count: usize) {
+    stream
+        .append_events(vec![sale(); count], None)
+        .await
+        .expect("stored");
+}
+
+#[tokio::test]
+async fn a_state_is_folded_once_and_again_after_an_erasure() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let url = folder.path().to_str().expect("text");
+    let calls = Arc::default();
+    let model = sold(&calls);
+    let state_and_calls = async |stream: &Stream| {
+        let state = stream.state(&model).await.expect("folded");
+        (state, calls.swap(0, Ordering::Relaxed))
+    };
+    let (_first_process, first) = open(url).await;
+    assert_eq!(state_and_calls(&first).await, (0, 0));
+    sell(&first, 30).await;
+    assert_eq!(state_and_calls(&first).await, (30, 30));
+    sell(&first, 2).await;
+    assert_eq!(state_and_calls(&first).await, (32, 2));
+    assert_eq!(state_and_calls(&first).await, (32, 0));
+
+    let (_second_process, second) = open(url).await;
+    assert_eq!(state_and_calls(&second).await, (32, 2));
+    second.erase(Erase::positions([3])).await.expect("erased");
+    assert_eq!(state_and_calls(&first).await, (31, 32));
+    assert_eq!(state_and_calls(&second).await, (31, 0));
+
+    let with_other_shape = Model::new("sold-1", sales(), Vec::new(), |all, event| {
+        all.push(event.position)
+    });
+    assert_eq!(
+        second.state(&with_other_shape).await.expect("folded").len(),
+        32
+    );
+    let last = first.last_event(sales()).await.expect("read");
+    assert_eq!(last.map(|event| event.position), Some(31));
+    assert_eq!(
+        first.last_event(Query::tag("none")).await.expect("read"),
+        None
+    );
+}
+
+#[tokio::test]
+async fn buyers_in_two_processes_get_exactly_the_seats_that_there_are() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let url = folder.path().to_str().expect("text");
+    let processes = [open(url).await, open(url).await];
+    for (seats, expected_sales) in [(1_000, 40), (55, 15)] {
+        let model = sold(&Arc::default()).counting(sales(), move |sold| seats - sold);
+        let decisions = AtomicUsize::new(0);
+        let buyers = processes.iter().cycle().take(40).map(|(_, stream)| {
+            stream.decide(&model, |sold| {
+                decisions.fetch_add(1, Ordering::Relaxed);
+                Ok::<_, AppendError>(if *sold < seats {
+                    vec![sale()]
+                } else {
+                    Vec::new()
+                })
+            })
+        });
+        let outcomes = join_all(buyers).await;
+        let sales = outcomes
+            .into_iter()
+            .filter_map(|outcome| outcome.expect("decided"));
+        assert_eq!(sales.count(), expected_sales);
+        if expected_sales == 40 {
+            assert_eq!(decisions.into_inner(), 40, "buyers have failed each other");
+        }
+    }
+}
+
+#[tokio::test]
+async fn conflicting_commands_of_one_process_decide_once_each() {
+    let (_leat, stream) = open("memory:").await;
+    let model = sold(&Arc::default());
+    let seen = parking_lot::Mutex::new(Vec::new());
+    let commands = (0..30).map(|_| {
+        stream.decide(&model, |sold| {
+            seen.lock().push(*sold);
+            Ok::<_, AppendError>(vec![sale()])
+        })
+    });
+    assert!(join_all(commands).await.iter().all(Result::is_ok));
+    assert_eq!(seen.into_inner(), Vec::from_iter(0..30));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_decision_on_two_models_is_repeated_only_for_the_events_that_conflict() {
+    let (_leat, stream) = open("memory:").await;
+    sell(&stream, 1).await;
+    let guest = Model::new("visits-1", Query::tag("guest:ann"), 0_u64, |visits, _| {
+        *visits += 1
+    });
+    let guest = guest.conflicting_with(QueryItem::of_type("banned").with_tag("guest:ann"));
+    let model = sold(&Arc::default()).and(guest);
+    for (meanwhile, expected) in [
+        (
+            NewEvent::new("visited", "").with_tag("guest:ann"),
+            vec![(1, 0)],
+        ),
+        (
+            NewEvent::new("banned", "").with_tag("guest:ann"),
+            vec![(1, 1), (1, 2)],
+        ),
+        (sale(), vec![(1, 2), (2, 2)]),
+    ] {
+        let mut meanwhile = Some(meanwhile);
+        let mut seen = Vec::new();
+        let decided = stream.decide(&model, |state| {
+            seen.push(*state);
+            if let Some(event) = meanwhile.take() {
+                let append = stream.append_events([event], None);
+                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(append))?;
+            }
+            Ok::<_, AppendError>(vec![NewEvent::new("noted", "")])
+        });
+        decided.await.expect("decided");
+        assert_eq!(seen, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_state_that_may_be_wrong_is_refused() {
+    let (_leat, stream) = open("memory:").await;
+    sell(&stream, 1).await;
+    let lossy = Model::new("lossy-1", sales(), None, |state, _| {
+        *state = Some(None::<u8>)
+    });
+    let failure = stream.state(&lossy).await;
+    assert!(
+        matches!(&failure, Err(Error::Invalid(why)) if why.contains("JSON")),
+        "{failure:?}"
+    );
+
+    let placeholder = Record::new("").with_header("leat-lost", "true");
+    stream.append([placeholder]).await.expect("stored");
+    let failure = stream.state(&sold(&Arc::default())).await;
+    assert!(
+        matches!(&failure, Err(Error::Invalid(why)) if why.contains("lost event")),
+        "{failure:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_command_can_run_in_a_task_of_its_own() {
+    let (_leat, stream) = open("memory:").await;
+    let task = tokio::spawn(async move {
+        let model = sold(&Arc::default());
+        stream
+            .decide(&model, |_| Ok::<_, AppendError>(vec![sale()]))
+            .await
+    });
+    assert!(matches!(task.await, Ok(Ok(Some(_)))));
+}
