@@ -35,23 +35,23 @@ struct Turn {
 }
 
 impl Turns {
-    fn lock_of(&self, key: FoldKey) -> Arc<Mutex<()>> {
+    fn lock_of(&self, key: &FoldKey) -> Arc<Mutex<()>> {
         let mut locks = self.0.lock();
-        if let Some(lock) = locks.get(&key).and_then(Weak::upgrade) {
+        if let Some(lock) = locks.get(key).and_then(Weak::upgrade) {
             return lock;
         }
         if locks.len() == locks.capacity() {
             locks.retain(|_, lock| lock.strong_count() > 0);
         }
         let lock = Arc::default();
-        locks.insert(key, Arc::downgrade(&lock));
+        locks.insert(key.clone(), Arc::downgrade(&lock));
         lock
     }
 
     async fn take(&self, foldings: &[Folding<'_>]) -> Turn {
-        let mut keys: Vec<_> = foldings.iter().map(|folding| folding.key).collect();
+        let mut keys: Vec<_> = foldings.iter().map(|folding| &folding.key).collect();
         // With one order for all commands, no two can wait for each other.
-        keys.sort_by_key(|key| *key.as_bytes());
+        keys.sort();
         keys.dedup();
         let mut locks = Vec::new();
         let mut has_waited = false;

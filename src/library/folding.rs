@@ -9,6 +9,7 @@ use quick_cache::{Weighter, sync::Cache};
 use crate::library::model::Part;
 use crate::library::{Stream, invalid};
 use crate::service::{Error, Result};
+use crate::storage::key::long_hash;
 use crate::types::error::describe;
 use crate::types::event::{EventPage, EventRead, History};
 use crate::types::limits::{BATCH_RECORDS_MAX, STATE_BYTES_MAX};
@@ -23,7 +24,7 @@ const CACHE_STATES: usize = 10_000;
 const RESTARTS_MAX: usize = 3;
 
 /// Identifies a fold of one stream.
-pub(super) type FoldKey = blake3::Hash;
+pub(super) type FoldKey = String;
 
 /// A state, and the events that it has.
 #[derive(Clone, Debug)]
@@ -41,8 +42,8 @@ pub(super) struct Folded {
 struct ByBytes;
 
 impl Weighter<FoldKey, Folded> for ByBytes {
-    fn weight(&self, _: &FoldKey, folded: &Folded) -> u64 {
-        (size_of::<(FoldKey, Folded)>() + folded.json.len()) as u64
+    fn weight(&self, key: &FoldKey, folded: &Folded) -> u64 {
+        (size_of::<(FoldKey, Folded)>() + key.len() + folded.json.len()) as u64
     }
 }
 
@@ -101,7 +102,7 @@ impl<'a> Folding<'a> {
             stream,
             part,
             name: StateName::new(part.name.clone()).map_err(invalid)?,
-            key: blake3::hash(&text),
+            key: long_hash(&text),
         })
     }
 
@@ -214,7 +215,12 @@ impl<'a> Folding<'a> {
         if should_save {
             folded.unsaved = 0;
         }
-        self.stream.leat.0.states.0.insert(self.key, folded.clone());
+        self.stream
+            .leat
+            .0
+            .states
+            .0
+            .insert(self.key.clone(), folded.clone());
         if should_save && let Err(error) = self.save(edition, head, &folded.json).await {
             tracing::warn!(
                 error = describe(&error),

@@ -161,6 +161,11 @@ pub(crate) fn short_hash(parts: &[&[u8]]) -> u64 {
     )
 }
 
+/// A hash that differs for all texts, also if a client chooses them to collide. It has 64 hexadecimal digits.
+pub(crate) fn long_hash(text: &[u8]) -> String {
+    blake3::hash(text).to_hex().to_string()
+}
+
 /// Data class of a chunk: a key prefix for which a lifecycle rule of the bucket deletes objects by age.
 ///
 /// A chunk is in the class with the shortest lifetime that exceeds the retention of its stream by two days. So S3 deletes

@@ -552,7 +552,10 @@ impl Sweeper {
         let name_marker = |now: &Manifest| {
             let mut next = visited(now);
             next.maintenance.visited_to = next.log.next_seq_num;
-            next.collection_epoch += u64::from(ends_uploads);
+            if ends_uploads {
+                next.collection_epoch += 1;
+                next.header.count_orphan_epoch();
+            }
             next.due.clone_from(&next_due);
             Some(next)
         };

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::types::erasure::ERASED;
 use crate::types::error::{Invalid, check_length};
+use crate::types::id::parse_hex_id;
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
 use crate::types::record::{Header, Record, SequencedRecord};
@@ -211,17 +212,6 @@ impl FromStr for History {
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
         parse_hex_id("history", text).map(Self)
-    }
-}
-
-/// Parses a history or an edition.
-pub(super) fn parse_hex_id(field: &str, text: &str) -> Result<u64, Invalid> {
-    let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match u64::from_str_radix(text, 16) {
-        Ok(id) if is_hex => Ok(id),
-        _ => Err(Invalid(format!(
-            "`{field}` must be the 16 hexadecimal digits that a read has returned"
-        ))),
     }
 }
 

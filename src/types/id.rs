@@ -4,6 +4,7 @@ use std::fmt;
 
 use data_encoding::HEXLOWER;
 
+use crate::types::error::Invalid;
 use crate::types::machine;
 
 macro_rules! byte_id {
@@ -125,4 +126,15 @@ pub fn random_below(bound: u64) -> u64 {
 #[must_use]
 pub fn random_hex() -> String {
     HEXLOWER.encode(&random::<8>())
+}
+
+/// Parses a history or an edition.
+pub(super) fn parse_hex_id(field: &str, text: &str) -> Result<u64, Invalid> {
+    let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u64::from_str_radix(text, 16) {
+        Ok(id) if is_hex => Ok(id),
+        _ => Err(Invalid(format!(
+            "`{field}` must be the 16 hexadecimal digits that a read has returned"
+        ))),
+    }
 }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde_json::value::RawValue;
 
 use crate::types::error::{Invalid, check_length};
-use crate::types::event::parse_hex_id;
+use crate::types::id::parse_hex_id;
 use crate::types::limits::{STATE_BYTES_MAX, TERM_BYTES_MAX};
 use crate::types::query::Query;
 

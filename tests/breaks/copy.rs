@@ -49,6 +49,11 @@ pub(crate) fn build(breaks: &[Break]) -> PathBuf {
         .arg(format!(
             "--config=profile.dev.package.{PACKAGE}.opt-level=1"
         ))
+        // One unit takes a quarter of the CPU time of many.
+        .arg(format!(
+            "--config=profile.dev.package.{PACKAGE}.codegen-units=1"
+        ))
+        .env("CARGO_INCREMENTAL", "0")
         .arg("--manifest-path")
         .arg(copy.join("Cargo.toml"))
         .arg("--target-dir")

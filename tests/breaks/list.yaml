@@ -829,3 +829,114 @@
     - file: src/tools/backup/table.rs
       old: 'self.erased.contains(key)'
       new: 'false'
+
+- name: state-of-another-name
+  invariant: I-43
+  description: The key of a state does not depend on its name.
+  test: *events
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'fold.name.as_str()'
+      new: '""'
+
+- name: state-of-another-query
+  invariant: I-43
+  description: The key of a state does not depend on its query.
+  test: *events
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'key::long_hash(&text)'
+      new: 'key::long_hash(fold.name.as_str().as_bytes())'
+
+- name: state-beyond-tail
+  invariant: I-43
+  description: A process that lags behind returns a state with events that its version lacks.
+  test: *events
+  edits:
+    - file: src/engine/stream/states.rs
+      old: 'stored.state.position < version.log.next_seq_num'
+      new: 'true'
+
+- name: edition-outlasts-erasure
+  invariant: I-43
+  description: The edition does not depend on the collection epoch.
+  test: &everything simulation::seeds_pass_with::everything
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'epoch.to_le_bytes()'
+      new: '0u64.to_le_bytes()'
+
+- name: edition-outlasts-trim
+  invariant: I-43
+  description: The edition does not depend on the oldest event.
+  test: *events
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'oldest.to_le_bytes()'
+      new: '0u64.to_le_bytes()'
+
+- name: edition-outlasts-repair
+  invariant: I-43
+  description: The edition depends neither on the index nor on the collection epoch.
+  test: *events
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'index.id.as_bytes()'
+      new: '&[0; 16]'
+    - file: src/storage/format/state.rs
+      old: 'version.collection_epoch.wrapping_sub(version.header.orphan_epochs())'
+      new: '0'
+
+- name: outdated-state-saved
+  invariant: I-43
+  description: A save does not check the edition.
+  test: *everything
+  edits:
+    - file: src/engine/stream/states.rs
+      old: 'state::edition(version, oldest) == Some(state.edition)'
+      new: 'true'
+
+- name: states-outlast-cleanup
+  invariant: I-44
+  description: Sweeps and the cleanup of an erasure leave the states of other editions.
+  test: *everything
+  edits:
+    - file: src/sweeper/states.rs
+      old: '!state.key.starts_with(&current)'
+      new: 'false'
+
+- name: tolerance-one-too-many
+  invariant: I-45
+  description: A commit tolerates one match more than its guard.
+  test: *events
+  edits:
+    - file: src/engine/append/guards.rs
+      old: 'self.count_matches(item, *searched_to) > item.tolerate as usize'
+      new: 'self.count_matches(item, *searched_to) > item.tolerate as usize + usize::from(item.tolerate > 0)'
+
+- name: guard-with-whole-tolerance
+  invariant: I-45
+  description: A guard tolerates again what its search has counted.
+  test: *events
+  edits:
+    - file: src/engine/stream/events.rs
+      old: 'left.as_mut()'
+      new: 'judged.cloned().map(|copy| Box::leak(Box::new(copy)))'
+
+- name: placeholder-tolerated
+  invariant: I-45
+  description: A search does not count a placeholder against an item with a tolerance.
+  test: *events
+  edits:
+    - file: src/types/query.rs
+      old: 'terms.is_lost || item.matches(terms)'
+      new: 'terms.is_lost && item.tolerate == 0 || item.matches(terms)'
+
+- name: tolerance-without-id
+  invariant: I-45
+  description: An append with a tolerance needs no id.
+  test: *events
+  edits:
+    - file: src/service/s2/events.rs
+      old: 'condition.fail_if_events_match.tolerated() > 0 && !has_id'
+      new: 'false'

@@ -47,10 +47,12 @@ async fn save(process: &Process, name: &str, data: &str) {
     assert_eq!(status, 204, "{answer}");
 }
 
-async fn sweep_after(cluster: &Cluster, days: u64) {
+/// Returns the number of orphans that the sweep has removed.
+async fn sweep_after(cluster: &Cluster, days: u64) -> u64 {
     cluster.clock.advance_ms(days * DAY);
     let report = cluster.process().sweep().await.expect("swept");
     assert_eq!(report.failures, 0);
+    report.orphans_removed
 }
 
 #[apply(simulated_test!)]
@@ -86,11 +88,11 @@ async fn sweeps_keep_a_state_and_its_edition_until_nobody_has_saved_it_for_month
         cluster.clock.advance_ms(days * DAY);
         let process = cluster.process();
         save(&process, "used", "recent").await;
-        // Chunks give the sweeper a reason for a visit.
+        // These appends leave orphans, and give the sweeper a reason for a visit.
         for _ in 0..20 {
             append(&process, &"x".repeat(1_100)).await;
         }
-        sweep_after(&cluster, 9).await;
+        assert!(sweep_after(&cluster, 9).await > 0, "the epoch must change");
         assert_eq!(
             read(&cluster.process(), "used").await["state"]["data"],
             "recent"

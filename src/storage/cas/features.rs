@@ -35,6 +35,8 @@ pub(super) struct Features {
     pub(super) event_index: Option<EventIndex>,
     /// Whether a stream has the built-in retention, because neither a request nor its basin has named one.
     pub(super) has_default_retention: bool,
+    /// Times that a sweep has raised the collection epoch of a stream with an index, only to remove orphans.
+    pub(super) orphan_epochs: u64,
 }
 
 impl Features {
@@ -52,6 +54,7 @@ impl Features {
             feed_role: None,
             event_index: None,
             has_default_retention: false,
+            orphan_epochs: 0,
         }
     }
 

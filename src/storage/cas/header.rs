@@ -120,6 +120,9 @@ pub struct DocumentHeaderProto {
     /// Earlier releases drop it. The retention then counts as chosen, and answers about events warn of it.
     #[prost(bool, tag = "12")]
     has_default_retention: bool,
+    /// Earlier releases drop it, which only begins another edition.
+    #[prost(uint64, tag = "13")]
+    orphan_epochs: u64,
 }
 
 impl DocumentHeader {
@@ -235,6 +238,18 @@ impl DocumentHeader {
             &losses,
             &self.features.shortenings.to_le_bytes(),
         ]))
+    }
+
+    /// The collection epochs of a stream that have changed none of its events (I-43).
+    pub(crate) fn orphan_epochs(&self) -> u64 {
+        self.features.orphan_epochs
+    }
+
+    /// Notes that this version raises the collection epoch only to remove orphans, so that saved states stay valid.
+    pub(crate) fn count_orphan_epoch(&mut self) {
+        if self.features.event_index.is_some() {
+            self.features.orphan_epochs = self.features.orphan_epochs.wrapping_add(1);
+        }
     }
 
     pub(crate) fn event_index(&self) -> Option<EventIndex> {
@@ -424,6 +439,7 @@ impl DocumentHeader {
             event_index: self.features.event_index.map(EventIndex::to_proto),
             shortenings: self.features.shortenings,
             has_default_retention: self.features.has_default_retention,
+            orphan_epochs: self.features.orphan_epochs,
             lineage: self
                 .features
                 .lineage
@@ -452,6 +468,7 @@ impl DocumentHeader {
             event_index,
             shortenings,
             has_default_retention,
+            orphan_epochs,
         } = proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring
             .chunks(CommitId::BYTES)
@@ -485,6 +502,7 @@ impl DocumentHeader {
             feed_role: feed_role.map(Arc::new),
             event_index,
             has_default_retention: *has_default_retention,
+            orphan_epochs: *orphan_epochs,
         };
         Ok(Self {
             version: *version,
@@ -548,6 +566,7 @@ mod tests {
             feed_role: Some(Arc::new(FeedRole::Events { feed, kept_from: 0 })),
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,
+            orphan_epochs: 3,
             ..of_incarnation
         };
         let mut live = DocumentHeader::first(Incarnation::fresh(), State::Live);

@@ -23,10 +23,14 @@ pub(super) const FOLDER_ID: ObjectId = ObjectId::from_bytes(*b"the saved states"
 /// The edition of a version whose events begin at `oldest`; `None` if the stream has no index (I-43).
 pub(crate) fn edition(version: &Manifest, oldest: u64) -> Option<Edition> {
     let index = version.header.event_index()?;
+    // Most streams that get appends have orphans every week. Each other epoch may be that of an erasure.
+    let epoch = version
+        .collection_epoch
+        .wrapping_sub(version.header.orphan_epochs());
     Some(Edition(key::short_hash(&[
         &version.header.history().0.to_le_bytes(),
         index.id.as_bytes(),
-        &version.collection_epoch.to_le_bytes(),
+        &epoch.to_le_bytes(),
         &oldest.to_le_bytes(),
     ])))
 }
@@ -55,10 +59,9 @@ impl StateKeys {
     }
 }
 
-/// A hash that differs for all folds, also if a client chooses them to collide.
 fn digest(fold: Fold<'_>) -> String {
     let text = serde_json::to_vec(&(fold.name.as_str(), fold.query)).expect("a query is JSON");
-    blake3::hash(&text).to_hex().to_string()
+    key::long_hash(&text)
 }
 
 /// A state, as the store has it.
