@@ -1,8 +1,10 @@
 """The errors that the library does not define."""
 
-from typing import Any
-
 from eventsourcing.persistence import DataError, OperationalError
+from leat_events import errors
+from leat_events.errors import is_indefinite
+
+__all__ = ["ErasedEventError", "LostEventError", "NotSentError", "RequestError", "UnknownOutcomeError", "is_indefinite"]
 
 
 class UnknownOutcomeError(OperationalError):
@@ -17,25 +19,9 @@ class LostEventError(DataError):
     """A repair has put a placeholder in the place of a damaged event."""
 
 
-class RequestError(OperationalError):
+class RequestError(errors.LeatError, OperationalError):
     """A request has failed. `status` is `None` if there was no answer."""
 
-    def __init__(self, message: str, status: int | None = None, answer: dict[str, Any] | None = None) -> None:
-        super().__init__(message)
-        self.status = status
-        self.answer = answer or {}
-        self.code = self.answer.get("code")
 
-    def is_temporary(self) -> bool:
-        return self.status in (None, 408, 429, 500, 502, 503, 504) or self.code == "transaction_conflict"
-
-
-class NotSentError(RequestError):
+class NotSentError(errors.NotSentError, RequestError):
     """No connection could be opened."""
-
-
-def is_indefinite(error: BaseException) -> bool:
-    """Whether a request that failed with this error may have an effect."""
-    if not isinstance(error, RequestError) or isinstance(error, NotSentError):
-        return False
-    return error.status is None or (error.status >= 500 and error.code != "server_draining")

@@ -10,12 +10,11 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 from eventsourcing.utils import Environment, EnvType, strtobool
+from leat_events.transport import URL
 
 from .basins import create_basin
 from .client import Client
 from .erasure import Erasure
-
-URL = r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?(/[a-zA-Z0-9_.~$%/-]*)?(?<!/v1)(?<!/v1/)"
 
 
 class BaseFactory(InfrastructureFactory[TrackingRecorder]):

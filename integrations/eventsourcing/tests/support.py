@@ -5,9 +5,11 @@ import os
 import re
 import select
 import socket
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from http.client import HTTPConnection
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from threading import Thread
+from typing import NamedTuple
 from unittest import TestCase
 from unittest.mock import patch
 from urllib.parse import quote, urlsplit
@@ -16,6 +18,7 @@ from uuid import uuid4
 
 from eventsourcing.persistence import InfrastructureFactory, StoredEvent
 from eventsourcing.utils import Environment
+from leat_events import EventStream, LeatError
 
 URL = os.environ["LEAT_URL"]
 EVENTS = "leat_eventsourcing.events"
@@ -83,3 +86,43 @@ def exchange(leat, data):
     """Sends the rest of a request, and waits for the response."""
     leat.sendall(data)
     assert leat.recv(1 << 16).startswith(b"HTTP/1.1 ")
+
+
+class ClientCase(LeatCase):
+    def setUp(self):
+        super().setUp()
+        self.stream = self.new_stream()
+        self.stream.set_up()
+
+    def new_stream(self, url=URL, **options):
+        return self.enterContext(EventStream(url, self.basin, "shop", **{"token": os.environ["LEAT_TOKEN"], **options}))
+
+    def erase(self, *positions):
+        self.post("shop", "erase", {"positions": positions})
+
+    def assert_fails(self, code, function, *arguments, **options):
+        with self.assertRaises(LeatError) as raised:
+            function(*arguments, **options)
+        self.assertEqual(raised.exception.code, code)
+        return raised.exception
+
+
+class Sent(NamedTuple):
+    method: str
+    target: str
+    body: dict | None
+
+
+@contextmanager
+def recorded_requests(before=lambda _: None):
+    """Yields a list that gets each HTTP request of this process. `before` sees a request before it is sent."""
+    requests, send = [], HTTPConnection.request
+
+    def record(connection, method, target, body=None, *arguments, **options):
+        sent = Sent(method, target, body and json.loads(body))
+        requests.append(sent)
+        before(sent)
+        send(connection, method, target, body, *arguments, **options)
+
+    with patch.object(HTTPConnection, "request", record):
+        yield requests

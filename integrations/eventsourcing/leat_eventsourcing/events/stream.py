@@ -4,19 +4,18 @@ import logging
 import threading
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from urllib.parse import quote
 
 from eventsourcing.persistence import DataError, InterfaceError
+from leat_events.transport import REQUEST_BYTES_MAX, Append, fits_url, read_request
 
 from ..basins import warn_if_finite
 from ..client import RECORDS_MAX, Client, Json, Request, compact, stream_path
 from ..erasure import Erasure
-from ..errors import LostEventError, RequestError, UnknownOutcomeError, is_indefinite
+from ..errors import LostEventError, RequestError, UnknownOutcomeError
 from .event import Event, Query
 
-REQUEST_BYTES_MAX = 2 << 20
-# Gateways take URLs of about 8 KiB, which also have the name of the stream.
-URL_QUERY_BYTES_MAX = 6_000
+__all__ = ["EventStream", "Selection", "SnapshotStream", "fits_url", "number_of", "position_of"]
+
 # The retention of a stream for which nobody has chosen one.
 BUILT_IN_RETENTION_SECS = 604_800
 
@@ -84,14 +83,8 @@ class EventStream:
             "limit": min(selection.expected or RECORDS_MAX, RECORDS_MAX),
             "wait": self.client.wait_seconds if selection.waits else None,
         }
-        # Only a long query goes into the body, because earlier releases of Leat lack that route.
-        if fits_url(selection.query):
-            query = compact(selection.query) if selection.query else None
-            request = Request("GET", self._path, parameters | {"query": query}, expects="events")
-        else:
-            request = Request("POST", f"{self._path}/query", parameters, {"query": selection.query}, expects="events")
         try:
-            page = self.client.call(request, stop)
+            page = self.client.call(read_request(self._path, parameters, selection.query), stop)
         except RequestError as error:
             # Earlier releases of Leat have no code for this.
             if error.code == "other_history" or (error.code == "invalid" and "another `history`" in str(error)):
@@ -118,21 +111,11 @@ class EventStream:
         # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
         if len(compact(body).encode()) > REQUEST_BYTES_MAX:
             raise DataError(f"Leat saves up to {RECORDS_MAX} events and 1 MiB at once, and these {len(body['events'])} are larger")
-        may_be_stored = False
-
-        def attempt() -> Json:
-            nonlocal may_be_stored
-            try:
-                return self.client.send(Request("POST", self._path, {"basin": self._basin}, body, expects="last"))
-            except RequestError as error:
-                # Leat looks for the id first, and an attempt that is still under way will meet the same match.
-                may_be_stored = error.code != "condition_failed" and (may_be_stored or is_indefinite(error))
-                raise
-
+        append = Append(self.client, Request("POST", self._path, {"basin": self._basin}, body, expects="last"))
         try:
-            answer = self.client.retry(attempt)
+            answer = append.send().body
         except (RequestError, InterfaceError) as error:
-            if may_be_stored:
+            if append.may_be_stored:
                 raise UnknownOutcomeError(f"The append to {self.name!r} may or may not be stored. {error}") from error
             if isinstance(error, RequestError) and error.code == "other_history":
                 raise self._replaced() from error
@@ -170,10 +153,6 @@ class SnapshotStream(EventStream):
 
     def _warn(self, warning: str) -> None:
         pass
-
-
-def fits_url(query: Query) -> bool:
-    return len(quote(compact(query), safe="")) <= URL_QUERY_BYTES_MAX
 
 
 def number_of(position: int | None) -> int:

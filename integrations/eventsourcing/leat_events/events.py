@@ -1,0 +1,150 @@
+"""Events, queries and cursors, and their form in JSON."""
+
+from base64 import b64decode, b64encode
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, NamedTuple, TypedDict
+
+
+class QueryItem(TypedDict, total=False):
+    """Matches an event that has one of the `types` and all `tags`. A missing or empty list does not restrict."""
+
+    types: Sequence[str]
+    tags: Sequence[str]
+    stream: str
+    """In a feed, the stream from which the event comes."""
+
+
+Query = Sequence[QueryItem]
+"""An event must match one of the items. A query without items matches every event."""
+
+
+@dataclass(frozen=True)
+class Event:
+    type: str
+    tags: Sequence[str] = ()
+    """The entities that the event concerns."""
+    data: Any = None
+    """What `json.dumps` accepts, or bytes."""
+    _: KW_ONLY
+    id: str | None = None
+    """Leat recognises a repeated append by the id of its first event, which is random by default."""
+    metadata: Mapping[str, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        check_names(self.tags, "The tags of an event")
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoredEvent(Event):
+    position: int
+    timestamp: int
+    """Milliseconds since 1970."""
+    erased: bool = False
+    """Whether the data and metadata were erased."""
+    stream: str | None = None
+    """In a feed, the stream from which the event comes."""
+
+
+class Cursor(NamedTuple):
+    """How far a read has got. In an empty stream, `position` is `None`."""
+
+    position: int | None
+    history: str | None
+
+
+START = Cursor(None, None)
+
+
+class Batch(NamedTuple):
+    events: list[StoredEvent]
+    cursor: Cursor
+
+
+class Condition(NamedTuple):
+    """No event after the cursor may match. Without a cursor, no event at all may match."""
+
+    fail_if_events_match: Query
+    after: Cursor | None = None
+
+
+@dataclass(frozen=True)
+class Appended:
+    """The positions of the events of an append."""
+
+    first: int
+    last: int
+    is_repeat: bool = field(default=False, compare=False)
+    """Whether Leat had these events already, under the `id` or `command_id` that the caller gave."""
+
+
+def encode_event(event: Event) -> dict[str, Any]:
+    encoded: dict[str, Any] = {"type": event.type, "tags": list(event.tags)}
+    if isinstance(event.data, bytes):
+        encoded["data_base64"] = b64encode(event.data).decode()
+    elif event.data is not None:
+        encoded["data"] = event.data
+    if event.id is not None:
+        encoded["id"] = event.id
+    if event.metadata:
+        encoded["metadata"] = dict(event.metadata)
+    return encoded
+
+
+def decode_event(found: dict[str, Any]) -> StoredEvent:
+    return StoredEvent(
+        found["type"] or "",
+        found["tags"],
+        b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
+        id=found.get("id"),
+        metadata=found.get("metadata", {}),
+        position=found["position"],
+        timestamp=found["timestamp"],
+        erased=found.get("erased", False),
+        stream=found.get("stream"),
+    )
+
+
+def matches(item: QueryItem, event: Event) -> bool:
+    types = item.get("types")
+    has_type = not types or event.type in types
+    return has_type and all(tag in event.tags for tag in item.get("tags", ()))
+
+
+def normal_query(query: Query) -> list[QueryItem]:
+    """A checked copy with at least one item, in which items with the same meaning are equal."""
+    if not isinstance(query, list | tuple):
+        raise TypeError(f'A query must be a list such as [{{"tags": ["a"]}}], but is {query!r}')
+    return [normal_item(item) for item in query] or [{}]
+
+
+def normal_item(item: QueryItem) -> QueryItem:
+    if not isinstance(item, dict) or not item.keys() <= {"types", "tags", "stream"}:
+        raise TypeError(f"An item of a query must be a dict with 'types', 'tags' or 'stream', but is {item!r}")
+    normal: QueryItem = {}
+    if types := check_names(item.get("types", ()), "The types of a query"):
+        normal["types"] = sorted(set(types))
+    if tags := check_names(item.get("tags", ()), "The tags of a query"):
+        normal["tags"] = sorted(set(tags))
+    if "stream" in item:
+        normal["stream"] = item["stream"]
+    return normal
+
+
+def check_names(names: Sequence[str], what: str) -> Sequence[str]:
+    """A single string would count as a list of its characters."""
+    if not isinstance(names, list | tuple) or not all(isinstance(name, str) for name in names):
+        raise TypeError(f"{what} must be a list of strings, but are {names!r}")
+    return names
+
+
+def check_events(events: Sequence[Event], what: str) -> Sequence[Event]:
+    if not isinstance(events, list | tuple) or not all(isinstance(event, Event) for event in events):
+        raise TypeError(f"{what} must be a list of Event, not {events!r:.200}")
+    return events
+
+
+def check_cursor(after: Cursor | None) -> Cursor:
+    if after is not None and not isinstance(after, Cursor):
+        raise TypeError(f"after must be the Cursor of a read, but is {after!r}")
+    return after or START

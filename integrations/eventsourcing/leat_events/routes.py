@@ -1,0 +1,151 @@
+"""The requests for one stream of events, and checks of their answers."""
+
+import json
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from urllib.parse import quote
+from uuid import uuid4
+
+from .errors import LeatError, UnknownOutcomeError
+from .events import (
+    Appended,
+    Cursor,
+    Event,
+    Query,
+    StoredEvent,
+    decode_event,
+    encode_event,
+)
+from .transport import (
+    FOREVER,
+    REQUEST_BYTES_MAX,
+    Append,
+    Json,
+    Request,
+    Transport,
+    compact,
+    read_request,
+)
+
+log = logging.getLogger("leat_events")
+
+
+class Routes:
+    def __init__(self, transport: Transport, basin: str, name: str, *, erased: str, lost: str) -> None:
+        self.transport = transport
+        self.name = name
+        self.erased = erased
+        self.lost = lost
+        self._basin = basin
+        self._path = f"streams/{quote(name, safe='')}"
+        self._has_warned = False
+
+    def set_up(self) -> None:
+        basin = Request("POST", "basins", body={"basin": self._basin, "config": {"default_stream_config": FOREVER}})
+        stream = Request("POST", "streams", {"basin": self._basin}, {"stream": self.name, "config": FOREVER})
+        for request in [basin, stream]:
+            try:
+                self.transport.call(request)
+            except LeatError as error:
+                if error.code != "resource_already_exists":
+                    raise
+
+    def page(self, query: Query, after: Cursor, **options: object) -> Json:
+        """Reads one page. The options are further parameters of the request."""
+        parameters = {"basin": self._basin, "after": after.position, "history": after.history, **options}
+        try:
+            page = self.transport.call(read_request(f"{self._path}/events", parameters, query))
+        except LeatError as error:
+            # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
+            if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
+                fact = f"{self.name!r} was deleted, restored or recovered, or the cursor is from another stream"
+                raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
+            raise
+        # Earlier releases of Leat accept any position.
+        if options.get("before") is None and count_up_to(after.position) > count_up_to(page["head"]):
+            raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")
+        return page
+
+    def pages(self, query: Query, after: Cursor, **options: object) -> Iterator[Json]:
+        """Yields at least one page, and ends at the end of the stream."""
+        while True:
+            page = self.page(query, after, **options)
+            self.check_kept(page, after)
+            yield page
+            if not page["has_more"]:
+                return
+            after = cursor_of(page)
+
+    def check_kept(self, page: Json, after: Cursor) -> None:
+        """Leat accepts a read from the start although events are gone."""
+        oldest = page["oldest"]
+        if oldest > count_up_to(after.position):
+            fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
+            remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
+            raise LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
+
+    def accepted(self, events: Iterable[Json]) -> Iterator[StoredEvent]:
+        """Raises an error at an event without its content, unless the user wants it delivered or skipped."""
+        for found in events:
+            if found.get("lost"):
+                if self.lost == "error":
+                    raise self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
+            elif not found.get("erased") or self.erased == "deliver":
+                yield decode_event(found)
+            elif self.erased == "error":
+                remedy = 'Your state may depend on it. To get its type and tags, pass erased="deliver", and test event.erased'
+                raise self._without_content(found, "erased", remedy)
+
+    def append(self, events: Sequence[Event], condition: Json | None) -> Appended:
+        if not events:
+            raise ValueError("An append needs at least one event")
+        batch = [encode_event(event) for event in events]
+        # Leat recognises a repeat by this id.
+        batch[0].setdefault("id", uuid4().hex)
+        text = compact({"events": batch, "condition": condition})
+        # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
+        if len(text.encode()) > REQUEST_BYTES_MAX:
+            raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
+        # A later repeat must send the same data, also if the caller has changed its objects.
+        body = json.loads(text)
+        append = Append(self.transport, Request("POST", f"{self._path}/events", {"basin": self._basin}, body, expects="last"))
+        # A random id can only be found again by another attempt of this call.
+        has_own_id = events[0].id is not None
+
+        def send() -> Appended:
+            try:
+                receipt, headers = append.send()
+            except LeatError as error:
+                if append.may_be_stored:
+                    raise UnknownOutcomeError(f"The append to {self.name!r} may or may not be stored. {error}", send) from error
+                raise
+            if "warning" in receipt and not self._has_warned:
+                self._has_warned = True
+                log.warning("Leat warns about the stream %r of %s: %s", self.name, self._basin, receipt["warning"])
+            return Appended(receipt["first"], receipt["last"], has_own_id and headers.get("leat-repeat") == "true")
+
+        return send()
+
+    def save_state(self, body: Json) -> None:
+        """Tries once. Without the state, reads only take longer."""
+        try:
+            self.transport.send(Request("PUT", f"{self._path}/state", {"basin": self._basin}, body))
+        except (LeatError, UnicodeEncodeError) as error:
+            log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
+
+    def _without_content(self, found: Json, kind: str, remedy: str) -> LeatError:
+        fact = f"The event at position {found['position']} of {self.name!r} was {kind}"
+        return LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code=f"event_{kind}")
+
+
+def cursor_of(page: Json) -> Cursor:
+    return Cursor(page["head"], page["history"])
+
+
+def condition_of(items: Sequence[object], after: Cursor) -> Json:
+    return {"fail_if_events_match": items, "after": after.position, "history": after.history}
+
+
+def count_up_to(position: int | None) -> int:
+    """The number of positions up to and including this one."""
+    return 0 if position is None else position + 1

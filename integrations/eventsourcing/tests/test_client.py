@@ -1,0 +1,193 @@
+"""Reads and appends of `leat_events`."""
+
+import os
+import select
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+import leat_events
+from leat_events import (
+    Appended,
+    Condition,
+    Cursor,
+    Event,
+    EventStream,
+    UnknownOutcomeError,
+)
+from leat_events.transport import Transport
+from support import URL, ClientCase, call, recorded_requests
+
+A = [{"tags": ["a"]}]
+
+
+def positions(batch):
+    return [event.position for event in batch.events]
+
+
+def attempts(count):
+    """Replaces the timeout by a number of attempts."""
+    return patch.object(Transport, "attempts", lambda _: iter([None] * count))
+
+
+class Client(ClientCase):
+    def test_the_client_works_with_only_the_standard_library(self):
+        folder = self.enterContext(TemporaryDirectory())
+        Path(folder, "leat_events").symlink_to(Path(leat_events.__file__).parent)
+        program = f"""
+import importlib.util, os
+from leat_events import Event, EventStream, capacity
+stream = EventStream({URL!r}, {self.basin!r}, "shop", token=os.environ["LEAT_TOKEN"])
+seats = capacity(3, {{"types": ["booked"]}})
+stream.decide(seats, lambda _: [Event("booked")])
+print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
+"""
+        output = subprocess.check_output([sys.executable, "-S", "-c", program], env={**os.environ, "PYTHONPATH": folder}, cwd=folder)
+        self.assertEqual(output, b"None 2\n")
+
+    def test_events_come_back_as_they_were_appended(self):
+        data = [{"ü": [1, 2.5, None], "data": 1 << 70}, "text", 0, False, b"\xff", None]
+        self.assertEqual(self.stream.append([Event("t", ["a", "b +&"], one, metadata={"by": "me"}) for one in data]), Appended(0, 5))
+        found = [(event.type, event.tags, event.data, event.metadata) for event in self.stream.read([{"tags": ["b +&"]}]).events]
+        self.assertEqual(found, [("t", ["a", "b +&"], one, {"by": "me"}) for one in data])
+
+    def test_a_condition_fails_only_for_a_match_after_its_cursor(self):
+        empty = self.stream.read(A).cursor
+        self.stream.append([Event("t", ["b"])])
+        self.stream.append([Event("t", ["a"])], Condition(A, empty))
+        for condition in [Condition(A, empty), Condition(A)]:
+            self.assertEqual(self.assert_fails("condition_failed", self.stream.append, [Event("t")], condition).position, 1)
+        self.assertEqual(self.stream.append([Event("t")], Condition(A, self.stream.read(A, limit=1, backwards=True).cursor)).first, 2)
+
+    def test_reads_cover_several_pages_in_both_directions(self):
+        self.assertIsNone(self.stream.last(A))
+        for _ in range(2):
+            self.stream.append([Event("t", ["a"])] * 600 + [Event("t", ["b"])])
+        matches = [*range(600), *range(601, 1_201)]
+        for limit in [None, 1, 1_100]:
+            self.assertEqual(positions(self.stream.read(A, limit=limit)), matches[:limit])
+            backwards = self.stream.read(A, limit=limit, backwards=True)
+            self.assertEqual((positions(backwards), backwards.cursor.position), (matches[::-1][:limit], 1_201))
+        after = self.stream.read(A, limit=2).cursor
+        self.assertEqual(positions(self.stream.read(A, after=after, before=5)), [2, 3, 4])
+        self.assertEqual(positions(self.stream.read(A, after=after, before=5, backwards=True)), [4, 3, 2])
+        self.assertEqual([len(batch.events) for batch in self.stream.catch_up(A)], [1_000, 200])
+        self.assertEqual((self.stream.last(A).position, self.stream.last().position), (1_200, 1_201))
+
+    def test_a_long_query_travels_in_the_body(self):
+        query = [{"tags": [f"{n}:{'ü' * 100}"]} for n in range(250)]
+        self.stream.append([Event("t", query[-1]["tags"]), Event("t")], Condition(query))
+        with recorded_requests() as requests:
+            self.assertEqual((positions(self.stream.read(query)), self.stream.last(query).position), ([0], 0))
+        self.assertEqual({request.method for request in requests}, {"POST"})
+
+    def test_a_follower_gets_new_events_until_the_client_is_closed(self):
+        follower = self.new_stream()
+        found = (event.position for batch in follower.follow(A) for event in batch.events)
+        with ThreadPoolExecutor() as pool, follower:
+            for expected in [1, 3]:
+                waiting = pool.submit(next, found)
+                self.stream.append([Event("t", ["b"]), Event("t", ["a"])])
+                self.assertEqual(waiting.result(), expected)
+            rest = pool.submit(list, found)
+        self.assertEqual(rest.result(), [])
+
+    def test_a_cursor_that_does_not_fit_is_refused(self):
+        self.stream.append([Event("t")] * 2)
+        cursor = self.stream.read().cursor
+        self.assert_fails("beyond_end", self.stream.read, after=Cursor(9, None), limit=1)
+        call("DELETE", f"streams/shop?basin={self.basin}")
+        self.stream.set_up()
+        self.stream.append([Event("t")] * 3)
+        self.assert_fails("other_history", self.stream.read, after=cursor)
+        self.assert_fails("other_history", self.stream.append, [Event("t")], Condition(A, cursor))
+
+    def test_a_read_or_model_that_would_miss_expired_events_fails(self):
+        seats = leat_events.capacity(5, A[0])
+        self.stream.append([Event("t", ["a"])] * 2)
+        cursor = self.stream.read().cursor
+        self.assertEqual(self.stream.state(seats), 3)
+        call("PATCH", f"streams/shop?basin={self.basin}", {"retention_policy": {"age": 1}})
+        while call("GET", f"streams/shop/events?basin={self.basin}")["events"]:
+            time.sleep(0.2)
+        for read, argument in [(self.stream.read, A), (self.stream.last, A), (self.stream.state, seats)]:
+            self.assertEqual(self.assert_fails("events_gone", read, argument).oldest, 2)
+        self.assertEqual(self.stream.read(A, after=cursor).events, [])
+
+    def test_an_erased_event_is_an_error_unless_it_is_delivered_or_skipped(self):
+        self.stream.append([Event("t", ["a"], "secret")] * 3)
+        self.erase(2)
+        for read in [self.stream.read, self.stream.last]:
+            self.assertEqual(self.assert_fails("event_erased", read, A).position, 2)
+        delivered = self.new_stream(erased="deliver").last(A)
+        self.assertEqual((delivered.erased, delivered.type, delivered.tags, delivered.data), (True, "t", ["a"], None))
+        skipping = self.new_stream(erased="skip")
+        self.assertEqual((positions(skipping.read(A)), skipping.last(A).position), ([0, 1], 1))
+
+    def test_a_lost_event_is_an_error_unless_it_is_skipped(self):
+        self.stream.append([Event("t", ["a"])])
+        self.post("shop", "records", {"records": [{"headers": [["leat-lost", "true"]]}]})
+        self.assert_fails("event_lost", self.new_stream(erased="skip").read, A)
+        self.assertEqual(positions(self.new_stream(lost="skip").read(A)), [0])
+
+    def test_an_append_is_stored_once_if_requests_and_responses_are_lost(self):
+        faults = [lambda send: send(), lambda _: None, b'{"errorMessage":"timed out"}']
+        for position, fault in enumerate(faults):
+            appended = self.new_stream(self.proxy(fault)).append([Event("t")])
+            self.assertEqual((appended.first, appended.is_repeat), (position, False))
+        self.assertEqual(positions(self.stream.read()), [0, 1, 2])
+
+    def test_a_repeat_of_an_own_id_is_reported(self):
+        self.assertEqual([self.stream.append([Event("t", id="x")]).is_repeat for _ in range(2)], [False, True])
+        self.assert_fails("id_in_use", self.stream.append, [Event("other", id="x")])
+
+    def test_an_unknown_outcome_can_be_repeated(self):
+        data = {"n": 1}
+        with attempts(1), self.assertRaises(UnknownOutcomeError) as raised:
+            self.new_stream(self.proxy(lambda send: send())).append([Event("t", data=data)])
+        data["n"] = 2
+        self.assertEqual(raised.exception.repeat(), Appended(0, 0))
+        self.assertEqual([event.data for event in self.stream.read().events], [{"n": 1}])
+
+    def test_an_append_that_has_reached_no_server_is_not_unknown(self):
+        # A port that is bound without a listener refuses connections.
+        port = self.enterContext(socket.socket())
+        port.bind(("127.0.0.1", 0))
+        with attempts(2):
+            self.assert_fails("no_answer", self.new_stream(f"http://127.0.0.1:{port.getsockname()[1]}").append, [Event("t")])
+
+    def test_a_connection_that_the_server_has_closed_is_not_used(self):
+        stream = self.new_stream(self.proxy())
+        stream.read()
+        with stream._routes.transport.connections.use(None) as idle:
+            for connection in self.proxy_server.connections:
+                connection.request.shutdown(socket.SHUT_WR)
+            select.select([idle.sock], [], [])
+        with attempts(1):
+            self.assertEqual(stream.append([Event("t")]), Appended(0, 0))
+
+    def test_bad_input_is_named_and_stores_nothing(self):
+        for error, text, action in [
+            (ValueError, "without /v1", lambda: self.new_stream(f"{URL}/v1")),
+            (ValueError, "name of a stream", lambda: EventStream(URL, self.basin, "..")),
+            (ValueError, "erased must be", lambda: self.new_stream(erased="yes")),
+            (ValueError, "timeout must be", lambda: self.new_stream(timeout=0)),
+            (ValueError, "limit must be", lambda: self.stream.read(limit=0)),
+            (TypeError, "tags of an event", lambda: Event("t", "a")),
+            (TypeError, "tags of a query", lambda: self.stream.read([{"tags": "a"}])),
+            (TypeError, "item of a query", lambda: self.stream.read([{"tag": ["a"]}])),
+            (TypeError, "query must be a list", lambda: self.stream.follow({"tags": ["a"]})),
+            (TypeError, "Cursor of a read", lambda: self.stream.read(after=3)),
+            (TypeError, "list of Event", lambda: self.stream.append(Event("t"))),
+            (TypeError, "must be a Condition", lambda: self.stream.append([Event("t")], A)),
+            (ValueError, "at least one event", lambda: self.stream.append([])),
+            (ValueError, "not JSON compliant", lambda: self.stream.append([Event("t", data=float("nan"))])),
+            (leat_events.LeatError, "1 MiB", lambda: self.stream.append([Event("t", data="x" * (3 << 20))])),
+        ]:
+            self.assertRaisesRegex(error, text, action)
+        self.assertEqual(self.stream.read().events, [])
