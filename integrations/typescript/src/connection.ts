@@ -8,8 +8,10 @@ export type Request = {
   /** The part after `/v1/`. */
   path: string;
   parameters?: Record<string, string | number | null | undefined>;
-  /** JSON to post. */
+  /** JSON to send. */
   body?: string;
+  /** By default, a request with a body is a POST, and any other a GET. */
+  method?: "PUT";
   /** A field without which an answer is not from Leat. */
   expects?: string;
   /** Time for which Leat may hold the request. */
@@ -20,6 +22,10 @@ export type Request = {
 type Answer<Body> = { body: Body; headers: Headers };
 
 const TIMEOUT_MS_MAX = 2 ** 31;
+/** Longest time for which a caller waits for a request that it does not need. */
+const OPTIONAL_REQUEST_MS_MAX = 5_000;
+/** The codes with which Node reports that it has no connection. */
+const CONNECT_CODES = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
 export class Connection {
   readonly #url: string;
@@ -43,21 +49,29 @@ export class Connection {
 
   /** Sends a request, and repeats it while it fails with a temporary error. `onFailure` sees each failed attempt. */
   call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
-    const attempt = () =>
-      this.#send<Body>(request).catch((error: unknown) => {
+    const attempt = async () => {
+      request.signal?.throwIfAborted();
+      return this.#send<Body>(request).catch((error: unknown) => {
         onFailure?.(error);
         throw error;
       });
-    return this.retry(attempt, isTemporary);
+    };
+    return this.retry(attempt, isTemporary, request.signal);
   }
 
-  /** Repeats an operation after growing pauses. The time limit begins with its first failure. */
-  retry<Result>(operation: () => Promise<Result>, mayRepeat: (error: unknown) => boolean): Promise<Result> {
-    return retry(operation, { timeoutMs: this.#timeoutMs, mayRepeat });
+  /** Sends a request once, and ignores its outcome. */
+  async sendOptional(request: Request): Promise<void> {
+    const limitMs = Math.min(attemptMs(this.#timeoutMs, 0), OPTIONAL_REQUEST_MS_MAX);
+    await this.#exchange(request, limitMs).catch(() => undefined);
+  }
+
+  /** Repeats an operation after growing pauses. The time limit begins with its first failure. The operation must obey the signal. */
+  retry<Result>(operation: () => Promise<Result>, mayRepeat: (error: unknown) => boolean, signal?: AbortSignal): Promise<Result> {
+    return retry(operation, { timeoutMs: this.#timeoutMs, mayRepeat: (error) => !isAbort(error, signal) && mayRepeat(error), wake: signal });
   }
 
   async #send<Body>(request: Request): Promise<Answer<Body>> {
-    const [{ ok, status, headers }, text] = await this.#exchange(request);
+    const [{ ok, status, headers }, text] = await this.#exchange(request, attemptMs(this.#timeoutMs, request.waitMs ?? 0));
     const answer = parseObject(text);
     if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
@@ -66,16 +80,17 @@ export class Connection {
     throw new LeatError(code, `Leat at ${this.#url} has answered ${status}: ${message}`, { status, position, oldest });
   }
 
-  async #exchange({ path, parameters = {}, body, waitMs = 0, signal }: Request): Promise<[Response, string]> {
+  async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<[Response, string]> {
     signal?.throwIfAborted();
     const query = Object.entries(parameters).flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
     const url = `${this.#url}/v1/${path}${query.length > 0 ? "?" : ""}${query.join("&")}`;
     const attempt = new AbortController();
     const abort = () => attempt.abort(new Error("the time is over"));
-    const timer = setTimeout(abort, attemptMs(this.#timeoutMs, waitMs));
+    const timer = setTimeout(abort, limitMs);
     signal?.addEventListener("abort", abort);
     try {
-      const response = await this.#fetch(url, { method: body ? "POST" : "GET", headers: this.#headers, body, signal: attempt.signal });
+      const init = { method: method ?? (body ? "POST" : "GET"), headers: this.#headers, body, signal: attempt.signal };
+      const response = await this.#fetch(url, init);
       return [response, await response.text()];
     } catch (cause) {
       signal?.throwIfAborted();
@@ -90,10 +105,26 @@ export class Connection {
 
 /** Whether a request that failed with this error may have an effect. */
 export function isIndefinite(error: unknown): boolean {
-  return !(error instanceof LeatError) || isIndefiniteFailure(error);
+  if (!(error instanceof LeatError)) return true;
+  return isIndefiniteFailure(error) && !hasNotConnected(error.cause);
 }
 
-function isTemporary(error: unknown): boolean {
+/** Whether the error is the reason of the signal, which can be any value, also the `LeatError` of another call. */
+export function isAbort(error: unknown, signal: AbortSignal | undefined): boolean {
+  return signal?.aborted === true && error === signal.reason;
+}
+
+/** Whether `fetch` has failed before it had a connection. Browsers do not tell. */
+function hasNotConnected(failure: unknown): boolean {
+  type Details = { code?: string; syscall?: string; errors?: unknown; cause?: Details };
+  const outer = (failure ?? {}) as Details;
+  const reason = outer.cause ?? outer;
+  // A name with several addresses has an error for each.
+  const attempts: (Details | undefined)[] = Array.isArray(reason.errors) ? reason.errors : [reason];
+  return attempts.length > 0 && attempts.every((attempt) => attempt?.syscall === "connect" || CONNECT_CODES.includes(attempt?.code ?? ""));
+}
+
+export function isTemporary(error: unknown): boolean {
   return error instanceof LeatError && isTemporaryFailure(error);
 }
 

@@ -35,7 +35,7 @@ export class UnknownOutcomeError extends Error {
     this.#repeat = repeat;
   }
 
-  /** Sends the same append again. Its events are stored at most once. */
+  /** Sends the same append again. Its events are stored at most once. The signal of the first call does not apply. */
   repeat(): Promise<Appended> {
     return this.#repeat();
   }
@@ -43,4 +43,13 @@ export class UnknownOutcomeError extends Error {
 
 export function hasCode(error: unknown, code: string): boolean {
   return error instanceof LeatError && error.code === code;
+}
+
+/** Whether Leat has refused a request because it does not know this field or parameter, as its releases up to 0.1.3 do. */
+export function isUnknownField(error: unknown, name: string): boolean {
+  return error instanceof LeatError && error.status === 400 && error.message.includes(`\`${name}\``);
+}
+
+export function checkArray(value: unknown, what: string): void {
+  if (!Array.isArray(value)) throw new TypeError(`${what} must be an array.`);
 }

@@ -1,6 +1,7 @@
 // Recognises repeated commands, and reports repeats.
 
-import type { AnyEvent, Appended, NewEvent, StoredEvent } from "./types.js";
+import { LeatError } from "./errors.js";
+import type { AnyEvent, Appended, NewEvent, QueryItem, StoredEvent } from "./types.js";
 
 type Stored = StoredEvent & { erased?: true };
 
@@ -9,8 +10,58 @@ export function appended(first: number, last: number, outcome: "new" | "repeat")
   return Object.defineProperty({ first, last }, "isRepeat", { value: outcome === "repeat" });
 }
 
+/** A command that has stored events under an id. */
+export type EarlierCommand = {
+  /** The position of its first event. */
+  first: number;
+  /** Returns its positions if the decision has the same events, and fails with `id_in_use` otherwise. */
+  confirm(decided: Promise<readonly NewEvent[]>): Promise<Appended>;
+};
+
+/** The id of a command, which its events have as a tag. Leat looks for the id of an event only after the cursor, and a later call has a later cursor. */
+export class CommandId {
+  /** Matches the events of the command. */
+  readonly item: QueryItem;
+  readonly #id: string;
+  readonly #tag: string;
+  readonly #streamName: string;
+
+  constructor(id: string, streamName: string) {
+    if (typeof id !== "string" || id === "") throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
+    this.#id = id;
+    this.#tag = `command:${id}`;
+    this.#streamName = streamName;
+    this.item = { tags: [this.#tag] };
+  }
+
+  tagged<E extends AnyEvent>(events: readonly NewEvent<E>[]): NewEvent<E>[] {
+    return events.map((event) => ({ ...event, tags: [this.#tag].concat(event.tags ?? []) }));
+  }
+
+  /** The command that has used the id, if it is among these events. */
+  findIn(events: readonly Stored[]): EarlierCommand | undefined {
+    const stored = eventsOfCommand(events, this.#tag);
+    const first = stored[0]?.position;
+    if (first === undefined) return undefined;
+    const confirm = async (decision: Promise<readonly NewEvent[]>) => {
+      const decided = await decision.catch((cause: unknown) => {
+        throw this.#inUse(first, { cause });
+      });
+      if (!areSameEvents(decided, stored)) throw this.#inUse(first);
+      return appended(first, first + stored.length - 1, "repeat");
+    };
+    return { first, confirm };
+  }
+
+  #inUse(position: number, details: { cause?: unknown } = {}): LeatError {
+    const fact = `The commandId ${JSON.stringify(this.#id)} has stored events at position ${position} of ${this.#streamName}, and this call does not decide the same.`;
+    const remedy = "Another command needs another id. If this is a repeat, keep the time and random values out of the tags and data of its events.";
+    return new LeatError("id_in_use", `${fact} ${remedy}`, { ...details, position });
+  }
+}
+
 /** The events of the first append with this tag. A later one can have the tag too, if it has copied the tags of an event. */
-export function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
+function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
   const tagged = events.filter(({ tags }) => tags.includes(tag));
   const [first] = tagged;
   if (!first) return [];
@@ -18,7 +69,7 @@ export function eventsOfCommand(events: readonly Stored[], tag: string): Stored[
 }
 
 /** Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no data to compare. */
-export function areSameEvents(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
+function areSameEvents(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
   return decided.length === stored.length && decided.every((event, index) => isSameEvent(event, stored[index]!));
 }
 

@@ -15,6 +15,8 @@ export type RetryOptions = {
   waitMs?: number;
   mayRepeat: (error: unknown) => boolean;
   stop?: AbortSignal;
+  /** Ends a pause early. Unlike `stop`, it leaves the choice of the error to the operation. */
+  wake?: AbortSignal;
 };
 
 /** Whether the same request may succeed later. */
@@ -35,7 +37,7 @@ export function attemptMs(timeoutMs: number, waitMs: number): number {
 
 /** Repeats a failing operation after growing pauses. */
 export async function retry<Result>(operation: () => Promise<Result>, options: RetryOptions): Promise<Result> {
-  const { timeoutMs, waitMs = Infinity, mayRepeat, stop } = options;
+  const { timeoutMs, waitMs = Infinity, mayRepeat, stop, wake } = options;
   const waitEnd = performance.now() + waitMs;
   let deadline: number | undefined;
   for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
@@ -47,6 +49,18 @@ export async function retry<Result>(operation: () => Promise<Result>, options: R
       deadline ??= Math.min(now, waitEnd) + timeoutMs;
       if (!mayRepeat(error) || now > deadline) throw error;
     }
-    await new Promise((resolve) => setTimeout(resolve, pauseMs * (0.5 + Math.random())));
+    await pause(pauseMs * (0.5 + Math.random()), wake);
   }
+}
+
+function pause(durationMs: number, wake: AbortSignal | undefined): Promise<void> {
+  return new Promise((resolve) => {
+    const end = () => {
+      clearTimeout(timer);
+      wake?.removeEventListener("abort", end);
+      resolve();
+    };
+    const timer = setTimeout(end, wake?.aborted ? 0 : durationMs);
+    wake?.addEventListener("abort", end);
+  });
 }

@@ -1,32 +1,34 @@
 // One stream of events: reads, appends, and commands that do both.
 
-import { Connection, isIndefinite } from "./connection.js";
-import type { Request } from "./connection.js";
-import { hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
-import { appended, areSameEvents, eventsOfCommand } from "./repeats.js";
-import type { AnyEvent, Appended, Batch, Condition, Cursor, DecideOptions, NewEvent, Options, Query, ReadEvent, ReadOptions, StoredEvent } from "./types.js";
+import { Command } from "./command.js";
+import { Connection, isAbort, isIndefinite } from "./connection.js";
+import { checkArray, hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
+import { Folds } from "./folds.js";
+import { checkModel, isModel } from "./models.js";
+import { checkCursor, Reader, START } from "./reader.js";
+import type { Found, FoundBatch, Page } from "./reader.js";
+import { appended, CommandId } from "./repeats.js";
+import { Turns } from "./turns.js";
+import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
+import type { Model, Models, NewEvent, Options, Query, ReadEvent, ReadOptions } from "./types.js";
 
 const FOREVER = { retention_policy: { infinite: {} } };
-const START: Cursor = { position: null, history: null };
 /** Gateways end a request after about 30 seconds. */
 const WAIT_SECS = 20;
 const REQUEST_BYTES_MAX = 2 << 20;
-/** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
-const URL_QUERY_BYTES_MAX = 6_000;
 /** The retention of a stream for which nobody has chosen one. */
 const BUILT_IN_RETENTION_SECS = 604_800;
 
-type Found<E extends AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true };
-type Page<E extends AnyEvent> = { events: Found<E>[]; head: number | null; has_more: boolean; oldest: number; history: string | null; warning?: string };
-/** A batch with its erased and lost events. */
-type FoundBatch<E extends AnyEvent> = { events: Found<E>[]; cursor: Cursor };
 type Receipt = { first: number; last: number; warning?: string };
 
-/** A client of one stream, whose events have the type `E`. It has nothing to close. */
+/** A client of one stream, whose events have the type `E`. It keeps the states of models, and has nothing to close. */
 export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> {
   readonly #connection: Connection;
   readonly #options: Options<"deliver">;
   readonly #path: string;
+  readonly #reader: Reader<E>;
+  readonly #folds: Folds;
+  readonly #turns = new Turns();
   #hasWarned = false;
 
   constructor(options: Options<OnErased>) {
@@ -40,6 +42,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#connection = new Connection(options);
     this.#options = { ...options };
     this.#path = `streams/${encodeURIComponent(stream)}`;
+    this.#reader = new Reader(this.#connection, this.#options, this.#path);
+    this.#folds = new Folds(this.#connection, this.#reader, this.#options, this.#path);
   }
 
   /** Creates the basin and the stream with infinite retention, as far as they are missing. Warns if the stream will delete events. */
@@ -59,8 +63,28 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /** Returns all events that match, and the cursor for a condition or for the next read. */
   async read(query: Query<E["type"]> = [], options: ReadOptions = {}): Promise<Batch<E, OnErased>> {
-    const { events, cursor } = await this.#readAll(query, options);
+    const { events, cursor } = await this.#reader.all(query, options);
     return { events: this.#accepted(events), cursor };
+  }
+
+  /** Returns the newest `limit` events that match, the newest first, and the cursor for a condition. */
+  async readBackwards(query: Query<E["type"]> = [], options: BackwardsOptions = {}): Promise<Batch<E, OnErased>> {
+    const { events, cursor } = await this.#reader.backwards(query, options);
+    return { events: events as ReadEvent<E, OnErased>[], cursor };
+  }
+
+  /** Returns the newest event that matches, if there is one, and the cursor for a condition. */
+  async last(query: Query<E["type"]> = [], options: ReadOptions = {}): Promise<{ event: ReadEvent<E, OnErased> | undefined; cursor: Cursor }> {
+    const { events, cursor } = await this.readBackwards(query, { ...options, limit: 1 });
+    return { event: events[0], cursor };
+  }
+
+  /** Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has saved. */
+  async state<State>(model: Model<State, E, OnErased>, { signal }: { signal?: AbortSignal } = {}): Promise<State> {
+    const checked = checkModel(model);
+    const folded = await this.#folds.read(checked, { signal });
+    await this.#folds.keep(folded, signal);
+    return folded.state() as State;
   }
 
   /** Yields the events that match in batches of up to 1,000, and ends at the end of the stream. */
@@ -77,13 +101,17 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     }
   }
 
-  /** Stores all events or none, and at most once, however often the request has to be sent. */
-  async append(events: readonly NewEvent<E>[], condition?: Condition<E["type"]>): Promise<Appended> {
+  /**
+   * Stores all events or none, and at most once, however often the request has to be sent.
+   *
+   * If the signal aborts after a request was sent, the call fails with an `UnknownOutcomeError`.
+   */
+  async append(events: readonly NewEvent<E>[], options?: AppendOptions<E["type"]>): Promise<Appended> {
     checkArray(events, "events");
-    if (condition !== undefined) checkArray(condition.failIfEventsMatch, "failIfEventsMatch");
+    const condition = conditionOf(options);
     const { position, history } = checkCursor(condition?.after);
     // Leat recognises a repeat by the id of its first event.
-    const id = events[0]?.id ?? crypto.randomUUID();
+    const id = events[0]?.id ?? randomUuid();
     const body = JSON.stringify({
       events: events.map((event, index) => (index === 0 ? { ...event, id } : event)),
       condition: condition && { fail_if_events_match: condition.failIfEventsMatch, after: position, history },
@@ -91,24 +119,40 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
     if (new Blob([body]).size > REQUEST_BYTES_MAX) throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
     let mayBeStored = false;
-    const note = (error: unknown) => {
+    const note = (error: unknown, signal: AbortSignal | undefined) => {
       // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
       const isSettled = hasCode(error, "condition_failed") || hasCode(error, "id_in_use");
-      mayBeStored = !isSettled && (mayBeStored || isIndefinite(error));
+      mayBeStored = isAbort(error, signal) || (!isSettled && (mayBeStored || isIndefinite(error)));
     };
     const request = { path: `${this.#path}/events`, parameters: { basin: this.#options.basin }, body, expects: "last" };
     // A random id can only be found again by another attempt of this call.
     const hasOwnId = id === events[0]?.id;
-    const send = async (): Promise<Appended> => {
-      const { body: receipt, headers } = await this.#connection.call<Receipt>(request, note).catch((error: unknown) => {
-        throw mayBeStored ? new UnknownOutcomeError(error, send) : error;
+    const send = async (signal?: AbortSignal): Promise<Appended> => {
+      const answer = this.#connection.call<Receipt>({ ...request, signal }, (error) => note(error, signal));
+      const { body: receipt, headers } = await answer.catch((error: unknown) => {
+        throw mayBeStored ? new UnknownOutcomeError(error, () => send()) : error;
       });
       if (receipt.warning) this.#warnOnce(`Leat warns about the stream ${this.#name}: ${receipt.warning}`);
       return appended(receipt.first, receipt.last, hasOwnId && headers.get("leat-repeat") === "true" ? "repeat" : "new");
     };
-    return send();
+    return send(options?.signal);
   }
 
+  /**
+   * Appends the events that `decision` returns for the state of a model, unless a conflicting event has come meanwhile.
+   *
+   * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are no new events.
+   *
+   * If the `commandId` was used before, `decision` gets the state from before that command. It must then return the same types,
+   * tags and data, or the call fails with `id_in_use`.
+   */
+  decide<State>(model: Model<State, E, OnErased>, decision: Decision<State, E>, options?: DecideOptions): Promise<Appended | undefined>;
+  /** Decides on several models at once, and appends on one condition. `decision` gets each state under the key of its model. */
+  decide<States extends Record<string, unknown>>(
+    models: Models<States, E, OnErased>,
+    decision: Decision<States, E>,
+    options?: DecideOptions,
+  ): Promise<Appended | undefined>;
   /**
    * Reads the events that match, and appends those that `decision` returns, unless another match has come meanwhile.
    *
@@ -117,42 +161,48 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * If the `commandId` was used before, `decision` gets the events from before that command. It must then return the same types,
    * tags and data, or the call fails with `id_in_use`.
    */
-  async decide(
-    query: Query<E["type"]>,
-    decision: (events: ReadEvent<E, OnErased>[]) => readonly NewEvent<E>[] | Promise<readonly NewEvent<E>[]>,
-    { commandId }: DecideOptions = {},
-  ): Promise<Appended | undefined> {
-    if (commandId !== undefined && (typeof commandId !== "string" || commandId === "")) {
-      throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(commandId)}.`);
-    }
-    // An id would not do: Leat looks for it only after the cursor, and a later call has a later cursor.
-    const tag = commandId && `command:${commandId}`;
-    const boundary = tag && query.length > 0 ? [...query, { tags: [tag] }] : query;
-    const decideOn = async (events: ReadEvent<E, OnErased>[]) => {
-      // A decision that changes its argument must not change that of the next attempt.
-      const decided = await decision(structuredClone(events));
+  decide(query: Query<E["type"]>, decision: Decision<ReadEvent<E, OnErased>[], E>, options?: DecideOptions): Promise<Appended | undefined>;
+  async decide(subject: unknown, decision: Decision<never, E>, { commandId, signal }: DecideOptions = {}): Promise<Appended | undefined> {
+    const id = commandId === undefined ? undefined : new CommandId(commandId, this.#name);
+    const decideOn = async (input: unknown) => {
+      const decided = await decision(input as never);
       checkArray(decided, "The result of a decision");
-      return tag ? decided.map((event) => ({ ...event, tags: [tag].concat(event.tags ?? []) })) : decided;
+      return id ? id.tagged(decided) : decided;
     };
+    if (Array.isArray(subject)) return this.#decideOnEvents(subject, decideOn, id, signal);
+    const append = (events: readonly NewEvent[], options: AppendOptions) => this.append(events as NewEvent<E>[], options);
+    const client = { connection: this.#connection, reader: this.#reader, folds: this.#folds, turns: this.#turns, append };
+    return new Command(client, { subject, decideOn, id, signal }).run();
+  }
+
+  async #decideOnEvents(
+    query: Query,
+    decision: (events: ReadEvent<E, OnErased>[]) => Promise<readonly NewEvent<E>[]>,
+    id: CommandId | undefined,
+    signal: AbortSignal | undefined,
+  ): Promise<Appended | undefined> {
+    if (query.some(isModel)) throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
+    const boundary = id && query.length > 0 ? [...query, id.item] : query;
+    // A decision that changes its argument must not change that of the next attempt.
+    const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events));
     let known: FoundBatch<E> = { events: [], cursor: START };
     const attempt = async () => {
-      const { events, cursor } = await this.#readAll(boundary, { after: known.cursor });
+      const { events, cursor } = await this.#reader.all(boundary, { after: known.cursor, signal });
       known = { events: known.events.concat(events), cursor };
-      const earlier = tag ? eventsOfCommand(events, tag) : [];
-      const first = earlier[0]?.position;
-      if (first === undefined) {
-        const decided = await decideOn(this.#accepted(known.events));
-        return decided.length > 0 ? this.append(decided, { failIfEventsMatch: boundary, after: cursor }) : undefined;
+      const earlier = id?.findIn(events);
+      if (earlier) {
+        // The condition of the earlier command has ensured that it has seen exactly these events.
+        const before = this.#accepted(known.events.filter(({ position }) => position < earlier.first));
+        return earlier.confirm(decideOn(before));
       }
-      // The condition of the earlier command has ensured that it has seen exactly these events.
-      const before = this.#accepted(known.events.filter(({ position }) => position < first));
-      const decided = await decideOn(before).catch((cause: unknown) => {
-        throw this.#idInUse(commandId, first, { cause });
-      });
-      if (!areSameEvents(decided, earlier)) throw this.#idInUse(commandId, first);
-      return appended(first, first + earlier.length - 1, "repeat");
+      const decided = await decideOn(this.#accepted(known.events));
+      return decided.length > 0 ? this.append(decided, { failIfEventsMatch: boundary, after: cursor, signal }) : undefined;
     };
-    return this.#connection.retry(attempt, (error) => hasCode(error, "condition_failed"));
+    return this.#connection.retry(attempt, (error) => hasCode(error, "condition_failed"), signal);
+  }
+
+  #accepted(events: Found<E>[]): ReadEvent<E, OnErased>[] {
+    return this.#reader.accepted(events) as ReadEvent<E, OnErased>[];
   }
 
   get #name(): string {
@@ -175,113 +225,30 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#hasWarned = true;
   }
 
-  async #readAll(query: Query, options: ReadOptions): Promise<FoundBatch<E>> {
-    const all: FoundBatch<E> = { events: [], cursor: START };
-    for await (const { events, cursor } of this.#pages(query, options, undefined)) {
-      all.events.push(...events);
-      all.cursor = cursor;
-    }
-    return all;
-  }
-
   /** Yields only pages that advance. */
   async *#batches(query: Query, options: ReadOptions, waitSecs: number | undefined): AsyncGenerator<Batch<E, OnErased>, void> {
     let position = options.after?.position ?? null;
-    for await (const { events, cursor } of this.#pages(query, options, waitSecs)) {
+    for await (const { events, cursor } of this.#reader.pages(query, options, { waitSecs })) {
       if (cursor.position === position) continue;
       position = cursor.position;
       yield { events: this.#accepted(events), cursor };
     }
   }
-
-  /** Yields at least one page. With `waitSecs`, it does not end. */
-  async *#pages(query: Query, { after, signal }: ReadOptions, waitSecs: number | undefined): AsyncGenerator<FoundBatch<E>, void> {
-    let cursor = checkCursor(after);
-    // The first request does not wait, so that a wrong cursor is noticed at once.
-    for (let wait: number | undefined; ; wait = waitSecs) {
-      const request = { ...this.#readRequest(query, cursor, wait), signal };
-      const { body: page } = await this.#connection.call<Page<E>>(request).catch((error: unknown) => {
-        throw this.#explain(error, cursor);
-      });
-      this.#checkContinues(page, cursor);
-      cursor = { position: page.head, history: page.history };
-      yield { events: page.events, cursor: { ...cursor } };
-      if (!page.has_more && !waitSecs) return;
-    }
-  }
-
-  /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
-  #readRequest(query: Query, { position, history }: Cursor, wait: number | undefined): Request {
-    const parameters = { basin: this.#options.basin, after: position, history, wait };
-    const request = { expects: "events", waitMs: 1_000 * (wait ?? 0) };
-    const json = JSON.stringify(query);
-    if (encodeURIComponent(json).length <= URL_QUERY_BYTES_MAX) {
-      return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
-    }
-    return { ...request, path: `${this.#path}/events/query`, parameters, body: JSON.stringify({ query }) };
-  }
-
-  /** Gives a read that Leat has refused the error that `#checkContinues` has for the same cause. */
-  #explain(error: unknown, cursor: Cursor): unknown {
-    if (!(error instanceof LeatError)) return error;
-    // A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
-    const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
-    if (isOtherHistory || error.code === "other_history") return this.#otherHistory();
-    if (error.code === "beyond_end") return this.#beyondEnd(cursor);
-    if (error.code === "events_gone" && error.oldest !== undefined) return this.#eventsGone(error.oldest, cursor.history);
-    return error;
-  }
-
-  /** Leat accepts a read from the start although events are gone, and its earlier releases accept any position. */
-  #checkContinues({ head, oldest, history }: Page<E>, cursor: Cursor): void {
-    const position = cursor.position ?? -1;
-    if (position > (head ?? -1)) throw this.#beyondEnd(cursor);
-    if (oldest > position + 1) throw this.#eventsGone(oldest, history);
-  }
-
-  #otherHistory(): LeatError {
-    return new LeatError("other_history", `${this.#name} was deleted, restored or recovered, or the cursor is from another stream. Read from the start.`);
-  }
-
-  #beyondEnd({ position }: Cursor): LeatError {
-    return new LeatError("beyond_end", `Position ${position} is beyond the end of ${this.#name}.`);
-  }
-
-  #eventsGone(oldest: number, history: string | null): LeatError {
-    const remedy = `To go on without them, read after ${JSON.stringify({ position: oldest - 1, history })}.`;
-    return new LeatError("events_gone", `The first ${oldest} events of ${this.#name} have expired or were trimmed. ${remedy}`, { oldest });
-  }
-
-  #idInUse(commandId: string | undefined, position: number, details: { cause?: unknown } = {}): LeatError {
-    const fact = `The commandId ${JSON.stringify(commandId)} has stored events at position ${position} of ${this.#name}, and this call does not decide the same.`;
-    const remedy = "Another command needs another id. If this is a repeat, keep the time and random values out of the tags and data of its events.";
-    return new LeatError("id_in_use", `${fact} ${remedy}`, { ...details, position });
-  }
-
-  #accepted(events: Found<E>[]): ReadEvent<E, OnErased>[] {
-    return events.filter((event) => this.#accepts(event)) as ReadEvent<E, OnErased>[];
-  }
-
-  /** Throws for an event without its content, unless the user wants it delivered or skipped. */
-  #accepts({ erased, lost, position }: Found<E>): boolean {
-    if (!erased && !lost) return true;
-    const kind = lost ? "lost" : "erased";
-    if (this.#options[kind] === "deliver") return true;
-    if (this.#options[kind] === "skip") return false;
-    const remedy = lost
-      ? 'To go on without lost events, set the option lost: "skip".'
-      : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
-    throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, { position });
-  }
 }
 
-function checkArray(value: unknown, what: string): void {
-  if (!Array.isArray(value)) throw new TypeError(`${what} must be an array.`);
+/** The condition among the options of an append. Only a signal may stand alone, so that a misspelt condition is noticed. */
+function conditionOf(options: AppendOptions | undefined): Condition | undefined {
+  if (options === undefined || Object.keys(options).join() === "signal") return undefined;
+  checkArray(options.failIfEventsMatch, "failIfEventsMatch");
+  return options as Condition;
 }
 
-/** Anything else would silently count as the start. */
-function checkCursor(after: Cursor | undefined): Cursor {
-  const { position, history } = after ?? START;
-  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string")) return { position, history };
-  throw new TypeError(`after must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`);
+/** Browsers have `crypto.randomUUID` only on secure pages, so this function makes the same kind of id. */
+function randomUuid(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  // These bits are the version and the variant.
+  bytes[6] = 0x40 | (bytes[6]! & 0x0f);
+  bytes[8] = 0x80 | (bytes[8]! & 0x3f);
+  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 }

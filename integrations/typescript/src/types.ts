@@ -1,4 +1,4 @@
-// Events, queries and options.
+// Events, queries, models and options.
 
 /** The events of a stream are a union of such types, for example `{ type: "opened"; data: { cents: number } }`. */
 export type AnyEvent = { type: string; data?: unknown; data_base64?: string };
@@ -29,7 +29,42 @@ export type ReadEvent<E extends AnyEvent = AnyEvent, OnErased extends "deliver" 
   : (StoredEvent<E> & { erased?: undefined }) | ErasedEvent<E>;
 
 /** An event matches if it has one of the `types` and all `tags` of any item. An empty list does not restrict. */
-export type Query<Type extends string = string> = readonly { types?: readonly Type[]; tags?: readonly string[] }[];
+export type Query<Type extends string = string> = readonly QueryItem<Type>[];
+
+export type QueryItem<Type extends string = string> = { types?: readonly Type[]; tags?: readonly string[] };
+
+/** Folds the events of the type `E` that match a query into a `State`. */
+export type Model<State, E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Fold<State, E["type"], ReadEvent<E, OnErased>>;
+
+/** A model whose queries name the types `Type`, and which applies events of the type `Event`. */
+export type Fold<State, Type extends string, Event> = {
+  /** Stands for `initial`, `apply` and `codec`. **Change it when you change them,** or states that the former code has saved are used. */
+  name: string;
+  query: Query<Type>;
+  initial: State;
+  /** Returns the state after the event. It may change its argument, and must depend on nothing else. */
+  apply: (state: State, event: Event) => State;
+  /** Only events that match this query fail a decision. A withdrawal need not fail because of a deposit. Default: `query`. */
+  conflictsWith?: Query<Type>;
+  /**
+   * Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take units then do not
+   * fail each other as long as there are enough.
+   *
+   * `uses` must be an item of the query, and the only one that matches these events. A decision may only ask whether enough is left,
+   * and its events must not contain anything that was derived from the count.
+   */
+  counts?: { uses: QueryItem<Type>; left: (state: State) => number };
+  /** Converts a state that is not plain JSON, such as a `Map`. A saved state for which `decode` throws is ignored. */
+  codec?: { encode(state: State): unknown; decode(json: unknown): State };
+};
+
+/** A model for each field of `States`. */
+export type Models<States, E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
+  [Key in keyof States]: Model<States[Key], E, OnErased>;
+};
+
+/** Returns the events of a command. To refuse the command, it throws or returns none. */
+export type Decision<Input, E extends AnyEvent = AnyEvent> = (input: Input) => readonly NewEvent<E>[] | Promise<readonly NewEvent<E>[]>;
 
 /** How far a read has got. It can be stored as JSON. In an empty stream, `position` is `null`. */
 export type Cursor = { position: number | null; history: string | null };
@@ -38,6 +73,11 @@ export type Batch<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = ne
 
 /** No event after the cursor may match. Without a cursor, no event at all may match. */
 export type Condition<Type extends string = string> = { failIfEventsMatch: Query<Type>; after?: Cursor };
+
+/** A condition, a signal, or both. */
+export type AppendOptions<Type extends string = string> =
+  | (Condition<Type> & { signal?: AbortSignal })
+  | { signal: AbortSignal | undefined; failIfEventsMatch?: never; after?: never };
 
 /** The positions of the events of an append. */
 export type Appended = {
@@ -49,9 +89,18 @@ export type Appended = {
 
 export type ReadOptions = { after?: Cursor; signal?: AbortSignal };
 
+export type BackwardsOptions = ReadOptions & {
+  /** The largest number of events to return. Default: all. */
+  limit?: number;
+  /** Only events below this position are read. To continue a read, pass the position of its last event. */
+  before?: number;
+};
+
 export type DecideOptions = {
   /** Of all commands with this id, only one appends. Its events get the tag `command:{commandId}`. A repeat must decide the same events. */
   commandId?: string;
+  /** If it aborts after the append was sent, the call fails with an `UnknownOutcomeError`. */
+  signal?: AbortSignal;
 };
 
 export type Options<OnErased extends "deliver" = never> = {
@@ -67,6 +116,6 @@ export type Options<OnErased extends "deliver" = never> = {
   erased?: "error" | "skip" | OnErased;
   /** Whether a read throws at the placeholder of a repair, or skips it. Default: `error`. */
   lost?: "error" | "skip";
-  /** Replaces the global `fetch`, for example to sign requests. */
+  /** Replaces the global `fetch`, for example to sign requests. It must not repeat them, or the client misses that an outcome is unknown. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 };

@@ -3,41 +3,14 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { createServer } from "node:net";
+import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { EventStream, UnknownOutcomeError } from "leat-events";
-import type { Batch, LeatError, NewEvent, Options } from "leat-events";
-
-type Added = { type: "added"; data: number };
-/** Decides what becomes of a request. */
-type Fault = (forward: () => Promise<Response>, signal: AbortSignal) => Promise<Response>;
-
-const url = process.env.LEAT_URL ?? assert.fail("Run integrations/test.");
-const accessToken = process.env.LEAT_TOKEN;
-const TAG = "größe:1 +&%";
-const MINE = [{ tags: [TAG] }];
-
-const added = (...numbers: number[]) => numbers.map((data) => ({ type: "added" as const, tags: [TAG], data }));
-const range = (length: number) => Array.from({ length }, (_, n) => n);
-const numbers = ({ events }: Batch<Added>) => events.map(({ data }) => data);
-const lose = () => Promise.reject(new TypeError("fetch failed"));
-const loseResponse: Fault = (forward) => forward().then(lose);
-const refuse = (status: number, code: string) => async () => Response.json({ code, message: code }, { status });
-
-async function setUp() {
-  const options = { url, accessToken, basin: `test-${randomUUID().slice(0, 8)}`, stream: "a/ü ?" };
-  const open = (more: Partial<Options> = {}) => new EventStream<Added>({ ...options, ...more });
-  await open().setUp();
-  /** A client that takes a fault from the list for each request, while there is one. */
-  const faulty = (faults: Fault[], timeoutMs?: number) =>
-    open({ timeoutMs, fetch: (url, { signal, ...init }) => faults.shift()?.(() => fetch(url, init), signal!) ?? fetch(url, init) });
-  const call = async (method: string, route: string, body?: object) => {
-    const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json", "s2-basin": options.basin };
-    const response = await fetch(`${url}/v1/streams/${encodeURIComponent(options.stream)}${route}`, { method, headers, body: JSON.stringify(body) });
-    assert.ok(response.ok, await response.text());
-  };
-  return { stream: open(), options, open, faulty, call };
-}
+import { capacity, EventStream, LeatError, UnknownOutcomeError } from "leat-events";
+import type { NewEvent } from "leat-events";
+import { accessToken, added, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG, url } from "./support.js";
+import type { Added, Fault } from "./support.js";
 
 test("a read has the matches of all pages, and continues after a stored cursor", async () => {
   const { stream } = await setUp();
@@ -280,6 +253,8 @@ test("a read that would miss expired events names the cursor with which it can g
   const next = { ...cursor, position: 2 };
   await assert.rejects(stream.read([], { after: cursor }), { code: "events_gone", oldest: 3, message: new RegExp(JSON.stringify(next)) });
   assert.deepEqual(await stream.read([], { after: next }), { events: [], cursor: next });
+  for (const after of [undefined, cursor]) await assert.rejects(stream.last([], { after }), { code: "events_gone", oldest: 3 });
+  assert.deepEqual(await stream.last([], { after: next }), { event: undefined, cursor: next });
 });
 
 test("a retention causes one warning, unless the first event makes it infinite", async (context) => {
@@ -320,4 +295,103 @@ test("wrong arguments are named, and store nothing", async () => {
   await assert.rejects(stream.decide(MINE, () => added(1)[0]), /must be an array/);
   // @ts-expect-error The stream has no such type.
   assert.deepEqual(numbers(await stream.read([{ types: ["added", "removed"] }])), []);
+});
+
+test("a backward read has the newest matches first, and its cursor fits a condition", async () => {
+  const { stream } = await setUp();
+  assert.equal((await stream.last(MINE)).event, undefined);
+  await stream.append(added(...range(1_000)));
+  await stream.append([...added(1_000, 1_001), { type: "added", data: -1 }]);
+  const all = await stream.readBackwards(MINE);
+  assert.deepEqual([numbers(all), all.cursor.position], [range(1_002).reverse(), 1_002]);
+  assert.deepEqual(numbers(await stream.readBackwards(MINE, { limit: 1_001 })), numbers(all).slice(0, -1));
+  assert.deepEqual(numbers(await stream.readBackwards(MINE, { limit: 2, before: 7 })), [6, 5]);
+  assert.deepEqual(numbers(await stream.readBackwards(MINE, { before: 0 })), []);
+  const { event, cursor } = await stream.last(MINE);
+  assert.equal(event?.data, 1_001);
+  await stream.append(added(7), { failIfEventsMatch: MINE, after: cursor });
+  await assert.rejects(stream.append(added(8), { failIfEventsMatch: MINE, after: cursor }), { code: "condition_failed" });
+  assert.deepEqual(numbers(await stream.readBackwards(MINE, { after: cursor })), [7]);
+  await assert.rejects(stream.last(MINE, { after: { ...cursor, position: 5_000 } }), { code: "beyond_end" });
+  await assert.rejects(stream.readBackwards(MINE, { limit: 0 }), /limit must be/);
+  await assert.rejects(stream.readBackwards(MINE, { before: 1.5 }), /before must be/);
+});
+
+test("a backward read fails at erased and expired events only if it needs them", async () => {
+  const { stream, open, call } = await setUp();
+  await stream.append([...added(0, 1), { type: "added", tags: [TAG, "person:7"], data: 2 }, ...added(3)]);
+  await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
+  assert.equal((await stream.last(MINE)).event?.data, 3);
+  await assert.rejects(stream.readBackwards(MINE, { limit: 2 }), { code: "event_erased", position: 2 });
+  const expireFirst = async (url: string, init: RequestInit) => {
+    const page: { events: { position: number }[] } = await (await fetch(url, init)).json();
+    return Response.json({ ...page, events: page.events.filter(({ position }) => position > 0), oldest: 1 });
+  };
+  const skipping = open({ erased: "skip", fetch: expireFirst });
+  assert.deepEqual(numbers(await skipping.readBackwards(MINE, { limit: 2 })), [3, 1]);
+  await assert.rejects(skipping.readBackwards(MINE, { limit: 3 }), { code: "events_gone", oldest: 1 });
+});
+
+test("an abort is an unknown outcome only after the append was sent", async () => {
+  const { stream, faulty } = await setUp();
+  await assert.rejects(stream.append(added(0), { signal: AbortSignal.abort() }), { name: "AbortError" });
+  const deciding = new AbortController();
+  const abortWhileDeciding = () => {
+    deciding.abort();
+    return added(0);
+  };
+  await assert.rejects(stream.decide(MINE, abortWhileDeciding, { signal: deciding.signal }), { name: "AbortError" });
+  const pausing = new AbortController();
+  const refuseAndAbort = async () => {
+    pausing.abort();
+    return refuse(429, "rate_limited")();
+  };
+  await assert.rejects(faulty([refuseAndAbort]).append(added(0), { signal: pausing.signal }), { name: "AbortError" });
+
+  const pass: Fault = (forward) => forward();
+  const calls = [
+    (fault: Fault, signal: AbortSignal) => faulty([fault]).append(added(1), { signal }),
+    (fault: Fault, signal: AbortSignal) => faulty([pass, fault]).decide(MINE, () => added(2), { signal }),
+  ];
+  for (const [position, call] of calls.entries()) {
+    const stop = new AbortController();
+    // The reason of an abort says nothing about this append, even if it is a conflict.
+    const reason = new LeatError("condition_failed", "Another command has failed.", { status: 412 });
+    const abortAfterSending: Fault = (forward) => forward().then(() => stop.abort(reason)).then(lose);
+    const error = await call(abortAfterSending, stop.signal).catch((error: unknown) => error);
+    assert.ok(error instanceof UnknownOutcomeError);
+    assert.equal(error.cause, reason);
+    assert.deepEqual(await error.repeat(), { first: position, last: position });
+  }
+  assert.deepEqual(numbers(await stream.read()), [1, 2]);
+});
+
+test("an append that has never had a connection is not unknown", async () => {
+  const { open, faulty } = await setUp();
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const closed = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  await once(server.close(), "close");
+  // Without the signal, no attempt can run into its time limit.
+  const refused = () => fetch(closed);
+  await assert.rejects(open({ fetch: refused, timeoutMs: 1 }).append(added(1)), { name: "LeatError", code: "no_answer", message: /ECONNREFUSED/ });
+  const failWith = (cause: unknown) => () => Promise.reject(new TypeError("fetch failed", { cause }));
+  for (const cause of [{ code: "ENOTFOUND" }, new AggregateError([{ code: "ECONNREFUSED" }, { code: "ENETUNREACH", syscall: "connect" }])]) {
+    await assert.rejects(open({ fetch: failWith(cause), timeoutMs: 1 }).append(added(1)), { name: "LeatError", code: "no_answer" });
+  }
+  await assert.rejects(open({ fetch: failWith({ code: "ECONNRESET", syscall: "read" }), timeoutMs: 1 }).append(added(1)), UnknownOutcomeError);
+  await assert.rejects(faulty([loseResponse, ...Array(100).fill(refused)], 1).append(added(1)), UnknownOutcomeError);
+});
+
+test("a page on plain HTTP, which lacks most of crypto, can append and decide", async (context) => {
+  const { stream } = await setUp();
+  const getRandomValues = crypto.getRandomValues.bind(crypto);
+  context.mock.getter(globalThis, "crypto", () => ({ getRandomValues }));
+  assert.equal(crypto.randomUUID, undefined);
+  await stream.append(added(1));
+  await stream.decide(MINE, () => added(2));
+  await stream.decide(capacity({ tags: [TAG] }, 9), () => added(3), { commandId: "c1" });
+  const ids = (await stream.read()).events.map(({ id }) => id);
+  assert.equal(new Set(ids).size, 3);
+  for (const id of ids) assert.match(id ?? "", /^[\da-f]{8}-[\da-f]{4}-4[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
 });

@@ -1,0 +1,184 @@
+// Reads pages of events, and checks that they leave no gap.
+
+import { isAbort } from "./connection.js";
+import type { Connection, Request } from "./connection.js";
+import { LeatError } from "./errors.js";
+import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, ReadOptions, StoredEvent } from "./types.js";
+
+export const START: Cursor = { position: null, history: null };
+const PAGE_EVENTS_MAX = 1_000;
+/** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
+const URL_QUERY_BYTES_MAX = 6_000;
+
+export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true };
+/** A batch with its erased and lost events. */
+export type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
+
+export type Page<E extends AnyEvent = AnyEvent> = {
+  state?: { position: number; data: unknown };
+  events: Found<E>[];
+  head: number | null;
+  next: number | null;
+  has_more: boolean;
+  oldest: number;
+  history: string | null;
+  edition?: string;
+  warning?: string;
+};
+
+type PageOptions = {
+  signal?: AbortSignal;
+  waitSecs?: number;
+  /** The page may miss what other processes have appended within this time. */
+  maxAgeMs?: number;
+  /** The name of a saved state with which the page may begin. */
+  state?: string;
+  before?: number;
+  backwards?: true;
+  limit?: number;
+};
+
+export class Reader<E extends AnyEvent = AnyEvent> {
+  readonly #connection: Connection;
+  readonly #options: Options<"deliver">;
+  readonly #path: string;
+  readonly #name: string;
+
+  constructor(connection: Connection, options: Options<"deliver">, path: string) {
+    this.#connection = connection;
+    this.#options = options;
+    this.#path = path;
+    this.#name = JSON.stringify(options.stream);
+  }
+
+  /** Returns all matches after a cursor. */
+  async all(query: Query, options: ReadOptions, maxAgeMs?: number): Promise<FoundBatch<E>> {
+    const all: FoundBatch<E> = { events: [], cursor: START };
+    for await (const { events, cursor } of this.pages(query, options, { maxAgeMs })) {
+      all.events.push(...events);
+      all.cursor = cursor;
+    }
+    return all;
+  }
+
+  /** Yields at least one page. With `waitSecs`, it does not end. */
+  async *pages(query: Query, { after, signal }: ReadOptions, { waitSecs, maxAgeMs }: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
+    let cursor = checkCursor(after);
+    // The first request does not wait, so that a wrong cursor is noticed at once.
+    for (let wait: number | undefined; ; wait = waitSecs) {
+      const page = await this.page(query, cursor, { signal, waitSecs: wait, maxAgeMs });
+      cursor = { position: page.head, history: page.history };
+      yield { events: page.events, cursor: { ...cursor } };
+      if (!page.has_more && !waitSecs) return;
+    }
+  }
+
+  /** Returns the page that follows a cursor. */
+  async page(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    const page = await this.#fetchPage(query, cursor, options);
+    this.#checkContinues(page, cursor);
+    return page;
+  }
+
+  /** Returns the newest matches that the user accepts, the newest first. */
+  async backwards(query: Query, { after, before, limit, signal }: BackwardsOptions): Promise<FoundBatch<E>> {
+    checkWholeNumber("limit", limit, 1);
+    checkWholeNumber("before", before, 0);
+    const start = checkCursor(after);
+    const events: Found<E>[] = [];
+    let cursor: Cursor | undefined;
+    for (let bound = before; ; ) {
+      const missing = Math.min((limit ?? Infinity) - events.length, PAGE_EVENTS_MAX);
+      const history = cursor?.history ?? start.history;
+      const page = await this.#fetchPage(query, { ...start, history }, { backwards: true, before: bound, limit: missing, signal });
+      cursor ??= { position: page.head, history: page.history };
+      events.push(...this.accepted(page.events));
+      if (events.length === limit) return { events, cursor };
+      if (!page.has_more) {
+        // With a bound, the head of a page is not the end of the stream.
+        this.#checkContinues(bound === undefined ? page : { ...page, head: start.position }, start);
+        return { events, cursor };
+      }
+      bound = page.next ?? undefined;
+    }
+  }
+
+  /** Leaves out the erased and lost events that the user skips, and throws at those that the user does not expect. */
+  accepted(events: Found<E>[]): Found<E>[] {
+    return events.filter((event) => this.#accepts(event));
+  }
+
+  async #fetchPage(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    const answer = await this.#connection.call<Page<E>>(this.#request(query, cursor, options)).catch((error: unknown) => {
+      throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
+    });
+    return answer.body;
+  }
+
+  /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
+  #request(query: Query, { position, history }: Cursor, { signal, waitSecs, maxAgeMs, state, before, backwards, limit }: PageOptions): Request {
+    const range = { after: position, history, before, backwards: backwards && "true", limit };
+    const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state };
+    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal };
+    const json = JSON.stringify(query);
+    if (encodeURIComponent(json + (state ?? "")).length <= URL_QUERY_BYTES_MAX) {
+      return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
+    }
+    return { ...request, path: `${this.#path}/events/query`, parameters, body: JSON.stringify({ query }) };
+  }
+
+  /** Gives a read that Leat has refused the error that `#checkContinues` has for the same cause. */
+  #explain(error: unknown, cursor: Cursor): unknown {
+    if (!(error instanceof LeatError)) return error;
+    // A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
+    const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
+    if (isOtherHistory || error.code === "other_history") return this.otherHistory();
+    if (error.code === "beyond_end") return this.#beyondEnd(cursor);
+    if (error.code === "events_gone" && error.oldest !== undefined) return this.#eventsGone(error.oldest, cursor.history);
+    return error;
+  }
+
+  /** Leat accepts a read from the start although events are gone, and its earlier releases accept any position. */
+  #checkContinues({ head, oldest, history }: Page<E>, cursor: Cursor): void {
+    const position = cursor.position ?? -1;
+    if (position > (head ?? -1)) throw this.#beyondEnd(cursor);
+    if (oldest > position + 1) throw this.#eventsGone(oldest, history);
+  }
+
+  otherHistory(): LeatError {
+    return new LeatError("other_history", `${this.#name} was deleted, restored or recovered, or the cursor is from another stream. Read from the start.`);
+  }
+
+  #beyondEnd({ position }: Cursor): LeatError {
+    return new LeatError("beyond_end", `Position ${position} is beyond the end of ${this.#name}.`);
+  }
+
+  #eventsGone(oldest: number, history: string | null): LeatError {
+    const remedy = `To go on without them, read after ${JSON.stringify({ position: oldest - 1, history })}.`;
+    return new LeatError("events_gone", `The first ${oldest} events of ${this.#name} have expired or were trimmed. ${remedy}`, { oldest });
+  }
+
+  /** Throws for an event without its content, unless the user wants it delivered or skipped. */
+  #accepts({ erased, lost, position }: Found<E>): boolean {
+    if (!erased && !lost) return true;
+    const kind = lost ? "lost" : "erased";
+    if (this.#options[kind] === "deliver") return true;
+    if (this.#options[kind] === "skip") return false;
+    const remedy = lost
+      ? 'To go on without lost events, set the option lost: "skip".'
+      : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
+    throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, { position });
+  }
+}
+
+function checkWholeNumber(name: string, value: number | undefined, lowest: number): void {
+  if (value === undefined || (Number.isSafeInteger(value) && value >= lowest)) return;
+  throw new TypeError(`${name} must be a whole number of at least ${lowest}, but is ${value}.`);
+}
+
+/** Anything else would silently count as the start. */
+export function checkCursor(after: Cursor | undefined): Cursor {
+  const { position, history } = after ?? START;
+  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string")) return { position, history };
+  throw new TypeError(`after must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`);
+}
