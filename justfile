@@ -100,11 +100,18 @@ bench-events *args:
     benches/peer/queries.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Compare conditions and reads by tag with UmaDB and PostgreSQL, on a folder; needs Linux, Python, wrk and PostgreSQL
-bench-event-stores *args:
+bench-event-stores *args: _event-stores
     cargo build --release
+    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" benches/peer/event_stores.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+
+# Measure commands on long and busy entities, on a simulated S3 and beside UmaDB and PostgreSQL; needs Linux, Python and PostgreSQL
+bench-commands *args: _event-stores
+    cargo build --release
+    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/eventsourcing "$target/event-stores/bin/python" benches/peer/commands.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+
+_event-stores:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"
     "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet umadb==0.7.8 'eventsourcing[postgres]==9.5.6'
-    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" benches/peer/event_stores.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
 
 # Measure the delay and cost of a feed on a simulated S3; needs Linux and Python
 bench-feed *args:

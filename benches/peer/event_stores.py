@@ -112,6 +112,9 @@ class UmaDb:
         cleanup.callback(process.kill)
         self.pid = process.pid
         wait_until(self.is_listening, "UmaDB")
+        self.fill()
+
+    def fill(self) -> None:
         batches = (b"".join(self.event(tag.encode()) for tag in tags) for tags in BATCHES)
         grpc_client.call(self.port, "/umadb.v1.DCB/Append", 1, lambda: next(batches, None), 1)
         try:

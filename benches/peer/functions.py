@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from s3 import OPERATIONS, S3, Request, Response, encode_head, read_message
-from servers import BASIN, HEADERS, LoadError
+from servers import BASIN, HEADERS, LoadError, aws_variables
 
 # US dollars for a million. The functions have 512 MB.
 PRICES = {name: operation.dollars_per_million for name, operation in OPERATIONS.items()} | {
@@ -34,6 +34,15 @@ SQS_SECONDS = 0.015
 # The default of DeliveryConcurrency in the template.
 ENVIRONMENTS = 5
 TOKEN = "root-token-of-the-benchmark"
+FUNCTION_VARIABLES = {
+    "AWS_LAMBDA_FUNCTION_NAME": "bench",
+    "AWS_LAMBDA_FUNCTION_MEMORY_SIZE": "512",
+    "AWS_LAMBDA_FUNCTION_VERSION": "1",
+    "LEAT_STORE": "s3://bench",
+    "LEAT_ROOT_TOKEN": TOKEN,
+    "LEAT_RESPONSES": "buffer",
+    "LEAT_LOG": "error,leat::audit=off",
+}
 
 Connection = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[None, None, None]]
 Invocations = asyncio.Queue[tuple[object, asyncio.Future[bytes]]]
@@ -80,31 +89,21 @@ class Cloud(S3):
 
     async def start(self, leat: Path) -> None:
         url = f"http://{await self.listen(self.connection)}"
-        variables = {
-            "AWS_ENDPOINT_URL": url,
-            "AWS_ALLOW_HTTP": "true",
-            "AWS_EC2_METADATA_DISABLED": "true",
-            "AWS_REGION": "us-east-1",
-            "AWS_ACCESS_KEY_ID": "bench",
-            "AWS_SECRET_ACCESS_KEY": "bench",
-            "AWS_LAMBDA_FUNCTION_NAME": "bench",
-            "AWS_LAMBDA_FUNCTION_MEMORY_SIZE": "512",
-            "AWS_LAMBDA_FUNCTION_VERSION": "1",
-            "LEAT_STORE": "s3://bench",
-            "LEAT_ROOT_TOKEN": TOKEN,
-            "LEAT_RESPONSES": "buffer",
-            "LEAT_LOG": "error,leat::audit=off",
-            "LEAT_DELIVERY_QUEUE": f"{url}/0/delivery",
-            "LEAT_SUBSCRIPTION_QUEUES": f"{url}/0/receiver",
-        }
-        for role, idle in self.idle.items():
-            for started in range(ENVIRONMENTS):
-                runtime = await self.listen(partial(self.runtime, role, asyncio.Queue(), {}))
-                process = self.spawn(leat, variables | {"LEAT_ROLE": role, "AWS_LAMBDA_RUNTIME_API": runtime})
-                while idle.qsize() == started:
-                    if process.poll() is not None:
-                        raise LoadError("a function has ended")
-                    await asyncio.sleep(0.05)
+        queues = {"LEAT_DELIVERY_QUEUE": f"{url}/0/delivery", "LEAT_SUBSCRIPTION_QUEUES": f"{url}/0/receiver"}
+        for role in self.idle:
+            for _ in range(ENVIRONMENTS):
+                await self.add_environment(leat, role, aws_variables(url) | FUNCTION_VARIABLES | queues)
+
+    async def add_environment(self, leat: Path, role: str, variables: dict[str, str]) -> subprocess.Popen[bytes]:
+        """Starts a process, and returns when it waits for its first invocation. All others must be idle."""
+        started = self.idle[role].qsize()
+        runtime = await self.listen(partial(self.runtime, role, asyncio.Queue(), {}))
+        process = self.spawn(leat, variables | {"LEAT_ROLE": role, "AWS_LAMBDA_RUNTIME_API": runtime})
+        while self.idle[role].qsize() == started:
+            if process.poll() is not None:
+                raise LoadError("a function has ended")
+            await asyncio.sleep(0.01)
+        return process
 
     def spawn(self, leat: Path, variables: dict[str, str]) -> subprocess.Popen[bytes]:
         process = self.cleanup.enter_context(subprocess.Popen([leat], env=variables, stdout=subprocess.DEVNULL))

@@ -51,6 +51,19 @@ def free_port() -> int:
         return int(unused.getsockname()[1])
 
 
+def aws_variables(url: str) -> dict[str, str]:
+    """Variables that send all requests for AWS to a simulator."""
+    return {
+        "AWS_ENDPOINT_URL": url,
+        "AWS_ENDPOINT_URL_S3": url,
+        "AWS_ALLOW_HTTP": "true",
+        "AWS_ACCESS_KEY_ID": "bench",
+        "AWS_SECRET_ACCESS_KEY": "bench",
+        "AWS_REGION": "us-east-1",
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+
+
 class Server:
     """A process that serves HTTP, and connections to it."""
 
@@ -145,15 +158,7 @@ class Deployment(ExitStack):
         """Starts the store and a first server, and creates a basin in which appends create streams that keep their records."""
         if self.store == "S3":
             self.s3 = await self.spawn([sys.executable, str(self.simulator), ""], "/__reset")
-            self.environment |= {
-                "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.s3.port}",
-                "AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{self.s3.port}",
-                "AWS_ALLOW_HTTP": "true",
-                "AWS_ACCESS_KEY_ID": "bench",
-                "AWS_SECRET_ACCESS_KEY": "bench",
-                "AWS_REGION": "us-east-1",
-                "AWS_EC2_METADATA_DISABLED": "true",
-            }
+            self.environment |= aws_variables(f"http://127.0.0.1:{self.s3.port}")
         server = await self.add_server(*flags)
         retention: dict[str, Any] = {"retention_policy": {"infinite": {}}}
         config = {"create_stream_on_append": True, "default_stream_config": retention}
