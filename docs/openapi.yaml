@@ -808,7 +808,7 @@ paths:
         '400': { $ref: '#/components/responses/Malformed' }
         '404': { $ref: '#/components/responses/NotFound' }
         '409':
-          description: The stream has another edition, or lacks the position. Nothing was saved
+          description: The stream has another edition. Nothing was saved
           content:
             application/json:
               schema: { $ref: '#/components/schemas/EventsDeclined' }

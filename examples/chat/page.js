@@ -3,10 +3,13 @@
 import { stream } from "@durable-streams/client"
 
 /** An answer without a new word for this long has lost its writer. */
+// A page on plain HTTP lacks `crypto.randomUUID`.
+const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("")
+
 const SILENCE_MS = 3_000
 
 const given = new URLSearchParams(location.search).get("chat")
-const chat = given ?? crypto.randomUUID()
+const chat = given ?? randomId()
 if (!given) history.replaceState(null, "", `?chat=${chat}`)
 
 const messages = document.getElementById("messages")
@@ -71,12 +74,12 @@ async function ask(question) {
 
 form.addEventListener("submit", (event) => {
   event.preventDefault()
-  ask({ id: crypto.randomUUID(), text: form.elements.text.value })
+  ask({ id: randomId(), text: form.elements.text.value })
   form.reset()
 })
 
 document.getElementById("suggestions").addEventListener("click", ({ target }) => {
-  if (target.matches("button")) ask({ id: crypto.randomUUID(), text: target.textContent })
+  if (target.matches("button")) ask({ id: randomId(), text: target.textContent })
 })
 
 setInterval(() => {

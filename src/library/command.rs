@@ -112,7 +112,8 @@ impl<'a, S> Command<'a, S> {
         let mut needs_current_state = false;
         loop {
             let turn = self.stream.leat.0.turns.take(&self.foldings).await;
-            let may_be_old = turn.has_waited && !needs_current_state;
+            // The condition catches an old state, unless it is narrower than the queries.
+            let may_be_old = turn.has_waited && !needs_current_state && !self.model.is_narrowed;
             let max_age = if may_be_old {
                 AGE_AFTER_WAIT
             } else {

@@ -20,7 +20,7 @@ const SAVE_AFTER_EVENTS: usize = 10;
 /// Memory of the cache, and the number of states that it expects.
 const CACHE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 const CACHE_STATES: usize = 10_000;
-/// Times that a fold begins again because the edition has changed. Expiring events can change it all the time.
+/// Times that a fold begins again because the edition has changed. An erasure changes it with each of its commits.
 const RESTARTS_MAX: usize = 3;
 
 /// Identifies a fold of one stream.
@@ -173,6 +173,12 @@ impl<'a> Folding<'a> {
 
     /// The state after a page; `None` if the model cannot use the state before it.
     fn apply(&self, before: Option<Folded>, page: &EventPage) -> Result<Option<Folded>> {
+        if page.oldest > 0 {
+            return Err(Error::invalid(format!(
+                "the events before position {} were trimmed or have expired, so the state of `{}` may be wrong: use `read_events` for such a stream",
+                page.oldest, self.part.name
+            )));
+        }
         if let Some(lost) = page.events.iter().find(|event| event.is_lost) {
             return Err(Error::invalid(format!(
                 "position {} stands for a lost event, so the state of `{}` may be wrong: restore the stream, or erase that position to accept the loss",

@@ -14,8 +14,33 @@ use crate::types::query::{Query, QueryItem, Terms};
 type Apply = dyn Fn(Option<&str>, &[StoredEvent]) -> serde_json::Result<String> + Send + Sync;
 /// Builds a state from the JSON of its parts.
 type Decode<S> = dyn Fn(&[Arc<str>]) -> serde_json::Result<S> + Send + Sync;
-/// The items of the condition for new events that were decided on a state.
-type Conflicts<S> = dyn Fn(&S, &[NewEvent]) -> Vec<QueryItem> + Send + Sync;
+/// The units of a resource that a state has left.
+type Left<S> = dyn Fn(&S) -> u64 + Send + Sync;
+
+/// A resource, of which each event that matches `uses` takes one unit.
+struct Resource<S> {
+    uses: QueryItem,
+    left: Arc<Left<S>>,
+}
+
+impl<S> Clone for Resource<S> {
+    fn clone(&self) -> Self {
+        Self {
+            uses: self.uses.clone(),
+            left: self.left.clone(),
+        }
+    }
+}
+
+impl<S: 'static> Resource<S> {
+    /// The same resource, for a larger state that contains this one.
+    fn within<T: 'static>(self, part: fn(&T) -> &S) -> Resource<T> {
+        Resource {
+            uses: self.uses,
+            left: Arc::new(move |whole| (self.left)(part(whole))),
+        }
+    }
+}
 
 /// One fold, whose state is cached and saved.
 #[derive(Clone)]
@@ -33,7 +58,11 @@ pub(super) struct Part {
 pub struct Model<S> {
     pub(super) parts: Vec<Part>,
     decode: Arc<Decode<S>>,
-    conflicts: Arc<Conflicts<S>>,
+    /// The items of the condition that tolerate nothing. Each resource adds one of its own.
+    strict: Vec<QueryItem>,
+    resources: Vec<Resource<S>>,
+    /// Whether the condition may miss events that change the state.
+    pub(super) is_narrowed: bool,
 }
 
 impl<S> fmt::Debug for Model<S> {
@@ -76,20 +105,24 @@ where
                 apply: Arc::new(apply),
             }],
             decode: Arc::new(|parts| serde_json::from_str(parts.first().map_or("", |json| json))),
-            conflicts: Arc::new(move |_, _| items.clone()),
+            strict: items,
+            resources: Vec::new(),
+            is_narrowed: false,
         }
     }
 }
 
 impl<S: 'static> Model<S> {
-    /// Lets only the events that match this query fail a decision. A withdrawal need not fail because of a deposit.
+    /// Lets only the events that match this query fail a decision, and those that use up a [counted](Self::counting) resource. A
+    /// withdrawal need not fail because of a deposit.
     #[must_use]
-    pub fn conflicting_with(self, query: impl Into<Query>) -> Self {
-        let items = items_of(&query.into());
-        Self {
-            conflicts: Arc::new(move |_, _| items.clone()),
-            ..self
+    pub fn conflicting_with(mut self, query: impl Into<Query>) -> Self {
+        self.strict = items_of(&query.into());
+        for resource in &self.resources {
+            self.strict.retain(|item| *item != resource.uses);
         }
+        self.is_narrowed = true;
+        self
     }
 
     /// Declares that each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take
@@ -99,26 +132,16 @@ impl<S: 'static> Model<S> {
     /// left, and its events must not contain anything that was derived from the count.
     #[must_use]
     pub fn counting(
-        self,
+        mut self,
         uses: QueryItem,
         left: impl Fn(&S) -> u64 + Send + Sync + 'static,
     ) -> Self {
-        let strict = self.conflicts;
-        let conflicts = move |state: &S, events: &[NewEvent]| {
-            let mut items = strict(state, events);
-            let taken = events.iter().filter(|event| matches(&uses, event)).count();
-            if taken > 0 {
-                let spare = left(state).saturating_sub(taken as u64);
-                for item in items.iter_mut().filter(|item| **item == uses) {
-                    item.tolerate = u32::try_from(spare).unwrap_or(u32::MAX);
-                }
-            }
-            items
-        };
-        Self {
-            conflicts: Arc::new(conflicts),
-            ..self
-        }
+        self.strict.retain(|item| *item != uses);
+        self.resources.push(Resource {
+            uses,
+            left: Arc::new(left),
+        });
+        self
     }
 
     /// Combines two models for one decision. Each keeps its own saved state.
@@ -129,15 +152,20 @@ impl<S: 'static> Model<S> {
             let (own, others) = parts.split_at(own_parts);
             Ok(((self.decode)(own)?, (other.decode)(others)?))
         };
-        let conflicts = move |states: &(S, T), events: &[NewEvent]| {
-            let mut items = (self.conflicts)(&states.0, events);
-            items.extend((other.conflicts)(&states.1, events));
-            items
-        };
+        let own_resources = self
+            .resources
+            .into_iter()
+            .map(|resource| resource.within(|both: &(S, T)| &both.0));
+        let other_resources = other
+            .resources
+            .into_iter()
+            .map(|resource| resource.within(|both: &(S, T)| &both.1));
         Model {
             parts: [self.parts, other.parts].concat(),
             decode: Arc::new(decode),
-            conflicts: Arc::new(conflicts),
+            strict: [self.strict, other.strict].concat(),
+            resources: own_resources.chain(other_resources).collect(),
+            is_narrowed: self.is_narrowed || other.is_narrowed,
         }
     }
 }
@@ -151,7 +179,21 @@ impl<S> Model<S> {
 
     /// The items of the condition for these events. Their tolerances may exceed the limit.
     pub(super) fn conflicts(&self, state: &S, events: &[NewEvent]) -> Vec<QueryItem> {
-        (self.conflicts)(state, events)
+        let mut items = self.strict.clone();
+        for Resource { uses, left } in &self.resources {
+            let taken = events.iter().filter(|event| matches(uses, event)).count();
+            // A decision that takes nothing may depend on the count in any way.
+            let spare = if taken == 0 {
+                0
+            } else {
+                left(state).saturating_sub(taken as u64)
+            };
+            items.push(
+                uses.clone()
+                    .tolerating(u32::try_from(spare).unwrap_or(u32::MAX)),
+            );
+        }
+        items
     }
 }
 

@@ -234,7 +234,7 @@ impl Stream {
 
     /// The state of a model, with all events that were appended before this call.
     ///
-    /// Fails at the placeholder of a lost event, until that is [erased](Self::erase).
+    /// Fails if events were trimmed or have expired, and at the placeholder of a lost event until that is [erased](Self::erase).
     pub async fn state<S>(&self, model: &Model<S>) -> Result<S> {
         Command::new(self, model)?.state().await
     }

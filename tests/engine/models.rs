@@ -194,3 +194,51 @@ async fn a_command_can_run_in_a_task_of_its_own() {
     });
     assert!(matches!(task.await, Ok(Ok(Some(_)))));
 }
+
+#[apply(simulated_test!)]
+async fn a_model_refuses_a_stream_that_has_forgotten_events() {
+    let (_leat, stream) = open("memory:").await;
+    sell(&stream, 2).await;
+    let trim = Record::new(1_u64.to_be_bytes().to_vec()).with_header("", "trim");
+    stream.append([trim]).await.expect("trimmed");
+    // A trim takes effect after ten seconds.
+    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+    let failure = stream.state(&sold(&Arc::default())).await;
+    assert!(
+        matches!(&failure, Err(Error::Invalid(why)) if why.contains("trimmed")),
+        "{failure:?}"
+    );
+}
+
+#[tokio::test]
+async fn the_scarcest_resource_limits_a_model_whatever_else_it_declares() {
+    let seats = |model: Model<u64>| model.counting(sales(), |sold| 100 - sold);
+    let quota = |model: Model<u64>| model.counting(sales(), |sold| 3 - sold);
+    let narrow = |model: Model<u64>| model.conflicting_with(Query::tag("cancelled"));
+    let model = || sold(&Arc::default());
+    for model in [
+        quota(seats(model())),
+        seats(quota(model())),
+        narrow(quota(model())),
+        quota(narrow(model())),
+    ] {
+        let (_leat, stream) = open("memory:").await;
+        let buyers = (0..20).map(|_| {
+            stream.decide(&model, |sold| {
+                Ok::<_, AppendError>(if *sold < 3 { vec![sale()] } else { Vec::new() })
+            })
+        });
+        assert!(join_all(buyers).await.iter().all(Result::is_ok));
+        assert_eq!(stream.state(&model).await.expect("folded"), 3);
+    }
+}
+
+#[tokio::test]
+async fn any_finite_number_survives_in_a_state() {
+    let (_leat, stream) = open("memory:").await;
+    sell(&stream, 500).await;
+    let model = Model::new("roots-1", sales(), Vec::new(), |roots, event| {
+        roots.push((event.position as f64).sqrt() / 7.0)
+    });
+    assert_eq!(stream.state(&model).await.expect("folded").len(), 500);
+}

@@ -271,6 +271,11 @@ impl Events {
                         message: format!("{error}: it may or may not be saved, and either is safe"),
                         source: Arc::new(error),
                     })),
+                    Ok(Err(Declined::BeyondEnd { after, events })) => {
+                        Ok(Err(Error::invalid(format!(
+                            "`position` is {after}, but the stream has only {events} positions: use the `head` of the last page that was folded"
+                        ))))
+                    }
                     outcome => outcome.map(Ok),
                 }
             }

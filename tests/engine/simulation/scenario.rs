@@ -374,8 +374,10 @@ impl Scenario {
     /// After the faults, every process can read and append events, and the indexes agree with the records.
     fn use_events(&mut self) {
         self.site.history.lock().answers.must_succeed = self.soundness() != Soundness::Damaged;
+        self.site.history.lock().answers.has_recovered = true;
         for process in 0..self.plan.roles.len() {
             for job in [
+                EventJob::Fold,
                 EventJob::Decide,
                 EventJob::Read,
                 EventJob::Read,

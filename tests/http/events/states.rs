@@ -179,7 +179,7 @@ async fn a_wrong_request_for_a_state_names_its_cause() {
     let client = server().await;
     let saved = save_three(&client).await;
     for (field, value, status, code, part) in [
-        ("position", json!(3), 409, "beyond_end", "only 3 positions"),
+        ("position", json!(3), 422, "invalid", "`position` is 3"),
         ("name", json!(""), 422, "invalid", "name of a state"),
         (
             "edition",

@@ -71,6 +71,8 @@ pub(in crate::simulation) struct Answers {
     unfinished: Vec<EventRead>,
     /// States that a later job saves.
     pub(super) unsaved: Vec<Folded>,
+    /// Whether all damage is repaired.
+    pub(in crate::simulation) has_recovered: bool,
     /// Whether there are no faults any more.
     pub(in crate::simulation) must_succeed: bool,
 }

@@ -144,8 +144,10 @@ impl<'a> Folder<'a> {
         let afterwards = self.page(&whole, "limit=1").await?;
         let is_comparable =
             whole.edition == folded.edition && afterwards["edition"] == folded.edition;
-        // After a loss, a server may know nothing of it.
-        if is_comparable && self.client.ledger.lock().soundness != Soundness::Damaged {
+        // Between a loss and its repair, a server may know nothing of it.
+        let is_sound = self.client.ledger.lock().soundness != Soundness::Damaged;
+        let has_recovered = self.client.history.lock().answers.has_recovered;
+        if is_comparable && (is_sound || has_recovered) {
             assert_eq!(
                 folded, whole,
                 "the fold from a state differs from that of all events"

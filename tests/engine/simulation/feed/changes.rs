@@ -166,9 +166,11 @@ impl Change {
             ))
         });
         // A longer retention brings back expired records that are still stored.
-        let is_extended = history
-            .calls_of(self.stream)
-            .any(|call| matches!(call.request, Request::Configure(..)) && call.ended_ms > at_ms);
+        let is_extended = history.calls_of(self.stream).any(|call| {
+            matches!(call.request, Request::Configure(..))
+                && matches!(call.response, Response::Done(_) | Response::Unknown(_))
+                && call.ended_ms > at_ms
+        });
         of_s2
             .chain(of_durable)
             .any(|(began_ms, incarnation, start)| {
