@@ -113,7 +113,10 @@ class Command:
     def _attempt(self) -> Appended | None:
         with ExitStack() as turn:
             has_waited = self._turns.take(map(self._states.key_of, self._models), turn)
-            max_age_ms = AGE_AFTER_WAIT_MS if has_waited and not self._needs_current_states else None
+            # The condition catches an old state, unless it is narrower than the queries.
+            is_narrowed = any(model.is_narrowed for model in self._models)
+            may_be_old = has_waited and not self._needs_current_states and not is_narrowed
+            max_age_ms = AGE_AFTER_WAIT_MS if may_be_old else None
             self._needs_current_states = True
             parts = [self._states.current(model, max_age_ms) for model in self._models]
             cursors = [part.cursor for part in parts]

@@ -68,6 +68,7 @@ class Model(Generic[S]):
         self.query = normal_query(query)
         self._apply = apply
         self._conflicts = self.query if conflicts is None else normal_query(conflicts)
+        self.is_narrowed = conflicts is not None
         self._uses = None if uses is None else normal_item(uses)
         if self._uses is not None and not (self._uses in self.query and self._uses in self._conflicts):
             raise ValueError(f"uses must be an item of the query and of the conflicts of the model {name!r}, but is {uses!r}")

@@ -149,6 +149,13 @@ class Models(ClientCase):
                 self.assertIsNone(self.stream.decide(self.total, decision))
             self.assertEqual(["max_age_ms" in request.target for request in requests], [True, False])
 
+    def test_a_command_with_a_narrower_condition_reads_the_current_state_after_it_has_waited(self):
+        wallet = self.total_of("a", conflicts=[{"types": ["taken"], "tags": ["a"]}])
+        take = Turn.take
+        with patch.object(Turn, "take", lambda turn: take(turn) or True), recorded_requests() as requests:
+            self.stream.decide(wallet, lambda _: add(1))
+        self.assertEqual(["max_age_ms" in request.target for request in requests], [False, False])
+
     def test_an_erasure_reaches_cached_and_saved_states(self):
         self.stream.append(add(100, *[1] * 11))
         skipping, delivering = self.new_stream(erased="skip"), self.new_stream(erased="deliver")

@@ -72,7 +72,9 @@ export class Command {
     const { folds, turns } = this.#client;
     const keys = this.#models.map((model) => folds.keyOf(model));
     const turn = await turns.take(keys, this.#call.signal);
-    const maxAgeMs = turn.hasWaited && this.#isFirstAttempt ? AGE_AFTER_WAIT_MS : undefined;
+    // The condition catches an old state, unless it is narrower than the queries.
+    const isNarrowed = this.#models.some(({ conflictsWith }) => conflictsWith !== undefined);
+    const maxAgeMs = turn.hasWaited && this.#isFirstAttempt && !isNarrowed ? AGE_AFTER_WAIT_MS : undefined;
     this.#isFirstAttempt = false;
     try {
       return await this.#decide(turn, maxAgeMs);

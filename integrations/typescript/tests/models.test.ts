@@ -128,6 +128,15 @@ test("a narrower condition lets other matches pass, and the state still gets the
   assert.deepEqual(await withdrawWhile(event(-10, TAG, "withdrawal")), [99, 89]);
 });
 
+test("a command with a narrower condition reads the current state, also after it has waited", async () => {
+  const { stream, options } = await setUp();
+  await stream.append(added(1));
+  const { client, sent } = watch(options);
+  const wallet: Model<number, Added> = { ...sum, conflictsWith: [{ tags: [TAG, "withdrawal"] }] };
+  await Promise.all([1, 2, 3].map(() => client.decide(wallet, () => [event(-1, TAG, "withdrawal")])));
+  assert.deepEqual(sent.filter(({ parameters }) => parameters.has("max_age_ms")), []);
+});
+
 test("a condition on several models begins at the lowest head", async () => {
   const { stream, options } = await setUp();
   await stream.append([event(1, "a")]);
