@@ -56,7 +56,10 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
         event.as_object_mut().unwrap().remove("data");
         (event["erased"], event["metadata"]) = (json!(true), json!({"leat-erased": "true"}));
     }
-    assert_eq!(page(&other, "").await, expected);
+    let erased = page(&other, "").await;
+    assert_ne!(erased["edition"], expected["edition"]);
+    expected["edition"] = erased["edition"].clone();
+    assert_eq!(erased, expected);
     assert_eq!(
         (
             positions(&page(&other, "tag=a").await),
