@@ -50,7 +50,15 @@ OPERATIONS = {
     "visit of the sweeper to a deleted stream without data objects": (1, 2),
 }
 
-# The same for an invocation of the backup function without work: tests/lambda/backup.rs counts those to the backup.
+# Means of a command with a state on a server and on a function, counted in the same way: `just bench-commands --loads long`.
+COMMANDS = {
+    "client that has decided before": ((1.13, 1.40), (1.12, 1.42)),
+    "new client, which reads the saved state": ((1.13, 2.46), (1.13, 2.52)),
+}
+# A read, an append, and a save for every tenth command.
+COMMAND_HTTP_REQUESTS = 2.1
+
+# Requests of an invocation of the backup function without work: tests/lambda/backup.rs counts those to the backup.
 IDLE_BACKUP = (2, 8)
 
 # Requests for an express stream: PUT and GET to the bucket, then to the express store.
@@ -106,11 +114,11 @@ def express(counts):
     return store(main) + put * put_price + get * get_price
 
 
-def function(counts, memory_gb=MEMORY_GB):
-    """Dollars per million requests to a function, with its requests to the bucket."""
+def function(counts, memory_gb=MEMORY_GB, invocations=1):
+    """Dollars per million operations on a function, with its requests to the bucket."""
     put, get = counts
-    milliseconds = put * PUT_MS + get * GET_MS + OTHER_MS
-    return LAMBDA_REQUESTS + milliseconds / 1000 * memory_gb * LAMBDA_GB_SECOND * MILLION + store(counts)
+    milliseconds = put * PUT_MS + get * GET_MS + invocations * OTHER_MS
+    return invocations * LAMBDA_REQUESTS + milliseconds / 1000 * memory_gb * LAMBDA_GB_SECOND * MILLION + store(counts)
 
 
 def follow_hour(gets_per_second):
@@ -228,6 +236,13 @@ def tables():
         ],
     )
 
+    commands = []
+    for name, (on_server, on_function) in COMMANDS.items():
+        with_lambda = function(on_function, invocations=COMMAND_HTTP_REQUESTS)
+        commands.append([f"server, {name}", *map(number, on_server), money(store(on_server)), ""])
+        commands.append([f"function, {name}", *map(number, on_function), money(store(on_function)), money(with_lambda)])
+    yield "commands", table(["Command", "PUT, LIST", "GET", "S3", "S3 and AWS Lambda"], commands)
+
     visits = [
         "visit of the sweeper to a stream without data objects",
         "visit of the sweeper to a deleted stream without data objects",
@@ -304,6 +319,8 @@ def sentences():
     yield "template.yaml", f"/ 1024000 * {LAMBDA_GB_SECOND:.10f}"
     yield "template.yaml", f"deliveries * {(LAMBDA_REQUESTS + 3 * QUEUE_REQUESTS) / MILLION:.7f}"
     yield "infra/COSTS.md", f"An HTTP API adds ${money(HTTP_API_REQUESTS)} per million requests"
+
+    yield "infra/COSTS.md", f"A command is {COMMAND_HTTP_REQUESTS} HTTP requests"
 
     backups = money(HOURS * 4 / MILLION * function(IDLE_BACKUP, memory_gb=1))
     yield "infra/COSTS.md", f"${money(2 * ALARM)} for two more metrics in alarms, and ${backups} for {HOURS * 4:,} invocations"
