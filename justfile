@@ -11,6 +11,12 @@ run *args:
 test *args:
     cargo test {{args}}
 
+# Check a small change: the format, the architecture rules, and the unit, engine and HTTP tests with this text in their name
+check filter:
+    cargo fmt --all -- --check
+    cargo test --test tidy
+    cargo test --lib --test engine --test http -- {{filter}}
+
 # Check the architecture rules
 tidy:
     cargo test --test tidy
