@@ -68,7 +68,7 @@ async fn a_state_is_folded_once_and_again_after_an_erasure() {
     assert_eq!(state_and_calls(&second).await, (31, 0));
 
     let with_other_shape = Model::new("sold-1", sales(), Vec::new(), |all, event| {
-        all.push(event.position)
+        all.push(event.position);
     });
     assert_eq!(
         second.state(&with_other_shape).await.expect("folded").len(),
@@ -131,7 +131,7 @@ async fn a_decision_on_two_models_is_repeated_only_for_the_events_that_conflict(
     let (_leat, stream) = open("memory:").await;
     sell(&stream, 1).await;
     let guest = Model::new("visits-1", Query::tag("guest:ann"), 0_u64, |visits, _| {
-        *visits += 1
+        *visits += 1;
     });
     let guest = guest.conflicting_with(QueryItem::of_type("banned").with_tag("guest:ann"));
     let model = sold(&Arc::default()).and(guest);
@@ -166,7 +166,7 @@ async fn a_state_that_may_be_wrong_is_refused() {
     let (_leat, stream) = open("memory:").await;
     sell(&stream, 1).await;
     let lossy = Model::new("lossy-1", sales(), None, |state, _| {
-        *state = Some(None::<u8>)
+        *state = Some(None::<u8>);
     });
     let failure = stream.state(&lossy).await;
     assert!(
@@ -238,7 +238,7 @@ async fn any_finite_number_survives_in_a_state() {
     let (_leat, stream) = open("memory:").await;
     sell(&stream, 500).await;
     let model = Model::new("roots-1", sales(), Vec::new(), |roots, event| {
-        roots.push((event.position as f64).sqrt() / 7.0)
+        roots.push((event.position as f64).sqrt() / 7.0);
     });
     assert_eq!(stream.state(&model).await.expect("folded").len(), 500);
 }
