@@ -46,7 +46,10 @@ pub(crate) async fn list_incarnation(
     };
     // No manifest knows what an interrupted restore has uploaded.
     let is_own = manifest.header.is_live() && manifest.header.incarnation == incarnation;
-    let is_unknown = key::is_restored(incarnation) && !is_own;
+    let is_restored = key::is_restored(incarnation) && !is_own;
+    // A tombstone that is the first version of its key may stand in the place of a lost manifest.
+    let may_replace_loss = !manifest.header.is_live() && manifest.header.version == 1;
+    let is_unknown = is_restored || may_replace_loss;
     let used = if is_unknown {
         u32::MAX
     } else {

@@ -49,6 +49,8 @@
 - name: chunk-replaces-other-records
   invariant: I-2
   description: A chunk replaces the oldest inline records, although another process has already moved its own.
+  # In `streams`, one seed never ends with this break.
+  test: simulation::seeds_pass_with::events
   edits:
     - file: src/engine/append/roll.rs
       old: manifest.tail_base() == self.chunk.base_seq

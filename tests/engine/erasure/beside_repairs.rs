@@ -439,3 +439,21 @@ async fn an_erasure_does_not_miss_a_lost_feed_that_a_repair_renames_meanwhile() 
     clean_up(&cluster).await;
     assert_eq!(secrets(&process).await, [0, 2, 4]);
 }
+
+#[apply(simulated_test!)]
+async fn sweeps_remove_the_chunks_of_a_deleted_stream_whose_tombstone_was_lost() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100]).await;
+    let key = manifest_key(&process, "s").await;
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("deleted");
+    process.service.wait_until_idle().await;
+    cluster.store.delete(&key).await.expect("deleted");
+    clean_up(&cluster).await;
+    assert!(secrets(&process).await.is_empty());
+}

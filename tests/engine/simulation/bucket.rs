@@ -28,6 +28,12 @@ pub(super) fn list(store: &Arc<dyn Store>, prefix: &str) -> Vec<Listed> {
     now(list_all(&**store, prefix.to_owned())).expect("listed")
 }
 
+pub(super) fn remove_all(store: &Arc<dyn Store>, is_selected: impl Fn(&str) -> bool) {
+    for key in keys(store, "").iter().filter(|key| is_selected(key)) {
+        delete(store, key);
+    }
+}
+
 pub(super) fn keys(store: &Arc<dyn Store>, prefix: &str) -> Vec<String> {
     list(store, prefix)
         .into_iter()

@@ -12,7 +12,7 @@ use leat::{Erase, Query};
 use super::client::Client;
 use super::damage::is_in_backup;
 use super::feed::FeedJob;
-use super::history::{Request, Response};
+use super::history::{Call, Request, Response};
 use super::ledger::{Erasure, Marks, Progress, Wanted};
 use super::plan::{AGE_ERROR_MS_MAX, Role};
 use super::{bucket, one_in, pick, s2};
@@ -159,10 +159,13 @@ pub(super) async fn check_bytes(client: Client, store: std::sync::Arc<dyn Store>
             .expect("in memory");
     } else {
         // A generation with records that the store has lost outlasts every pruning.
-        bucket::keys(store, "")
-            .iter()
-            .filter(|key| is_in_backup(key))
-            .for_each(|key| bucket::delete(store, key));
+        bucket::remove_all(store, is_in_backup);
+        // The manual names these remains of an earlier stream with the same name.
+        if client.history.lock().calls.iter().any(Call::may_delete) {
+            bucket::remove_all(store, |key| {
+                key.starts_with("meta/damaged/data/") || key.starts_with("express/manifest/")
+            });
+        }
     }
     assert_lacks(&**store, &erased, "the store").await;
 }

@@ -67,6 +67,12 @@ impl Scenario {
         }
         if self.soundness() == Soundness::Intact {
             self.site.check_history();
+            if self.site.has_late_work {
+                // A process that was frozen for days can write a segment after the last visit to its stream.
+                bucket::remove_all(&self.site.world.network.store, |key| {
+                    key.starts_with("index/") && key.contains("/events/")
+                });
+            }
             bucket::check(&self.site.world.network.store);
             if self.plan.incidents.contains(&Incident::Backup) && !self.plan.has_damage() {
                 self.restore_drill();

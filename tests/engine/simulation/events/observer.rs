@@ -58,13 +58,23 @@ impl EventHarm {
                 .collect(),
             Self::HideChunk | Self::LoseChunk => keys(store, "data/"),
             // Only the stream of events is recovered.
-            Self::LoseExpressStore if keys(store, key::MANIFESTS).len() > 1 => Vec::new(),
+            Self::LoseExpressStore if has_other_streams(store) => Vec::new(),
             Self::LoseExpressStore => keys(store, key::EXPRESS),
         }
     }
 
     pub(super) fn is_possible(self, world: &World) -> bool {
         !self.objects(world).is_empty()
+    }
+}
+
+/// Whether the store has more than one stream. The creation of an express stream begins in the express store.
+fn has_other_streams(store: &Arc<dyn leat::store::Store>) -> bool {
+    match &keys(store, key::MANIFESTS)[..] {
+        [only] => keys(store, "express/manifest/")
+            .iter()
+            .any(|key| !key.contains(only)),
+        _ => true,
     }
 }
 

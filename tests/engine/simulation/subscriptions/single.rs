@@ -57,6 +57,12 @@ fn appended(node: &Node) -> BTreeMap<u64, Mark> {
     selected.map(|(mark, ack)| (ack.position, mark)).collect()
 }
 
+/// An event of type `expired` stands for several.
+fn positions_of(event: &Value) -> std::ops::RangeInclusive<u64> {
+    let last = number(&event["position"]);
+    last + 1 - event["count"].as_u64().unwrap_or(1)..=last
+}
+
 fn has_type(event: &Value, event_type: &str) -> bool {
     items(&event["headers"]).contains(&json!(["type", event_type]))
 }
@@ -113,10 +119,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         return 503;
     }
     if let [only] = events {
-        node.seen()
-            .single
-            .may_be_parked
-            .insert(number(&only["position"]));
+        node.seen().single.may_be_parked.extend(positions_of(only));
     }
     sleep(millis(fastrand::u64(
         ..if node.fails(10) { 4 * SECOND } else { 50 },
@@ -129,8 +132,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
     let single = &mut node.seen().single;
     single.calls += 1;
     for event in events {
-        let position = number(&event["position"]);
-        let first = position + 1 - event["count"].as_u64().unwrap_or(1);
+        let first = *positions_of(event).start();
         let mark = marks_in(event.to_string().as_bytes()).pop();
         let is_open = |earlier| {
             !single.received.contains_key(earlier) && !single.may_be_parked.contains(earlier)
@@ -158,7 +160,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         );
         single
             .received
-            .extend((first..=position).map(|position| (position, (single.calls, mark))));
+            .extend(positions_of(event).map(|position| (position, (single.calls, mark))));
     }
     200
 }
