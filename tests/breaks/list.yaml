@@ -144,6 +144,8 @@
 - name: chunk-of-lost-race
   invariant: I-8
   description: A chunk that was made of a version which lost its race enters a later manifest.
+  # In `streams`, one seed never ends with this break.
+  test: simulation::seeds_pass_with::events
   edits:
     - file: src/engine/append/roll.rs
       old: 'if self.is_tail_ahead { self.tail.take() } else { None }'

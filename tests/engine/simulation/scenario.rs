@@ -342,7 +342,12 @@ impl Scenario {
     fn end_faults(&mut self) {
         self.site.set_faults(false);
         self.operations.mount_all();
-        self.site.advance(5 * MINUTE);
+        // A freeze can be longer than the last pause.
+        let processes = 0..self.site.world.processes.len();
+        let frozen_ms = processes
+            .map(|process| self.site.world.frozen_ms(process))
+            .max();
+        self.site.advance(frozen_ms.unwrap_or(0) + 5 * MINUTE);
         self.operations.check_finished(&mut self.site);
         assert!(
             self.site.jobs.iter().all(JoinHandle::is_finished),
