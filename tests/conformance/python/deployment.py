@@ -194,6 +194,17 @@ def events() -> None:
     assert leat.call("POST", path, again)["first"] == 601
     assert "condition_failed" in failure_of(leat.call, "POST", path, again)
 
+    state = {"name": "sold-1", "query": [{"tags": ["seat:7"]}], "position": page["head"], "edition": page["edition"], "data": 1}
+    leat.call("PUT", path.replace("/events", "/state"), state)
+    later = leat.call("GET", f"{path}?tag=seat:7&state=sold-1")
+    assert later["state"] == {"position": page["head"], "data": 1}, later
+    assert [event["position"] for event in later["events"]] == [601], later
+
+    condition = {"fail_if_events_match": [{"tags": ["seat:7"], "tolerate": 1}], "after": page["head"]}
+    assert leat.call("POST", path, {"events": [seats[7] | {"id": "second"}], "condition": condition})["first"] == 602
+    third = {"events": [seats[7] | {"id": "third"}], "condition": condition}
+    assert "condition_failed" in failure_of(leat.call, "POST", path, third)
+
 
 @step("an erasure rewrites a chunk, and leaves its record and its marker")
 def erase() -> None:
