@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`record`] | records, positions, and the requests and results of appends and reads |
 //! | [`event`], [`query`] | events, their conditions and reads; queries |
+//! | `event_json` | an event in JSON |
 //! | `state` | saved states, and editions |
 //! | [`erasure`] | requests to erase records |
 //! | [`name`] | names of basins, buckets and streams |
@@ -31,6 +32,7 @@ pub mod encryption;
 pub mod erasure;
 pub mod error;
 pub mod event;
+pub(crate) mod event_json;
 pub mod feed;
 pub mod id;
 pub mod limits;

@@ -1,18 +1,14 @@
 //! Pages of events, outcomes of appends and the state of an index in JSON (*pure*).
 
-use std::collections::BTreeMap;
-
 use axum::response::Response;
-use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::api::http::respond::{json, to_json, write_json};
 use crate::types::display::duration;
-use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
-use crate::types::record::Header;
-use crate::types::text::as_json;
+use crate::types::event::{Appended, EventPage, IndexStatus};
+use crate::types::event_json::{EventJson, join_lines};
 
 /// Header of the response to an append that an earlier request has stored.
 pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
@@ -21,7 +17,7 @@ pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
 struct Page<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<State<'a>>,
-    events: Vec<Event<'a>>,
+    events: Vec<EventJson<'a>>,
     head: Option<u64>,
     next: Option<u64>,
     has_more: bool,
@@ -37,32 +33,6 @@ struct Page<'a> {
 struct State<'a> {
     position: u64,
     data: &'a RawValue,
-}
-
-#[derive(Serialize)]
-struct Event<'a> {
-    position: u64,
-    timestamp: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stream: Option<&'a str>,
-    #[serde(rename = "type")]
-    event_type: Option<&'a str>,
-    tags: &'a [String],
-    #[serde(skip_serializing_if = "Option::is_none")]
-    data: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    data_base64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<&'a str>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    metadata: BTreeMap<&'a str, &'a str>,
-    /// Headers that an object of strings cannot have: those that repeat a name, or are not UTF-8.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    metadata_base64: Vec<[String; 2]>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    lost: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    erased: bool,
 }
 
 impl<'a> From<&'a EventPage> for Page<'a> {
@@ -85,44 +55,13 @@ impl<'a> From<&'a EventPage> for Page<'a> {
                 data: serde_json::from_str(state.data()).expect("a state is JSON"),
             }),
             edition: edition.map(|edition| edition.to_string()),
-            events: events.iter().map(Event::from).collect(),
+            events: events.iter().map(EventJson::from).collect(),
             head: *head,
             next: *next,
             has_more: *has_more,
             oldest: *oldest,
             history: history.map(|history| history.to_string()),
             warning: retention_secs.map(expiry_warning),
-        }
-    }
-}
-
-impl<'a> From<&'a StoredEvent> for Event<'a> {
-    fn from(event: &'a StoredEvent) -> Self {
-        let mut metadata = BTreeMap::new();
-        let mut metadata_base64 = Vec::new();
-        for Header { name, value } in &event.metadata {
-            match (str::from_utf8(name), str::from_utf8(value)) {
-                (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
-                    metadata.insert(name, value);
-                }
-                _ => metadata_base64.push([STANDARD.encode(name), STANDARD.encode(value)]),
-            }
-        }
-        let data = as_json(&event.data);
-        Self {
-            position: event.position,
-            timestamp: event.timestamp,
-            stream: event.stream.as_deref(),
-            event_type: event.event_type.as_deref(),
-            tags: &event.tags,
-            data,
-            data_base64: (data.is_none() && !event.data.is_empty())
-                .then(|| STANDARD.encode(&event.data)),
-            id: event.id.as_deref(),
-            metadata,
-            metadata_base64,
-            lost: event.is_lost,
-            erased: event.is_erased,
         }
     }
 }
@@ -141,12 +80,8 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     let mut event = format!("event: batch\n{id}data: ").into_bytes();
     let start = event.len();
     write_json(&Page::from(page), &mut event);
-    // `data` can have line breaks between its values, which would end the field.
-    for byte in event.iter_mut().skip(start) {
-        if matches!(*byte, b'\n' | b'\r') {
-            *byte = b' ';
-        }
-    }
+    // A line break would end the field.
+    join_lines(event.split_at_mut(start).1);
     event.extend(b"\n\n");
     event
 }

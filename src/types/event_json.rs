@@ -1,0 +1,78 @@
+//! The one form of an event in JSON, which reads, subscriptions and exports share (*pure*).
+
+use std::collections::BTreeMap;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::types::event::StoredEvent;
+use crate::types::record::Header;
+use crate::types::text::as_json;
+
+/// A stored event, to be serialized.
+#[derive(Serialize)]
+pub(crate) struct EventJson<'a> {
+    position: u64,
+    timestamp: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<&'a str>,
+    #[serde(rename = "type")]
+    event_type: Option<&'a str>,
+    tags: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a str>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<&'a str, &'a str>,
+    /// Headers that an object of strings cannot have: those that repeat a name, or are not UTF-8.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    metadata_base64: Vec<[String; 2]>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lost: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    erased: bool,
+}
+
+impl<'a> From<&'a StoredEvent> for EventJson<'a> {
+    fn from(event: &'a StoredEvent) -> Self {
+        let mut metadata = BTreeMap::new();
+        let mut metadata_base64 = Vec::new();
+        for Header { name, value } in &event.metadata {
+            match (str::from_utf8(name), str::from_utf8(value)) {
+                (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
+                    metadata.insert(name, value);
+                }
+                _ => metadata_base64.push([STANDARD.encode(name), STANDARD.encode(value)]),
+            }
+        }
+        let data = as_json(&event.data);
+        Self {
+            position: event.position,
+            timestamp: event.timestamp,
+            stream: event.stream.as_deref(),
+            event_type: event.event_type.as_deref(),
+            tags: &event.tags,
+            data,
+            data_base64: (data.is_none() && !event.data.is_empty())
+                .then(|| STANDARD.encode(&event.data)),
+            id: event.id.as_deref(),
+            metadata,
+            metadata_base64,
+            lost: event.is_lost,
+            erased: event.is_erased,
+        }
+    }
+}
+
+/// Puts JSON on one line. The `data` of an event is written as it was stored, and can have line breaks between its values.
+pub(crate) fn join_lines(json: &mut [u8]) {
+    for byte in json {
+        if matches!(*byte, b'\n' | b'\r') {
+            *byte = b' ';
+        }
+    }
+}
