@@ -551,3 +551,14 @@ async fn a_query_of_many_days_takes_few_requests() {
         reader.meter.counts()
     );
 }
+
+#[tokio::test]
+async fn the_size_of_a_basin_is_known_if_usage_was_written_before_its_first_use() {
+    let cluster = Cluster::timed();
+    let process = cluster.process_with_basin().await;
+    process.service.write_usage().await;
+    append(&process, 2).await;
+    let history = history(&process, Interval::Hour).await;
+    let sizes: Vec<_> = history.sizes().map(|(_, bytes)| bytes).collect();
+    assert_eq!(sizes, [2 * 9]);
+}

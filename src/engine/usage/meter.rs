@@ -8,6 +8,7 @@ use crate::storage::format::identity::INTERNAL;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::usage::{CONTAINERS_MAX, Usage};
 use crate::types::id::Incarnation;
+use crate::types::name::ContainerName;
 use crate::types::time::Clock;
 use crate::types::usage::{Counter, Interval};
 
@@ -43,6 +44,17 @@ impl Meter {
             now_secs,
             amounts,
         );
+    }
+
+    /// Counts the creation of a basin or bucket, from which its size is added up. Metrics find it only with its name, which the
+    /// process caches no earlier than at its first use.
+    pub(crate) fn count_creation(&self, container: Incarnation, name: ContainerName) {
+        let now_secs = self.clock.now_ms() / 1_000;
+        let mut pending = self.lock();
+        if pending.0.len() < CONTAINERS_MAX || pending.0.contains_key(&container) {
+            pending.count(container, now_secs, &[(Counter::Created, 1)]);
+            pending.0.entry(container).or_default().name = Some(name);
+        }
     }
 
     /// Whether clients have done something, or there was a request to the store for some basin until this time. Health checks

@@ -19,7 +19,6 @@ use crate::storage::format::identity::Identity;
 use crate::storage::key::StreamKind;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
-use crate::types::usage::Counter;
 
 /// Basins whose incarnations are cached, and as many buckets.
 pub(crate) const CONTAINERS_CACHED_MAX: usize = 4_096;
@@ -164,7 +163,7 @@ impl Containers {
                         self.context
                             .engine
                             .meter()
-                            .count(incarnation, &[(Counter::Created, 1)]);
+                            .count_creation(incarnation, C::container_name(name));
                     }
                     return Ok(next);
                 }
