@@ -13,10 +13,14 @@ use crate::api::state::Api;
 use crate::types::access::Operation;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
+use crate::types::query::Query;
 use crate::types::{secret::SigningKey, text::parse_json, time::rfc3339};
 
 /// Lifetime of a link whose request names none, and the longest one, in seconds.
 const LIFETIME_SECS: (u64, u64) = (60 * 60, 30 * 24 * 60 * 60);
+
+/// Gateways refuse a URL of more than about 8 KiB.
+const LINK_BYTES_MAX: usize = 6_000;
 
 /// Body of a request.
 #[derive(Debug, Deserialize)]
@@ -25,6 +29,7 @@ struct CreateLink {
     basin: String,
     stream: Option<String>,
     prefix: Option<String>,
+    query: Option<Query>,
     expires_in: Option<u64>,
 }
 
@@ -49,12 +54,21 @@ pub(crate) async fn create(
         basin,
         stream,
         prefix,
+        query,
         expires_in,
     } = parse_json(&bytes)
         .map_err(|error| HttpError::new(Code::BadJson, format!("body: {error}")))?;
     let invalid = |why: String| HttpError::new(Code::Invalid, why);
     let container = ContainerName::try_from(basin.as_str())
         .map_err(|error| invalid(format!("`basin`: {error}")))?;
+    // Each read with the link also keeps to the query of its token.
+    let (access, permitted) = access.for_query();
+    if let Some(query) = &query {
+        query
+            .check_as_permission()
+            .map_err(|why| invalid(format!("`query`: {why}")))?;
+        permitted.check(query)?;
+    }
     match (&stream, &prefix) {
         (Some(stream), None) => {
             let name = StreamName::try_from(stream.as_str())
@@ -90,9 +104,16 @@ pub(crate) async fn create(
             basin,
             stream,
             prefix,
+            query,
             exp,
         },
     );
+    if link.len() > LINK_BYTES_MAX {
+        return Err(invalid(format!(
+            "a link may have {LINK_BYTES_MAX} bytes, so that it fits into a URL, but this one would have {}: shorten its `query`",
+            link.len()
+        )));
+    }
     Ok(json(
         StatusCode::CREATED,
         &CreatedLink {

@@ -13,10 +13,9 @@ use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::storage::{self, key};
 use crate::store::{self, ETag, Fetched, ListQuery, Pages};
-use crate::types::access::{AccessToken, IssuedToken};
+use crate::types::access::StoredToken;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{TokenId, TokenIdPart};
-use crate::types::secret::PublicKey;
 use crate::types::stream::{ListRequest, Page};
 
 /// Tokens that are loaded at the same time for a listing.
@@ -30,7 +29,7 @@ const CACHED_MAX: usize = 4_096;
 #[derive(Clone, Debug)]
 struct Known {
     since: Stopwatch,
-    found: Option<(ETag, Arc<IssuedToken>)>,
+    found: Option<(ETag, Arc<StoredToken>)>,
 }
 
 /// The access tokens of a store.
@@ -50,17 +49,13 @@ impl AccessTokens {
     }
 
     /// Stores a new token. Its id may be that of an expired one.
-    pub(crate) async fn issue_access_token(
-        &self,
-        token: AccessToken,
-        public_key: PublicKey,
-    ) -> Result<()> {
+    pub(crate) async fn issue_access_token(&self, new: &StoredToken) -> Result<()> {
         let exists = Error::AlreadyExists {
             kind: "access token",
-            name: token.id.to_string(),
+            name: new.token.id.to_string(),
         };
-        let key = key::token(&token.id);
-        let bytes = IssuedToken { token, public_key }.encode();
+        let key = key::token(&new.token.id);
+        let bytes = new.encode();
         let mut expired: Option<ETag> = None;
         let mut attempts = 0;
         loop {
@@ -109,7 +104,7 @@ impl AccessTokens {
     pub(crate) async fn list_access_tokens(
         &self,
         request: ListRequest<TokenIdPart>,
-    ) -> Result<Page<AccessToken>> {
+    ) -> Result<Page<StoredToken>> {
         let ListRequest {
             prefix,
             start_after,
@@ -134,7 +129,8 @@ impl AccessTokens {
                 .buffered(LOADS_AT_ONCE)
                 .try_collect()
                 .await?;
-            let has_prefix = |token: &AccessToken| token.id.as_str().starts_with(prefix.as_str());
+            let has_prefix =
+                |stored: &StoredToken| stored.token.id.as_str().starts_with(prefix.as_str());
             items.extend(found.into_iter().flatten().filter(has_prefix));
             if items.len() > limit {
                 items.truncate(limit);
@@ -152,16 +148,16 @@ impl AccessTokens {
     }
 
     /// Loads a token; `None` if it was revoked meanwhile, or has expired and was removed.
-    async fn load_or_remove(&self, key: String) -> Result<Option<AccessToken>> {
+    async fn load_or_remove(&self, key: String) -> Result<Option<StoredToken>> {
         let Some(object) = self.context.store().get(&key).await? else {
             return Ok(None);
         };
-        let token = decode(&key, &object.bytes)?.token;
-        if token.has_expired(self.context.now_ms()) {
+        let stored = decode(&key, &object.bytes)?;
+        if stored.token.has_expired(self.context.now_ms()) {
             self.context.store().delete(&key).await?;
             return Ok(None);
         }
-        Ok(Some(token))
+        Ok(Some(stored))
     }
 
     /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
@@ -169,7 +165,7 @@ impl AccessTokens {
         &self,
         id: &TokenId,
         age_max: Duration,
-    ) -> Result<Option<Arc<IssuedToken>>> {
+    ) -> Result<Option<Arc<StoredToken>>> {
         let mut known = self.cache.get(id);
         if known
             .as_ref()
@@ -190,8 +186,8 @@ impl AccessTokens {
     async fn reload_token(
         &self,
         id: &TokenId,
-        known: Option<(ETag, Arc<IssuedToken>)>,
-    ) -> Result<Option<(ETag, Arc<IssuedToken>)>> {
+        known: Option<(ETag, Arc<StoredToken>)>,
+    ) -> Result<Option<(ETag, Arc<StoredToken>)>> {
         let key = key::token(id);
         let object = match &known {
             None => self.context.store().get(&key).await?,
@@ -208,6 +204,6 @@ impl AccessTokens {
     }
 }
 
-fn decode(key: &str, bytes: &bytes::Bytes) -> Result<IssuedToken> {
-    Ok(IssuedToken::decode(bytes).map_err(|source| storage::Error::damaged(key, source))?)
+fn decode(key: &str, bytes: &bytes::Bytes) -> Result<StoredToken> {
+    Ok(StoredToken::decode(bytes).map_err(|source| storage::Error::damaged(key, source))?)
 }

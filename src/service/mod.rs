@@ -344,6 +344,10 @@ impl Service {
         &self.parts.durable
     }
 
+    pub(crate) fn tokens(&self) -> &AccessTokens {
+        &self.parts.tokens
+    }
+
     pub(crate) fn subscriptions(&self) -> &Subscriptions {
         &self.parts.subscriptions
     }

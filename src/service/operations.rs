@@ -468,15 +468,13 @@ impl Service {
         token: AccessToken,
         public_key: PublicKey,
     ) -> Result<()> {
-        self.parts
-            .tokens
-            .issue_access_token(token, public_key)
-            .await
+        let new = IssuedToken { token, public_key }.into();
+        self.tokens().issue_access_token(&new).await
     }
 
     /// Revokes a token. Returns whether it existed.
     pub async fn revoke_access_token(&self, id: &TokenId) -> Result<bool> {
-        self.parts.tokens.revoke_access_token(id).await
+        self.tokens().revoke_access_token(id).await
     }
 
     /// Lists tokens by id. Expired ones are removed.
@@ -484,7 +482,9 @@ impl Service {
         &self,
         request: ListRequest<TokenIdPart>,
     ) -> Result<Page<AccessToken>> {
-        self.parts.tokens.list_access_tokens(request).await
+        let Page { items, has_more } = self.tokens().list_access_tokens(request).await?;
+        let items = items.into_iter().map(|stored| stored.token).collect();
+        Ok(Page { items, has_more })
     }
 
     /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
@@ -493,7 +493,8 @@ impl Service {
         id: &TokenId,
         age_max: Duration,
     ) -> Result<Option<Arc<IssuedToken>>> {
-        self.parts.tokens.access_token(id, age_max).await
+        let found = self.tokens().access_token(id, age_max).await?;
+        Ok(found.map(|stored| Arc::new(Arc::unwrap_or_clone(stored).into())))
     }
 
     /// Whether the object store can be read and written. The error does not name keys or addresses.

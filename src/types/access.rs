@@ -1,6 +1,6 @@
 //! Access tokens: operations, scopes, and whether a token permits an operation.
 
-use crate::types::{name::TokenId, secret::PublicKey};
+use crate::types::{name::TokenId, query::Query, secret::PublicKey};
 
 /// Operations of one kind of resource, which a token can permit together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,15 +249,19 @@ impl Scope {
     /// Whether the operation is permitted for this resource.
     #[must_use]
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.permits(operation)
-            && match resource {
-                Resource::Account => true,
-                Resource::Basin(basin) => self.basins.contain(basin),
-                Resource::Stream(basin, stream) => {
-                    self.basins.contain(basin) && self.streams.contain(stream)
-                }
-                Resource::Token(id) => self.access_tokens.contain(id),
+        self.permits(operation) && self.covers(resource)
+    }
+
+    /// Whether the scope has the names of this resource.
+    pub(crate) fn covers(&self, resource: Resource<'_>) -> bool {
+        match resource {
+            Resource::Account => true,
+            Resource::Basin(basin) => self.basins.contain(basin),
+            Resource::Stream(basin, stream) => {
+                self.basins.contain(basin) && self.streams.contain(stream)
             }
+            Resource::Token(id) => self.access_tokens.contain(id),
+        }
     }
 
     /// Whether `other` permits everything that this scope permits.
@@ -311,6 +315,48 @@ pub struct IssuedToken {
     pub token: AccessToken,
     /// Public key that belongs to its text.
     pub public_key: PublicKey,
+}
+
+/// An [`IssuedToken`] with all that the store has of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoredToken {
+    pub(crate) token: AccessToken,
+    pub(crate) public_key: PublicKey,
+    /// The events that it may read although its scope lacks [`Operation::Read`]. So code and releases that do not know this field
+    /// let it read nothing.
+    pub(crate) read_events: Option<Query>,
+}
+
+impl StoredToken {
+    /// Whether `other` permits everything that this token permits, apart from their times.
+    pub(crate) fn is_within(&self, other: &Self) -> bool {
+        let reads_no_more = match (&self.read_events, &other.read_events) {
+            (None, _) => true,
+            (Some(own), Some(permitted)) => own.is_within(permitted),
+            (Some(_), None) => other.token.scope.permits(Operation::Read),
+        };
+        reads_no_more && self.token.scope.is_within(&other.token.scope)
+    }
+}
+
+impl From<IssuedToken> for StoredToken {
+    fn from(IssuedToken { token, public_key }: IssuedToken) -> Self {
+        Self {
+            token,
+            public_key,
+            read_events: None,
+        }
+    }
+}
+
+impl From<StoredToken> for IssuedToken {
+    fn from(
+        StoredToken {
+            token, public_key, ..
+        }: StoredToken,
+    ) -> Self {
+        Self { token, public_key }
+    }
 }
 
 #[cfg(test)]

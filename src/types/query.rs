@@ -125,6 +125,14 @@ impl QueryItem {
             && self.has_stream_of(terms)
     }
 
+    /// Whether `wider`, which names no stream, matches every event that this item matches.
+    fn is_within(&self, wider: &Self) -> bool {
+        let has_only_its_types =
+            !self.types.is_empty() && self.types.iter().all(|name| wider.types.contains(name));
+        wider.tags.iter().all(|tag| self.tags.contains(tag))
+            && (wider.types.is_empty() || has_only_its_types)
+    }
+
     fn has_stream_of(&self, terms: &Terms<'_>) -> bool {
         self.stream
             .as_ref()
@@ -201,6 +209,26 @@ impl Query {
             return Err(Invalid(ONLY_CONDITIONS_TOLERATE.to_owned()));
         }
         self.check_size()
+    }
+
+    /// Checks the query to which a token or link is limited. One that selects everything is a mistake, such as a missing tag.
+    pub(crate) fn check_as_permission(&self) -> Result<(), Invalid> {
+        if self.names_stream() {
+            return Err(Invalid("its items cannot name a `stream`".to_owned()));
+        }
+        if self.is_unrestricted() {
+            return Err(Invalid(
+                "it would permit all events: it needs an item, and each item a type or a tag"
+                    .to_owned(),
+            ));
+        }
+        self.check()
+    }
+
+    /// Whether each item lies within an item of a query that has passed [`Query::check_as_permission`].
+    pub(crate) fn is_within(&self, permitted: &Self) -> bool {
+        let is_permitted = |item: &QueryItem| permitted.0.iter().any(|wider| item.is_within(wider));
+        !self.0.is_empty() && self.0.iter().all(is_permitted)
     }
 
     /// Checks the query of a condition.

@@ -2,16 +2,18 @@
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use http::{HeaderValue, Uri, request::Parts};
 
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::permitted_events::PermittedEvents;
 use crate::api::http::{feed_filter, link::Claims, respond::REQUEST_ID, uri::Query};
 use crate::runtime::memory::Budget;
 use crate::service::subscriptions::{self, Keys, Report, Subscription};
 use crate::service::{self, Selection, Service, View, Writers};
-use crate::types::access::{IssuedToken, Names, Operation, Resource, Scope};
+use crate::types::access::{Names, Operation, Resource, Scope, StoredToken};
 use crate::types::config::StorageClass;
 use crate::types::error::Invalid;
 use crate::types::name::{ContainerName, NamePart, StreamName, TokenId};
@@ -87,9 +89,13 @@ impl Protected {
         self.all.subscriptions().workers().report_wake(report).await
     }
 
-    /// The service, to look up access tokens.
-    pub(super) fn tokens(&self) -> &Service {
-        &self.all
+    /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
+    pub(super) async fn access_token(
+        &self,
+        id: &TokenId,
+        age_max: Duration,
+    ) -> service::Result<Option<Arc<StoredToken>>> {
+        self.all.tokens().access_token(id, age_max).await
     }
 }
 
@@ -97,7 +103,7 @@ impl Protected {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Client {
     /// Access token of the client or of the signer of its link; `None` if everything is permitted.
-    pub(super) token: Option<Arc<IssuedToken>>,
+    pub(super) token: Option<Arc<StoredToken>>,
     /// What the client's link permits, if it has one.
     pub(super) link: Option<Claims>,
 }
@@ -120,6 +126,8 @@ impl Client {
 pub(crate) struct Access {
     service: Arc<Service>,
     client: Client,
+    /// Whether the handler keeps to the [`PermittedEvents`]. Only then may a client read that is limited to a query.
+    keeps_to_query: bool,
     /// The operation of the request, and its basin or bucket.
     called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,
     /// Id of the request, for the audit log.
@@ -152,9 +160,24 @@ impl Access {
         Self {
             service: service.clone(),
             client,
+            keeps_to_query: false,
             called: Arc::default(),
             request_id: None,
         }
+    }
+
+    /// The access for a read of events by a query, and the queries to which the caller must keep.
+    pub(crate) fn for_query(&self) -> (Self, PermittedEvents) {
+        let Client { token, link } = &self.client;
+        let permitted = PermittedEvents {
+            of_link: link.as_ref().and_then(|link| link.query.clone()),
+            of_token: token.as_ref().and_then(|token| token.read_events.clone()),
+        };
+        let access = Self {
+            keeps_to_query: true,
+            ..self.clone()
+        };
+        (access, permitted)
     }
 
     /// The service, for an operation on the whole store.
@@ -230,7 +253,7 @@ impl Access {
             ));
         }
         let (service, stored) = self.stream(&[], container.clone(), name)?;
-        let Some(IssuedToken { token, .. }) = self.issuer() else {
+        let Some(StoredToken { token, .. }) = self.issuer() else {
             return Ok((service, stored));
         };
         let why = if !token.scope.operations.may_erase {
@@ -385,7 +408,7 @@ impl Access {
     }
 
     /// Access token of the client; `None` if everything is permitted.
-    pub(crate) fn issuer(&self) -> Option<&IssuedToken> {
+    pub(crate) fn issuer(&self) -> Option<&StoredToken> {
         self.client.token.as_deref()
     }
 
@@ -455,26 +478,42 @@ impl Access {
                 operation.as_str()
             )));
         }
-        match &self.client.token {
-            Some(issued) if !issued.token.scope.allows(operation, resource) => {
-                Err(denied(format!(
-                    "access token `{}` does not permit `{}`{}",
-                    issued.token.id,
-                    operation.as_str(),
-                    match resource {
-                        Resource::Account => String::new(),
-                        Resource::Basin(basin) => format!(" for basin `{basin}`"),
-                        Resource::Stream(..) if issued.token.scope.streams == Names::None => {
-                            ": its scope has no `streams`".to_owned()
-                        }
-                        Resource::Stream(basin, stream) =>
-                            format!(" for stream `{stream}` of basin `{basin}`"),
-                        Resource::Token(id) => format!(" for access token `{id}`"),
-                    }
-                )))
-            }
-            _ => Ok(()),
+        let reads_by_query = operation == Operation::Read && self.keeps_to_query;
+        let link = self.client.link.as_ref();
+        if link.is_some_and(|link| link.query.is_some()) && !reads_by_query {
+            return Err(denied(
+                "the link only permits to read the events of its query, at `…/events`".to_owned(),
+            ));
         }
+        let Some(StoredToken {
+            token, read_events, ..
+        }) = self.issuer()
+        else {
+            return Ok(());
+        };
+        let is_permitted =
+            token.scope.permits(operation) || reads_by_query && read_events.is_some();
+        if is_permitted && token.scope.covers(resource) {
+            return Ok(());
+        }
+        let detail = match resource {
+            _ if !is_permitted && operation == Operation::Read && read_events.is_some() => {
+                ": with `read_events`, it only reads the events of that query, at `…/events`"
+                    .to_owned()
+            }
+            Resource::Account => String::new(),
+            Resource::Basin(basin) => format!(" for basin `{basin}`"),
+            Resource::Stream(..) if token.scope.streams == Names::None => {
+                ": its scope has no `streams`".to_owned()
+            }
+            Resource::Stream(basin, stream) => format!(" for stream `{stream}` of basin `{basin}`"),
+            Resource::Token(id) => format!(" for access token `{id}`"),
+        };
+        Err(denied(format!(
+            "access token `{}` does not permit `{}`{detail}",
+            token.id,
+            operation.as_str()
+        )))
     }
 }
 

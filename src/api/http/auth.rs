@@ -19,7 +19,7 @@ use crate::api::http::{
     link::{Claims, Link},
     uri::Query,
 };
-use crate::types::access::IssuedToken;
+use crate::types::access::StoredToken;
 use crate::types::name::TokenId;
 use crate::types::secret::{PublicKey, SigningKey, token_id};
 use crate::types::time::Clock;
@@ -61,7 +61,7 @@ impl Auth {
 #[derive(Clone)]
 enum Credential {
     Root(TokenText),
-    Issued(Arc<IssuedToken>),
+    Issued(Arc<StoredToken>),
 }
 
 impl Credential {
@@ -271,9 +271,8 @@ impl Authentication {
         }))
     }
 
-    async fn look_up(&self, id: &TokenId) -> Result<Option<Arc<IssuedToken>>, HttpError> {
+    async fn look_up(&self, id: &TokenId) -> Result<Option<Arc<StoredToken>>, HttpError> {
         self.service
-            .tokens()
             .access_token(id, self.token_age_max)
             .await
             .map_err(|error| {

@@ -2,16 +2,20 @@
 //!
 //! A link is a JSON Web Token with the algorithm `EdDSA`. `kid` is the id of the access token whose holder has signed it;
 //! without one, it was signed with the root token.
+//!
+//! A link for a query has its basin, stream and query in the claim `events`. Earlier releases ignore unknown claims, but refuse a
+//! link without the claim `basin`.
 
 use std::{ops::Range, time::Duration};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use serde::de::{DeserializeOwned, Error as _};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::api::http::respond::to_json;
 use crate::types::name::TokenId;
+use crate::types::query::Query;
 use crate::types::secret::{PublicKey, SigningKey};
 use crate::types::{text::parse_json, time::rfc3339};
 
@@ -28,18 +32,112 @@ struct Header {
 
 /// What a link permits to read, and until when.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "ClaimsJson", into = "ClaimsJson")]
 pub(crate) struct Claims {
     /// Basin or bucket.
     pub(crate) basin: String,
     /// Name of the stream.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stream: Option<String>,
     /// Begin of the names of several streams, instead of `stream`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) prefix: Option<String>,
+    /// The only events that it permits to read.
+    pub(crate) query: Option<Query>,
     /// When the link expires, in seconds since 1970.
-    #[serde(deserialize_with = "seconds")]
     pub(crate) exp: u64,
+}
+
+/// The claims as they are signed. Unknown ones are ignored, because libraries add some, such as `iat`.
+#[derive(Default, Deserialize, Serialize)]
+struct ClaimsJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    basin: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prefix: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    events: Option<EventsClaim>,
+    /// A signer who writes one of these claims wants a limit that would be ignored.
+    #[serde(alias = "tag", alias = "tags", skip_serializing)]
+    query: Option<IgnoredAny>,
+    #[serde(deserialize_with = "seconds")]
+    exp: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct EventsClaim {
+    basin: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prefix: Option<String>,
+    query: Query,
+}
+
+impl TryFrom<ClaimsJson> for Claims {
+    type Error = String;
+
+    fn try_from(json: ClaimsJson) -> Result<Self, String> {
+        let has_names = json.basin.is_some() || json.stream.is_some() || json.prefix.is_some();
+        if json.query.is_some() || json.events.is_some() && has_names {
+            return Err(
+                r#"to limit it to a query, its claims must be {"events":{"basin":…,"stream":…,"query":[…]},"exp":…}"#.to_owned(),
+            );
+        }
+        let Some(events) = json.events else {
+            return Ok(Self {
+                basin: json.basin.ok_or("missing field `basin`")?,
+                stream: json.stream,
+                prefix: json.prefix,
+                query: None,
+                exp: json.exp,
+            });
+        };
+        events
+            .query
+            .check_as_permission()
+            .map_err(|why| format!("`query`: {why}"))?;
+        Ok(Self {
+            basin: events.basin,
+            stream: events.stream,
+            prefix: events.prefix,
+            query: Some(events.query),
+            exp: json.exp,
+        })
+    }
+}
+
+impl From<Claims> for ClaimsJson {
+    fn from(
+        Claims {
+            basin,
+            stream,
+            prefix,
+            query,
+            exp,
+        }: Claims,
+    ) -> Self {
+        match query {
+            None => Self {
+                basin: Some(basin),
+                stream,
+                prefix,
+                exp,
+                ..Self::default()
+            },
+            Some(query) => Self {
+                events: Some(EventsClaim {
+                    basin,
+                    stream,
+                    prefix,
+                    query,
+                }),
+                exp,
+                ..Self::default()
+            },
+        }
+    }
 }
 
 /// Reads a time as the clocks of programming languages give it: in seconds, also with a fraction, or in milliseconds,
@@ -156,6 +254,7 @@ mod tests {
             basin: "orders-eu".to_owned(),
             stream: text(stream),
             prefix: text(prefix),
+            query: None,
             exp: 9,
         }
     }

@@ -19,6 +19,7 @@ pub(crate) mod header_spelling;
 pub(crate) mod link;
 pub(crate) mod memory;
 pub(crate) mod next;
+pub(crate) mod permitted_events;
 pub(crate) mod request_log;
 pub(crate) mod respond;
 pub(crate) mod response_compression;

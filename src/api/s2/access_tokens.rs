@@ -10,20 +10,24 @@ use crate::api::s2::extract::{InPath, Json, Query, list_request};
 use crate::api::s2::respond;
 use crate::api::s2::wire::access_tokens::{IssueAccessToken, IssuedAccessToken, ListAccessTokens};
 use crate::api::state::Api;
-use crate::types::access::{AccessToken, Operation};
+use crate::types::access::{Operation, StoredToken};
 use crate::types::name::{TokenId, TokenIdPart};
-use crate::types::secret::{SigningKey, new_token};
 
 /// `GET /v1/access-tokens`
 pub(crate) async fn list(access: Access, Query(query): Query) -> Result<Response> {
     let service = access.account(Operation::ListAccessTokens)?;
     let visible = access.visible_tokens();
     let request = list_request::<TokenIdPart>(&query)?;
-    let shown = |token: AccessToken| visible.shown(token.id.as_str()).is_some().then_some(token);
+    let shown = |stored: StoredToken| {
+        visible
+            .shown(stored.token.id.as_str())
+            .is_some()
+            .then_some(stored)
+    };
     let page = visible
         .list(
             request,
-            |request| service.list_access_tokens(request),
+            |request| service.tokens().list_access_tokens(request),
             shown,
         )
         .await?;
@@ -36,14 +40,13 @@ pub(crate) async fn issue(
     access: Access,
     Json(body): Json<IssueAccessToken>,
 ) -> Result<Response> {
-    let mut token: AccessToken = body.try_into()?;
-    let service = access.token(Operation::IssueAccessToken, &token.id)?;
-    if let Some(issuer) = access.issuer().map(|issuer| &issuer.token) {
-        token.expires_at_ns = token.expires_at_ns.or(issuer.expires_at_ns);
-        let is_longer = issuer
-            .expires_at_ns
-            .is_some_and(|at| token.expires_at_ns.is_none_or(|own| own > at));
-        if is_longer || !token.scope.is_within(&issuer.scope) {
+    let (mut new, access_token) = body.into_token()?;
+    let service = access.token(Operation::IssueAccessToken, &new.token.id)?;
+    if let Some(issuer) = access.issuer() {
+        let latest_ns = issuer.token.expires_at_ns;
+        new.token.expires_at_ns = new.token.expires_at_ns.or(latest_ns);
+        let is_longer = latest_ns.is_some() && new.token.expires_at_ns > latest_ns;
+        if is_longer || !new.is_within(issuer) {
             let why = if is_longer {
                 "expire later"
             } else {
@@ -51,21 +54,17 @@ pub(crate) async fn issue(
             };
             let why = format!(
                 "a token must not {why} than the one that issues it, `{}`",
-                issuer.id
+                issuer.token.id
             );
             return Err(Error::new(Code::PermissionDenied, why));
         }
     }
-    if token.has_expired(api.options.clock.now_ms()) {
+    if new.token.has_expired(api.options.clock.now_ms()) {
         return Err(Error::invalid("`expires_at` must be in the future"));
     }
-    let access_token = new_token(&token.id);
-    let public_key = SigningKey::of_token(access_token.as_bytes()).public_key();
     let audit =
-        Audit::new(&access, Operation::IssueAccessToken.as_str()).detail(token.id.to_string());
-    audit
-        .run(service.issue_access_token(token, public_key))
-        .await?;
+        Audit::new(&access, Operation::IssueAccessToken.as_str()).detail(new.token.id.to_string());
+    audit.run(service.tokens().issue_access_token(&new)).await?;
     Ok(json(
         StatusCode::CREATED,
         &IssuedAccessToken { access_token },

@@ -7,8 +7,11 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::storage::format::query::{self, QueryItemProto};
 use crate::storage::frame::{self, Damaged, Kind};
-use crate::types::access::{AccessToken, Groups, IssuedToken, Names, Operations, Scope};
+use crate::types::access::{
+    AccessToken, Groups, IssuedToken, Names, Operations, Scope, StoredToken,
+};
 use crate::types::{name::TokenId, secret::PublicKey};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -33,6 +36,9 @@ struct TokenProto {
     operations: u32,
     #[prost(bool, tag = "10")]
     may_erase: bool,
+    /// Empty if the token has no such query.
+    #[prost(message, repeated, tag = "11")]
+    read_events: Vec<QueryItemProto>,
 }
 
 /// Absent for no name.
@@ -76,6 +82,17 @@ impl IssuedToken {
     /// Stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        StoredToken::from(self.clone()).encode()
+    }
+
+    /// Reads the stored form.
+    pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
+        StoredToken::decode(bytes).map(Self::from)
+    }
+}
+
+impl StoredToken {
+    pub(crate) fn encode(&self) -> Bytes {
         let AccessToken {
             id,
             expires_at_ns,
@@ -93,12 +110,16 @@ impl IssuedToken {
             groups: scope.groups.bits(),
             operations: scope.operations.bits(),
             may_erase: scope.operations.may_erase,
+            read_events: self
+                .read_events
+                .as_ref()
+                .map(query::to_proto)
+                .unwrap_or_default(),
         };
         frame::seal(Kind::Token, &proto.encode_to_vec())
     }
 
-    /// Reads the stored form.
-    pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("access token", why);
         let payload = frame::open(Kind::Token, "access token", bytes)?.payload;
         let proto = TokenProto::decode(payload).map_err(|error| damaged(&error.to_string()))?;
@@ -120,6 +141,8 @@ impl IssuedToken {
                 },
             },
             public_key: PublicKey(public_key),
+            read_events: (!proto.read_events.is_empty())
+                .then(|| query::from_proto(&proto.read_events)),
         })
     }
 }
@@ -130,6 +153,7 @@ mod tests {
 
     use super::*;
     use crate::types::access::Operation;
+    use crate::types::query::{Query, QueryItem};
 
     #[test]
     fn access_tokens_round_trip() {
@@ -154,6 +178,17 @@ mod tests {
             public_key: PublicKey([7; 32]),
         };
         assert_eq!(IssuedToken::decode(&stored.encode()), Ok(stored));
+    }
+
+    #[test]
+    fn the_frozen_example_of_a_token_for_a_query_has_no_operation() {
+        let frozen =
+            Bytes::from_static(include_bytes!("../../../tests/fixtures/token-1-events.bin"));
+        let stored = StoredToken::decode(&frozen).unwrap();
+        let query = Query::tag("order:1").or(QueryItem::of_type("opened"));
+        assert_eq!(stored.read_events, Some(query));
+        assert!(!stored.token.scope.permits(Operation::Read));
+        assert_eq!(stored.encode(), frozen);
     }
 
     proptest! {

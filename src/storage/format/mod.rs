@@ -31,6 +31,7 @@ mod manifest_stored;
 mod marker_use;
 pub(crate) mod placeholder;
 pub mod producers;
+pub(crate) mod query;
 pub mod record;
 pub(crate) mod salvage;
 pub(crate) mod segment;

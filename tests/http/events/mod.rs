@@ -6,6 +6,7 @@ mod erase;
 mod follow;
 mod limits;
 mod losses;
+mod permitted;
 mod read;
 mod retention;
 mod states;

@@ -116,6 +116,7 @@ async fn pages_request(
     let query = Query::new(uri.query().unwrap_or_default());
     // The filter would take `type` for a misspelling of its `types`.
     let filter = query.only(&FEED_FILTER);
+    let (access, permitted) = access.for_query();
     let (service, name) = access
         .filtered_reader(Operation::Read, (&basin).into(), name, &filter)
         .await?;
@@ -123,6 +124,7 @@ async fn pages_request(
         events: service.events().clone(),
         stream: stream_ref(basin, name, headers)?,
         params: Params::parse(&query)?,
+        permitted,
         gateway: GatewayLimits::of(extensions),
         memory: extensions
             .get()
@@ -133,6 +135,7 @@ async fn pages_request(
 
 /// Responds with one page, or with server-sent events.
 async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Result<Response> {
+    request.permitted.limit(&mut request.params.read)?;
     if headers::response_kind(headers) == ResponseKind::Events {
         request.params.follow(headers::last_position(headers)?)?;
         return Follow::start(api, request).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::permitted_events::PermittedEvents;
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::params::Params;
 use crate::runtime::cpu;
@@ -26,6 +27,7 @@ pub(super) struct PagesRequest {
     pub(super) events: Events,
     pub(super) stream: StreamRef,
     pub(super) params: Params,
+    pub(super) permitted: PermittedEvents,
     pub(super) gateway: Option<GatewayLimits>,
     /// Memory of the HTTP connection.
     pub(super) memory: Share,

@@ -1,14 +1,16 @@
-//! Access tokens in JSON (*pure*).
+//! Access tokens in JSON.
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::wire::object::Object;
-use crate::types::access::{self, Group, Groups, Mode, Operation};
+use crate::types::access::{self, Group, Groups, Mode, Operation, StoredToken};
 use crate::types::error::Invalid;
 use crate::types::name::{
     BasinNamePart, ContainerName, NamePart, StreamName, StreamNamePart, TokenId, TokenIdPart,
 };
+use crate::types::query::Query;
+use crate::types::secret::{SigningKey, new_token};
 use crate::types::{
     stream::Page,
     time::{parse_rfc3339_ns, rfc3339_ns},
@@ -50,6 +52,8 @@ struct Scope {
     ops: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     erase: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_events: Option<Query>,
 }
 
 /// An empty exact name is no name, an empty prefix every name.
@@ -138,6 +142,7 @@ impl TryFrom<Scope> for access::Scope {
             op_groups,
             ops,
             erase,
+            ..
         }: Scope,
     ) -> Result<Self> {
         let OpGroups {
@@ -214,6 +219,7 @@ impl From<access::Scope> for Scope {
                 stream: permissions(Group::Stream),
             }),
             erase: operations.may_erase.then_some(true),
+            read_events: None,
             ops: Some(
                 operations
                     .iter()
@@ -224,17 +230,15 @@ impl From<access::Scope> for Scope {
     }
 }
 
-impl TryFrom<IssueAccessToken> for access::AccessToken {
-    type Error = Error;
-
-    fn try_from(
-        IssueAccessToken {
+impl IssueAccessToken {
+    /// The token to store, and its text.
+    pub(crate) fn into_token(self) -> Result<(StoredToken, String)> {
+        let Self {
             id,
             expires_at,
             auto_prefix_streams,
             scope,
-        }: IssueAccessToken,
-    ) -> Result<Self> {
+        } = self;
         let bad = |field: &str, why: &str| Error::new(Code::BadJson, format!("`{field}`: {why}"));
         let expires_at_ns = expires_at.map(|text| {
             parse_rfc3339_ns(&text).ok_or_else(|| {
@@ -244,15 +248,27 @@ impl TryFrom<IssueAccessToken> for access::AccessToken {
                 )
             })
         });
-        let Object(scope) = scope;
-        let token = Self {
+        let Object(mut scope) = scope;
+        let read_events = scope.read_events.take();
+        let token = access::AccessToken {
             id: TokenId::try_from(id.as_str()).map_err(|Invalid(why)| bad("id", &why))?,
             expires_at_ns: expires_at_ns.transpose()?,
             auto_prefix_streams: auto_prefix_streams.unwrap_or_default(),
             scope: scope.try_into()?,
         };
+        if let Some(query) = &read_events {
+            query
+                .check_as_permission()
+                .map_err(|why| Error::invalid(format!("`scope.read_events`: {why}")))?;
+            if token.scope.permits(Operation::Read) {
+                return Err(Error::invalid(
+                    "`scope.read_events` takes the place of `read`, which permits all events: remove that from `ops` and from `op_groups.stream`",
+                ));
+            }
+        }
         // Official tests compare these two messages.
         if !token.scope.operations.may_erase
+            && read_events.is_none()
             && !Operation::ALL
                 .iter()
                 .any(|operation| token.scope.permits(*operation))
@@ -264,7 +280,16 @@ impl TryFrom<IssueAccessToken> for access::AccessToken {
                 "Auto prefixing is only allowed for streams with prefix matching",
             ));
         }
-        Ok(token)
+        let text = new_token(&token.id);
+        let public_key = SigningKey::of_token(text.as_bytes()).public_key();
+        Ok((
+            StoredToken {
+                token,
+                public_key,
+                read_events,
+            },
+            text,
+        ))
     }
 }
 
@@ -275,13 +300,18 @@ pub(crate) struct ListAccessTokens {
     has_more: bool,
 }
 
-impl From<Page<access::AccessToken>> for ListAccessTokens {
-    fn from(Page { items, has_more }: Page<access::AccessToken>) -> Self {
-        let info = |token: access::AccessToken| AccessTokenInfo {
+impl From<Page<StoredToken>> for ListAccessTokens {
+    fn from(Page { items, has_more }: Page<StoredToken>) -> Self {
+        let info = |StoredToken {
+                        token, read_events, ..
+                    }| AccessTokenInfo {
             id: token.id.as_str().to_owned(),
             expires_at: token.expires_at_ns.map(rfc3339_ns),
             auto_prefix_streams: token.auto_prefix_streams,
-            scope: token.scope.into(),
+            scope: Scope {
+                read_events,
+                ..token.scope.into()
+            },
         };
         Self {
             access_tokens: items.into_iter().map(info).collect(),
@@ -295,8 +325,9 @@ mod tests {
     use super::*;
     use crate::api::s2::wire::object::parse;
 
-    fn read(json: &str) -> Result<access::AccessToken> {
-        parse::<IssueAccessToken>(json.as_bytes())?.try_into()
+    fn read(json: &str) -> Result<StoredToken> {
+        let (token, _text) = parse::<IssueAccessToken>(json.as_bytes())?.into_token()?;
+        Ok(token)
     }
 
     #[test]

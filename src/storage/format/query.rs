@@ -1,0 +1,40 @@
+//! The stored form of a query, in subscriptions and access tokens (*pure*).
+
+use prost::Message;
+
+use crate::types::query::{Query, QueryItem};
+
+/// Stored form of an item of a query.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryItemProto {
+    #[prost(string, repeated, tag = "1")]
+    types: Vec<String>,
+    #[prost(string, repeated, tag = "2")]
+    tags: Vec<String>,
+    #[prost(string, optional, tag = "3")]
+    stream: Option<String>,
+}
+
+impl From<QueryItem> for QueryItemProto {
+    fn from(item: QueryItem) -> Self {
+        Self {
+            types: item.types,
+            tags: item.tags,
+            stream: item.stream,
+        }
+    }
+}
+
+pub(crate) fn to_proto(query: &Query) -> Vec<QueryItemProto> {
+    query.items().iter().cloned().map(Into::into).collect()
+}
+
+pub(crate) fn from_proto(items: &[QueryItemProto]) -> Query {
+    let item = |stored: QueryItemProto| QueryItem {
+        types: stored.types,
+        tags: stored.tags,
+        stream: stored.stream,
+        tolerate: 0,
+    };
+    items.iter().cloned().map(item).collect()
+}
