@@ -1389,6 +1389,7 @@ paths:
                 prefix:
                   type: [string, 'null']
                   description: Begin of the names of the streams
+                query: { $ref: '#/components/schemas/PermittedEvents' }
                 expires_in:
                   type: [integer, 'null']
                   minimum: 1
@@ -3016,8 +3017,26 @@ components:
         types: { type: array, items: { type: string }, description: Types of events; all by default }
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
         position: { type: integer, minimum: 0, description: First position; the end of the feed or stream by default }
+        format: { type: string, enum: [records, events], default: records, description: 'With `events`, the receiver gets each event as a read of events gives it' }
+        delay_ms: { $ref: '#/components/schemas/Delay' }
         batch_events: { type: integer, minimum: 1, maximum: 1000, default: 1000 }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000, default: 30000 }
+    Delay:
+      type: [integer, 'null']
+      minimum: 0
+      maximum: 316224000000
+      description: Time from the arrival of an event until it is sent. It needs a `stream`, and must be shorter than its retention
+    PermittedEvents:
+      type: [array, 'null']
+      description: >-
+        The only events that a link or token may read, at `…/events` and `…/events/query`. Each item needs a type or a tag, and
+        cannot name a stream
+      items:
+        type: object
+        properties:
+          types: { type: [array, 'null'], items: { type: string } }
+          tags: { type: [array, 'null'], items: { type: string } }
+          stream: { type: 'null' }
     SubscriptionQuery:
       type: array
       maxItems: 256
@@ -3053,6 +3072,7 @@ components:
         pause_on_gone: { type: boolean, description: Whether the answer 410 pauses the subscription }
         headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown }
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
+        delay_ms: { $ref: '#/components/schemas/Delay' }
         skip: { type: integer, minimum: 0, description: Drops the next event if it has this position }
         park: { type: integer, minimum: 0, description: Parks the next event if it has this position }
         resend: { $ref: '#/components/schemas/ChosenEvents' }
@@ -3074,7 +3094,7 @@ components:
             type: object
             required: [event, parked_at, reason, resending]
             properties:
-              event: { type: object, description: The event as a receiver gets it. Its type is `expired` if the copy is gone }
+              event: { type: object, description: The event as a receiver gets it. It counts as expired if the copy is gone }
               parked_at: { type: string, format: date-time }
               reason: { type: [string, 'null'] }
               resending: { type: boolean, description: Whether it waits to be sent again }
@@ -3100,9 +3120,9 @@ components:
         status: { type: string, enum: [active, paused, failed] }
         position: { type: integer, description: Next position in the feed or stream }
         tail: { type: integer, description: End of the feed or stream }
-        lag_ms: { type: integer, description: Age of the oldest event that waits }
+        lag_ms: { type: integer, description: 'Age of the oldest event that waits, without its delay' }
         failures: { type: integer, description: Failed attempts since the last success }
-        next_attempt_at: { type: [string, 'null'] }
+        next_attempt_at: { type: [string, 'null'], description: 'Time of the next retry, or at which the delay of the next event ends' }
         last_error: { type: [object, 'null'], properties: { at: { type: string }, message: { type: string } } }
         expired_events: { type: integer, description: Events that expired before the subscription reached them }
         failed_batch:
@@ -3121,6 +3141,8 @@ components:
         group_by_tag: { type: [string, 'null'] }
         batch_bytes: { type: [integer, 'null'] }
         park_after: { type: [integer, 'null'] }
+        format: { type: string, enum: [records, events] }
+        delay_ms: { $ref: '#/components/schemas/Delay' }
         pause_on_gone: { type: boolean }
         header_names: { type: array, items: { type: string } }
         signature: { type: [string, 'null'], enum: [ed25519, standard-webhooks, null] }
@@ -3200,6 +3222,7 @@ components:
             basin: { $ref: '#/components/schemas/Permissions' }
             stream: { $ref: '#/components/schemas/Permissions' }
         erase: { type: [boolean, 'null'], description: Permits to erase records. No group or operation includes that }
+        read_events: { $ref: '#/components/schemas/PermittedEvents' }
         ops:
           type: [array, 'null']
           description: Operations, besides those of the groups

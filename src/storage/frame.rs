@@ -34,11 +34,14 @@ pub const FORMAT: u8 = 6;
 /// | 5 | pending trims and visits of the sweeper in manifests |
 /// | 6 | protection of basins and buckets. Only protected records have this version |
 /// | 7 | the event index in manifests, conditions on events in submissions, followed streams, and the newer settings and parked events of subscriptions. Only those with one have this version |
+/// | 8 | `format` and `delay_ms` of subscriptions. Only those with one have this version |
 pub const WRITER: u8 = 5;
 /// Writer version of protected records. Older processes read them, but can neither change nor delete them.
 pub(crate) const PROTECTED_WRITER: u8 = 6;
 /// Writer version of streams with an event index. Older processes read them, but would append without checking conditions.
 pub(crate) const INDEXED_WRITER: u8 = 7;
+/// Writer version of subscriptions with a format or a delay. Older processes read them, but would send records, and at once.
+pub(crate) const DELAYING_WRITER: u8 = 8;
 
 const MAGIC: &[u8; 4] = b"LEAT";
 pub(super) const HEADER_BYTES: usize = 12;

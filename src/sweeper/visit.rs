@@ -368,12 +368,12 @@ impl Sweeper {
         }
         let newest = due.stream.known().unwrap_or_else(|| found.clone());
         let mut orphans = garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?;
-        let states = if listed.is_empty() && states::may_lose_events(base) {
-            let listed = States(&due.stream).list(base).await?;
-            states::outdated(&due.stream, &newest.doc, &listed, started_ms).await
+        let listed = if listed.is_empty() && states::may_lose_events(base) {
+            States(&due.stream).list(base).await?
         } else {
-            states::outdated(&due.stream, &newest.doc, &listed, started_ms).await
+            listed
         };
+        let states = states::outdated(&due.stream, &newest.doc, &listed, started_ms).await;
         if self.options.dry_run {
             report.orphans_removed += orphans.len() as u64;
             garbage::count(&orphans, report);

@@ -944,3 +944,12 @@
     - file: src/service/s2/events.rs
       old: 'condition.fail_if_events_match.tolerated() > 0 && !has_id'
       new: 'false'
+
+- name: delayed-events-join-a-batch
+  invariant: I-46
+  description: A batch that begins with a due event also has the later ones, whose delay is not over.
+  test: simulation::seeds_pass_with::subscriptions
+  edits:
+    - file: src/service/subscriptions/attempt.rs
+      old: progress.position..self.due_end
+      new: progress.position..self.due_end.max(u64::MAX)

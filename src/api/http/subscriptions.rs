@@ -67,17 +67,26 @@ pub(crate) fn within(field: &str, value: u64, allowed: RangeInclusive<u64>) -> R
 }
 
 /// A subscription in a response.
-pub(crate) fn describe(Status { doc, tail, lag_ms }: &Status) -> Map<String, Value> {
+pub(crate) fn describe(
+    Status {
+        doc,
+        tail,
+        lag_ms,
+        due_ms,
+    }: &Status,
+) -> Map<String, Value> {
     let Subscription {
         container,
         settings,
         progress,
         ..
     } = doc;
-    let retry = progress
-        .wake
-        .as_ref()
-        .filter(|wake| wake.has_failed && !progress.is_paused);
+    let retry = progress.wake.as_ref().filter(|wake| wake.has_failed);
+    let next_attempt_ms = if progress.is_paused {
+        None
+    } else {
+        retry.map(|wake| wake.due_ms).max(*due_ms)
+    };
     let common = json!({
         "name": doc.name.as_str(),
         "type": settings.delivery().as_str(),
@@ -88,7 +97,7 @@ pub(crate) fn describe(Status { doc, tail, lag_ms }: &Status) -> Map<String, Val
         "tail": tail,
         "lag_ms": lag_ms,
         "failures": progress.failures,
-        "next_attempt_at": retry.map(|wake| rfc3339(wake.due_ms)),
+        "next_attempt_at": next_attempt_ms.map(rfc3339),
         "last_error": progress.last_error.as_ref().map(|error| json!({"at": rfc3339(error.at_ms), "message": error.message})),
         "expired_events": progress.expired_events,
     });
@@ -99,6 +108,8 @@ pub(crate) fn describe(Status { doc, tail, lag_ms }: &Status) -> Map<String, Val
             "batch_events": settings.batch_events,
             "timeout_ms": settings.timeout_ms,
             "stream": settings.stream,
+            "format": if settings.has_event_format { "events" } else { "records" },
+            "delay_ms": settings.delay_ms,
             "queue": settings.queue,
             "group_by_tag": settings.group_by_tag,
             "batch_bytes": settings.batch_bytes,

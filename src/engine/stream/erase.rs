@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 
 use crate::engine::error::{Error, Result};
-use crate::engine::objects::upload::load_page;
 use crate::engine::query::{Limit, Search};
 use crate::engine::read::{chunk::ChunkReader, records::Records, runs::RunLoader};
 use crate::engine::stream::Stream;
@@ -277,51 +276,6 @@ impl<'a> Eraser<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Position of the first record of a version that has arrived after a time, or its tail.
-    pub(crate) async fn first_arrived_after(
-        stream: &Stream,
-        version: &Manifest,
-        at_ms: u64,
-    ) -> Result<u64> {
-        let is_later = |index_ref: &&Ref| index_ref.last_arrival_ms > at_ms;
-        let Some(mut index_ref) = version
-            .levels
-            .iter()
-            .rev()
-            .flatten()
-            .find(is_later)
-            .copied()
-        else {
-            let older = version
-                .tail
-                .0
-                .iter()
-                .take_while(|commit| commit.arrival_ms <= at_ms);
-            return Ok(version.tail_base() + older.map(|commit| commit.count).sum::<u64>());
-        };
-        // Each round descends by one level.
-        while index_ref.first_arrival_ms <= at_ms {
-            if let Some(chunk) = ChunkReader::of(stream.shared(), version, &index_ref) {
-                let index = chunk.footer().await?.first_arrived_at(at_ms + 1);
-                return Ok(
-                    index_ref.base_seq + index.saturating_sub(chunk.first).min(index_ref.count)
-                );
-            }
-            let page = load_page(
-                stream.shared(),
-                &version.hash,
-                version.header.incarnation,
-                &index_ref,
-            )
-            .await?;
-            let Some(below) = page.refs.iter().find(is_later) else {
-                return Ok(index_ref.end_seq());
-            };
-            index_ref = *below;
-        }
-        Ok(index_ref.base_seq)
     }
 }
 

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::engine::Shared;
 use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writable};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
-use crate::engine::read::held::{Arrived, Wanted, read_held};
+use crate::engine::read::held::{Arrived, Wanted, first_arrived_after, read_held};
 use crate::engine::read::records::{Batch, Records};
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::follow::{Follow, SharedPoller};
@@ -31,6 +31,7 @@ use crate::engine::versions::{
 };
 use crate::runtime::memory::{Held, Share};
 use crate::storage::feed_role::{FeedRole, Membership};
+use crate::storage::format::amount::Amount;
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::index::Ref;
@@ -345,6 +346,29 @@ impl Stream {
         missing: Option<ObjectId>,
     ) -> Result<Vec<Arrived>> {
         read_held(&self.versions, manifest, wanted, missing).await
+    }
+
+    /// Arrival time of a record; `None` if the version does not hold it.
+    pub(crate) async fn arrival_ms(
+        &self,
+        manifest: &Manifest,
+        seq_num: u64,
+    ) -> Result<Option<u64>> {
+        if !(manifest.first_held()..manifest.log.next_seq_num).contains(&seq_num) {
+            return Ok(None);
+        }
+        let wanted = Wanted {
+            from: seq_num,
+            until_ms: u64::MAX,
+            amount: Amount { count: 1, bytes: 1 },
+        };
+        let held = self.read_held(manifest, wanted, None).await?;
+        Ok(held.first().map(|first| first.at_ms))
+    }
+
+    /// Position of the first record of a version that has arrived after a time, or its tail.
+    pub(crate) async fn first_arrived_after(&self, manifest: &Manifest, at_ms: u64) -> Result<u64> {
+        first_arrived_after(&self.versions, manifest, at_ms).await
     }
 
     /// Loads the chunks of the `batches` that follow the one at `from` into memory.

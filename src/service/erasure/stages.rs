@@ -97,7 +97,8 @@ impl Stages<'_> {
             return Ok(());
         };
         let stream = self.context.engine.stream(&origin);
-        let tail = Eraser::first_arrived_after(&stream, &repaired.doc, erasure.started_ms)
+        let tail = stream
+            .first_arrived_after(&repaired.doc, erasure.started_ms)
             .await
             .map_err(|error| stream_error(&origin.name, error))?;
         erasure.follow(&repaired.doc, tail);

@@ -28,6 +28,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Attempt<'a> {
     source: &'a Source,
     doc: &'a Subscription,
+    /// Position of the first event that is delayed.
+    due_end: u64,
     /// Half of its time, which belongs to the receiver.
     halfway: Deadline,
     /// The events that are being sent.
@@ -37,12 +39,13 @@ pub(super) struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) async fn run(source: &'a Source, doc: &'a Subscription) -> Sent {
+    pub(super) async fn run(source: &'a Source, doc: &'a Subscription, due_end: u64) -> Sent {
         let timeout = Duration::from_millis(doc.settings.timeout_ms);
         let collection_epoch = source.collection_epoch();
         let mut attempt = Self {
             source,
             doc,
+            due_end,
             halfway: Deadline::after(timeout / 2),
             span: None,
             timeout_cause: Cause::Outage,
@@ -244,7 +247,7 @@ impl<'a> Attempt<'a> {
         }
         let page = self
             .source
-            .read(settings, progress.position, bytes_max)
+            .read_range(settings, progress.position..self.due_end, bytes_max)
             .await?;
         let mut batch = Batch {
             next: page.next,

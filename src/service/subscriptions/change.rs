@@ -21,6 +21,7 @@ pub(crate) struct Tuning {
     pub(crate) batch_events: Option<u64>,
     pub(crate) batch_bytes: Patch<u64>,
     pub(crate) timeout_ms: Option<u64>,
+    pub(crate) delay_ms: Patch<u64>,
     pub(crate) park_after: Patch<u64>,
     pub(crate) pause_on_gone: Option<bool>,
     /// Replaces all headers.
@@ -41,6 +42,7 @@ impl Tuning {
         settings.batch_events = self.batch_events.unwrap_or(settings.batch_events);
         settings.batch_bytes = self.batch_bytes.apply(settings.batch_bytes);
         settings.timeout_ms = self.timeout_ms.unwrap_or(settings.timeout_ms);
+        settings.delay_ms = self.delay_ms.apply(settings.delay_ms);
         settings.park_after = self.park_after.apply(settings.park_after);
         settings.pause_on_gone = self.pause_on_gone.unwrap_or(settings.pause_on_gone);
         if let Some(headers) = &self.headers {
@@ -67,6 +69,11 @@ impl Tuning {
         {
             return Err(Error::invalid(
                 "only a subscription with a `url` has `headers`, `secret` and `pause_on_gone`",
+            ));
+        }
+        if settings.delay_ms.is_some() && settings.stream.is_none() {
+            return Err(Error::invalid(
+                "`delay_ms` needs a `stream`: a subscription of the feed cannot be delayed",
             ));
         }
         if settings.group_by_tag.is_some() && !queues::is_fifo(settings.queue()) {
@@ -168,6 +175,10 @@ impl Change {
             self.tuning
                 .apply(&source.subscriptions, &mut doc.settings)
                 .await?;
+            // A retention that was shortened later must not block other changes.
+            if self.tuning.delay_ms != Patch::Keep {
+                source.check_delay(&doc.settings)?;
+            }
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
         } else if self.tuning != Tuning::default()
             || self.skip.or(self.park).is_some()

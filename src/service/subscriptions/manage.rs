@@ -95,6 +95,7 @@ impl Management<'_> {
             .await?
             .collected()
             .await?;
+        source.check_delay(&settings)?;
         let tail = source.tail()?;
         // A new subscription that began at the end of the stored events would get changes from before its creation.
         if position.is_none()
@@ -172,6 +173,9 @@ impl Management<'_> {
             found if found.is_feed() => "is the feed: leave out `stream`",
             found if found.cipher.is_some() && !settings.query.is_empty() => {
                 "is encrypted, which hides types and tags from a `query`"
+            }
+            found if found.cipher.is_some() && settings.has_event_format => {
+                "is encrypted, which hides its events: leave out `format`"
             }
             _ if is_parked(container, &name) => "has the parked events, and cannot be followed",
             _ => return Ok(source),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::service::error::{Error as ServiceError, stream_error};
@@ -27,10 +28,10 @@ const REASON: &str = "parked-reason";
 /// Attempts while other processes create or fence the stream.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A parked event in a listing.
+/// A parked event, or its JSON in a listing.
 #[derive(Debug, Serialize)]
-pub(crate) struct ParkedEvent {
-    event: Event,
+pub(crate) struct ParkedEvent<E> {
+    event: E,
     parked_at: String,
     /// `None` if the copy is erased or gone.
     reason: Option<String>,
@@ -182,7 +183,7 @@ impl Parking<'_> {
         doc: &Subscription,
         from: u64,
         limit: usize,
-    ) -> Result<Page<ParkedEvent>> {
+    ) -> Result<Page<ParkedEvent<Box<RawValue>>>> {
         self.0
             .source_of(doc)
             .await?
@@ -201,7 +202,13 @@ impl Parking<'_> {
                     has_more: true,
                 });
             }
-            items.push(item);
+            let json = item.event.to_json(&doc.settings);
+            items.push(ParkedEvent {
+                event: RawValue::from_string(json).expect("an event is JSON"),
+                parked_at: item.parked_at,
+                reason: item.reason,
+                resending: item.resending,
+            });
         }
         Ok(Page {
             items,
@@ -228,7 +235,7 @@ fn reason(source: &Source, Subscription { progress, .. }: &Subscription, event: 
 }
 
 /// Reads a copy. One that a client has trimmed or deleted counts as an expired event.
-async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<ParkedEvent> {
+async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<ParkedEvent<Event>> {
     let mut parked = ParkedEvent {
         event: Event::Expired {
             position,
@@ -255,13 +262,9 @@ async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<Pa
     {
         let reason = record.headers.pop_if(|last| last.name == REASON);
         parked.reason = reason.map(|header| String::from_utf8_lossy(&header.value).into_owned());
-        parked.event = Event::Change(
-            event,
-            SequencedRecord {
-                seq_num: position,
-                ..record
-            },
-        );
+        record.seq_num = position;
+        record.timestamp = event.timestamp;
+        parked.event = Event::Change(event, record);
     }
     Ok(parked)
 }

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::storage::format::subscription::{Link, Subscription};
+use crate::storage::format::subscription::{Link, Settings, Subscription};
+use crate::types::event::StoredEvent;
+use crate::types::event_json::EventJson;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
-use crate::types::query::{ID, TAG, TYPE};
+use crate::types::query::{ID, Source, TAG, TYPE};
 use crate::types::record::{Record, SequencedRecord};
 use crate::types::subscription::stream_path;
 
@@ -70,9 +72,22 @@ impl Event {
             .unwrap_or_else(|| with_headers(&[]))
     }
 
-    /// The JSON, without the two characters that SQS refuses.
-    fn to_json(&self) -> String {
-        let json = serde_json::to_string(self).expect("all keys are text");
+    /// The JSON in the format of a subscription, without the two characters that SQS refuses.
+    pub(super) fn to_json(&self, settings: &Settings) -> String {
+        let json = match self {
+            Self::Expired { position, count } if settings.has_event_format => {
+                format!(r#"{{"position":{position},"type":null,"tags":[],"expired":{count}}}"#)
+            }
+            Self::Expired { position, count } => {
+                format!(r#"{{"position":{position},"type":"expired","count":{count}}}"#)
+            }
+            Self::Change(event, record) if settings.has_event_format => {
+                event_json(event, record, settings)
+            }
+            Self::Change(event, record) => {
+                serde_json::to_string(&RecordJson::new(event, record)).expect("all keys are text")
+            }
+        };
         // In UTF-8, both characters begin with this byte.
         if !json.as_bytes().contains(&0xef) {
             return json;
@@ -82,44 +97,49 @@ impl Event {
     }
 }
 
-impl Serialize for Event {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            &Self::Expired { position, count } => Fields::Expired {
-                position,
-                r#type: "expired",
-                count,
-            },
-            Self::Change(event, record) => Fields::new(event, record),
-        }
-        .serialize(serializer)
+/// An event as a read of the followed feed or stream gives it. A reference has a further field.
+fn event_json(change: &FeedEvent, record: &SequencedRecord, settings: &Settings) -> String {
+    #[derive(Serialize)]
+    struct Json<'a> {
+        #[serde(flatten)]
+        event: EventJson<'a>,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        reference: bool,
     }
+    let mut record = record.clone();
+    let source = if settings.stream.is_some() {
+        record
+            .headers
+            .drain(..FEED_HEADERS.min(record.headers.len()));
+        Source::Stream
+    } else {
+        Source::Feed
+    };
+    let event = StoredEvent::new(record, source);
+    let json = Json {
+        event: EventJson::from(&event),
+        reference: change.kind == EventKind::Reference,
+    };
+    serde_json::to_string(&json).expect("all keys are text")
 }
 
+/// A change in the format `records`.
 #[derive(Serialize)]
-#[serde(untagged)]
-enum Fields<'a> {
-    Expired {
-        position: u64,
-        r#type: &'static str,
-        count: u64,
-    },
-    Change {
-        position: u64,
-        r#type: &'static str,
-        stream: &'a str,
-        incarnation: String,
-        seq_num: u64,
-        next_seq_num: u64,
-        timestamp: u64,
-        headers: Vec<[Cow<'a, str>; 2]>,
-        body: Cow<'a, str>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        encoding: Option<&'static str>,
-    },
+struct RecordJson<'a> {
+    position: u64,
+    r#type: &'static str,
+    stream: &'a str,
+    incarnation: String,
+    seq_num: u64,
+    next_seq_num: u64,
+    timestamp: u64,
+    headers: Vec<[Cow<'a, str>; 2]>,
+    body: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoding: Option<&'static str>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> RecordJson<'a> {
     fn new(event: &'a FeedEvent, record: &'a SequencedRecord) -> Self {
         let own = if matches!(event.kind, EventKind::Record | EventKind::Reference) {
             FEED_HEADERS
@@ -143,7 +163,7 @@ impl<'a> Fields<'a> {
                 BASE64_STANDARD.encode(part).into()
             }
         };
-        Self::Change {
+        Self {
             position: record.seq_num,
             r#type: event.kind.as_str(),
             stream: event.stream.as_str(),
@@ -200,15 +220,15 @@ impl Batch {
         let mut events = String::new();
         let mut count = 0;
         for event in self.events.iter().take(range.end).skip(range.start) {
-            let json = event.to_json();
+            let json = event.to_json(&doc.settings);
             if count == 0 {
                 events = if json.len() <= room {
                     json
                 } else {
                     event
                         .clone()
-                        .shrunk(|event| event.to_json().len() <= room)
-                        .to_json()
+                        .shrunk(|event| event.to_json(&doc.settings).len() <= room)
+                        .to_json(&doc.settings)
                 };
             } else if events.len() + json.len() < room {
                 events.extend([",", &json]);

@@ -7,7 +7,7 @@ use crate::service::subscriptions::attempt::Attempt;
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::outcome::Sent;
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::source::{Source, Work};
 use crate::service::subscriptions::{Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
@@ -34,7 +34,7 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(60);
 pub(super) enum Next {
     /// After this time, or earlier when the feed changes.
     After(Duration),
-    /// After this time only: the last attempt has failed.
+    /// After this time only: the last attempt has failed, or the next event is delayed.
     Retry(Duration),
     /// When the feed changes.
     OnEvent,
@@ -49,7 +49,7 @@ pub(super) struct Sender {
     /// A stored version without work, and its state after the events that were scanned since. Only a matching event or a client can
     /// give it work, so other events need no request.
     idle: Option<(Stored, Subscription)>,
-    /// Whether the last step has delivered all that a followed stream had.
+    /// Whether the last step has delivered all that was due in a followed stream.
     has_reached_tail: bool,
     /// Errors of the store in a row.
     errors: u32,
@@ -102,8 +102,9 @@ impl Sender {
         let mut idle = self.idle.take();
         let had_reached_tail = std::mem::take(&mut self.has_reached_tail);
         if let Some((base, scanned)) = &mut idle
-            && self.source.scan(scanned).await?.is_none()
-            && self.can_stay_idle(base, scanned)?
+            && self.source.scan(scanned).await? == Work::None
+            && scanned.progress.position >= self.source.tail()?
+            && self.needs_no_commit(base, scanned)?
         {
             self.idle = idle;
             return Ok(Next::OnEvent);
@@ -133,8 +134,8 @@ impl Sender {
         let scanned = idle.filter(|(known, _)| known.etag == base.etag);
         let mut next = scanned.map_or_else(|| base.doc.clone(), |(_, scanned)| scanned);
         next.progress.expire_lease(now_ms);
-        let has_work = self.source.scan(&mut next).await?.is_some()
-            || next.progress.batches.to_resend().is_some();
+        let work = self.source.scan(&mut next).await?;
+        let has_work = work.since_ms().is_some() || next.progress.batches.to_resend().is_some();
         if has_work && self.allowed_receiver.as_ref() != receiver(&next.settings) {
             // Resolving a name can take seconds, which must not delay other subscriptions.
             drop(permit);
@@ -144,27 +145,45 @@ impl Sender {
             self.allowed_receiver = receiver(&next.settings).cloned();
             permit = subscriptions.shared.loads.acquire().await;
         }
-        if has_work && had_reached_tail {
+        if !has_work {
+            return self.rest(base, next, work).await;
+        }
+        if had_reached_tail {
             return Ok(Next::After(BATCH_PAUSE));
-        } else if has_work {
-            let now_ms = subscriptions.context.now_ms();
-            next.progress
-                .start_attempt(now_ms, now_ms + next.settings.timeout_ms + COMMITS_MS);
-        } else if self.can_stay_idle(&base, &next)? {
-            self.idle = Some((base, next));
-            return Ok(Next::OnEvent);
-        } else {
-            next.progress.end_wake();
-            next.progress.batches.end_search();
         }
-        if matches!(
-            documents.replace(&base, &mut next).await?,
-            Outcome::Committed(_)
-        ) && has_work
-        {
+        // The scan has found the next event due, even if the clock was set back since.
+        let due_end = self.source.due_end(&next.settings).await?;
+        let due_end = due_end.max(next.progress.position + 1);
+        let now_ms = subscriptions.context.now_ms();
+        next.progress
+            .start_attempt(now_ms, now_ms + next.settings.timeout_ms + COMMITS_MS);
+        if let Outcome::Committed(_) = documents.replace(&base, &mut next).await? {
             drop(permit);
-            self.attempt(&next).await?;
+            self.attempt(&next, due_end).await?;
         }
+        Ok(Next::After(Duration::ZERO))
+    }
+
+    /// Ends a step that has nothing to send. It stores the scan if that is worth a commit.
+    async fn rest(&mut self, base: Stored, mut scanned: Subscription, work: Work) -> Result<Next> {
+        let subscriptions = &self.source.subscriptions;
+        if self.needs_no_commit(&base, &scanned)? {
+            if let Work::Delayed { due_ms } = work {
+                let pause =
+                    Duration::from_millis(due_ms.saturating_sub(subscriptions.context.now_ms()));
+                return Ok(Next::Retry(pause.max(BATCH_PAUSE)));
+            }
+            if scanned.progress.position >= self.source.tail()? {
+                self.idle = Some((base, scanned));
+                return Ok(Next::OnEvent);
+            }
+        }
+        scanned.progress.end_wake();
+        scanned.progress.batches.end_search();
+        // After a conflict, the next step loads the newer version.
+        Documents(subscriptions)
+            .replace(&base, &mut scanned)
+            .await?;
         Ok(Next::After(Duration::ZERO))
     }
 
@@ -195,8 +214,8 @@ impl Sender {
         Ok(Next::Retry(CHECK_PAUSE_MIN))
     }
 
-    /// Whether a subscription without work needs neither a commit nor another scan.
-    fn can_stay_idle(&self, base: &Stored, scanned: &Subscription) -> Result<bool> {
+    /// Whether a subscription without work can keep its stored version after a scan.
+    fn needs_no_commit(&self, base: &Stored, scanned: &Subscription) -> Result<bool> {
         let stored = &base.doc.progress;
         let position = scanned.progress.position;
         let expires_soon = self
@@ -204,14 +223,13 @@ impl Sender {
             .retention_secs()?
             .is_some_and(|secs| secs < SHORT_RETENTION_SECS);
         Ok(stored.wake.is_none()
-            && position >= self.source.tail()?
             && position < stored.position + if expires_soon { 1 } else { SKIPPED_MAX })
     }
 
     /// Sends the committed wake of `doc`, and stores the outcome.
-    async fn attempt(&mut self, doc: &Subscription) -> Result<()> {
-        let tail = self.source.tail()?;
-        let sent = Attempt::run(&self.source, doc).await;
+    async fn attempt(&mut self, doc: &Subscription, due_end: u64) -> Result<()> {
+        let tail = self.source.tail()?.min(due_end);
+        let sent = Attempt::run(&self.source, doc, due_end).await;
         self.has_reached_tail = doc.stream.is_some()
             && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
         let outcome = if let Sent::Failed(refusal, _) = &sent {

@@ -1,6 +1,7 @@
 //! Reads a feed or a stream for a subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -13,6 +14,7 @@ use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::{Subscriptions, wake_streams};
 use crate::storage::feed_role::is_parked;
 use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
+use crate::types::display::duration;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::Incarnation;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -45,6 +47,29 @@ impl Page {
                 .into_iter()
                 .map(|(event, record)| Event::Change(event, record)),
         )
+    }
+}
+
+/// What a scan has found for a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    None,
+    /// It has waited since this time.
+    Due {
+        since_ms: u64,
+    },
+    /// The next event must wait for the delay of the subscription.
+    Delayed {
+        due_ms: u64,
+    },
+}
+
+impl Work {
+    pub(super) fn since_ms(self) -> Option<u64> {
+        match self {
+            Self::Due { since_ms } => Some(since_ms),
+            Self::None | Self::Delayed { .. } => None,
+        }
     }
 }
 
@@ -194,10 +219,21 @@ impl Source {
         from: u64,
         bytes_max: u64,
     ) -> Result<Page> {
+        self.read_range(settings, from..u64::MAX, bytes_max).await
+    }
+
+    /// Like [`Source::read`], up to the [`Source::due_end`].
+    pub(super) async fn read_range(
+        &self,
+        settings: &Settings,
+        range: Range<u64>,
+        bytes_max: u64,
+    ) -> Result<Page> {
         if self.feed.is_none() {
-            return Box::pin(self.read_stream(settings, from, bytes_max)).await;
+            return Box::pin(self.read_stream(settings, range, bytes_max)).await;
         }
-        let mut page = Box::pin(self.read_feed(from, bytes_max)).await?;
+        // Subscriptions of a feed have no delay.
+        let mut page = Box::pin(self.read_feed(range.start, bytes_max)).await?;
         let selects = settings.selector();
         // An earlier release may have added the parked events to the feed.
         page.events
@@ -218,10 +254,58 @@ impl Source {
             .next())
     }
 
-    async fn read_stream(&self, settings: &Settings, from: u64, bytes: u64) -> Result<Page> {
+    /// Position of the first event that must still wait for the delay of these settings (I-46). Without a delay, there is no such end.
+    pub(super) async fn due_end(&self, settings: &Settings) -> Result<u64> {
+        let Some(delay_ms) = settings.delay_ms else {
+            return Ok(u64::MAX);
+        };
+        let version = self.version()?;
+        let latest_ms = self.subscriptions.context.now_ms().saturating_sub(delay_ms);
+        Box::pin(self.stream.first_arrived_after(&version.doc, latest_ms))
+            .await
+            .map_err(|error| self.failed(error))
+    }
+
+    /// The work if this record is the next one to send.
+    async fn work_for(&self, settings: &Settings, record: &SequencedRecord) -> Result<Work> {
+        if record.seq_num < self.due_end(settings).await? {
+            return Ok(Work::Due {
+                since_ms: record.timestamp,
+            });
+        }
+        let version = self.version()?;
+        let arrival_ms = Box::pin(self.stream.arrival_ms(&version.doc, record.seq_num))
+            .await
+            .map_err(|error| self.failed(error))?;
+        // If the record has just been trimmed, the next scan finds that at once.
+        let due_ms = arrival_ms.unwrap_or(0) + settings.delay_ms.unwrap_or(0);
+        Ok(Work::Delayed { due_ms })
+    }
+
+    /// Refuses a delay that the events of the stream would not outlast.
+    pub(super) fn check_delay(&self, settings: &Settings) -> Result<()> {
+        match (settings.delay_ms, self.retention_secs()?) {
+            (Some(delay_ms), Some(secs)) if delay_ms / 1_000 >= secs => {
+                Err(Error::invalid(format!(
+                    "`delay_ms` must be shorter than the retention of the stream, which deletes events after {}, got {delay_ms}",
+                    duration(secs)
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn read_stream(
+        &self,
+        settings: &Settings,
+        range: Range<u64>,
+        bytes: u64,
+    ) -> Result<Page> {
         let version = self.version()?;
         let query = settings.to_query();
         let tail = version.doc.log.next_seq_num;
+        let from = range.start;
+        let end = range.end.min(tail);
         let limit = Limit {
             count: BATCH_RECORDS_MAX,
             bytes,
@@ -230,7 +314,7 @@ impl Source {
             &version,
             Pattern::Query(&query),
             Direction::Forwards,
-            from..tail,
+            from..end,
             limit,
         );
         let engine::Page {
@@ -269,10 +353,15 @@ impl Source {
                 },
             )
         };
+        let oldest = oldest.min(tail);
         Ok(Page {
-            expired: oldest.min(tail).saturating_sub(from),
+            expired: oldest.saturating_sub(from),
             events: records.into_iter().map(to_event).collect(),
-            next: if rest.is_empty() { tail } else { rest.start },
+            next: if rest.is_empty() {
+                end.max(oldest)
+            } else {
+                rest.start
+            },
         })
     }
 
@@ -302,37 +391,38 @@ impl Source {
         })
     }
 
-    /// Advances a subscription towards the tail, as far as that needs no delivery. Yields the time since which work waits.
-    pub(super) async fn scan(&self, doc: &mut Subscription) -> Result<Option<u64>> {
+    /// Advances a subscription towards the tail, as far as that needs no delivery.
+    pub(super) async fn scan(&self, doc: &mut Subscription) -> Result<Work> {
         if doc.progress.history != self.history()? {
             return Err(Error::invalid(
                 "a repair or recovery may have given the positions of the stream to other records: set `position` to continue",
             ));
         }
         let tail = self.tail()?;
+        // Further events would be loaded long before they are sent.
+        let bytes_max = if doc.settings.delay_ms.is_some() {
+            1
+        } else {
+            BATCH_METERED_BYTES_MAX
+        };
         for _ in 0..PAGES_MAX {
             if doc.progress.position >= tail {
                 break;
             }
             let _permit = self.subscriptions.shared.scans.acquire().await;
             let page = self
-                .read(
-                    &doc.settings,
-                    doc.progress.position,
-                    BATCH_METERED_BYTES_MAX,
-                )
+                .read(&doc.settings, doc.progress.position, bytes_max)
                 .await?;
             if doc.settings.delivery() != Delivery::Events {
                 self.track(doc, &page).await?;
             } else if page.expired > 0 {
                 // They are at least as old as the retention.
                 let age_ms = self.retention_secs()?.unwrap_or(0).saturating_mul(1_000);
-                return Ok(Some(
-                    self.subscriptions.context.now_ms().saturating_sub(age_ms),
-                ));
+                let since_ms = self.subscriptions.context.now_ms().saturating_sub(age_ms);
+                return Ok(Work::Due { since_ms });
             } else if let Some((_, record)) = page.events.first() {
                 doc.progress.position = record.seq_num;
-                return Ok(Some(record.timestamp));
+                return self.work_for(&doc.settings, record).await;
             } else {
                 doc.progress.position = page.next;
             }
@@ -342,7 +432,8 @@ impl Source {
                 break;
             }
         }
-        Ok(doc.progress.pending_since_ms())
+        let pending = doc.progress.pending_since_ms();
+        Ok(pending.map_or(Work::None, |since_ms| Work::Due { since_ms }))
     }
 
     /// Records the tails of the streams in a page. The position stops at a stream for which there is no room.

@@ -1,12 +1,11 @@
 //! Compares a subscription with its feed or stream.
 
-use crate::engine::Wanted;
 use crate::service::durable;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Event;
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::source::{Source, Work};
+use crate::storage::format::identity::Identity;
 use crate::storage::format::subscription::{Delivery, Entry, Failure, Subscription};
-use crate::storage::format::{amount::Amount, identity::Identity};
 use crate::types::{error::describe, name::StreamName};
 
 /// A subscription, compared with its feed.
@@ -15,6 +14,8 @@ pub(crate) struct Status {
     pub(crate) doc: Subscription,
     pub(crate) tail: u64,
     pub(crate) lag_ms: u64,
+    /// When the next event is due, if it is delayed.
+    pub(crate) due_ms: Option<u64>,
 }
 
 impl Status {
@@ -33,6 +34,7 @@ impl Status {
             doc,
             tail: 0,
             lag_ms: 0,
+            due_ms: None,
         }
     }
 
@@ -42,6 +44,7 @@ impl Status {
             doc,
             tail,
             lag_ms: 0,
+            due_ms: None,
         })
     }
 
@@ -57,18 +60,18 @@ impl Status {
             .as_ref()
             .filter(|error| !error.is_unfinished())
             .map(ToString::to_string);
-        let (since_ms, problem) = match source.scan(&mut scanned).await {
+        let (work, problem) = match source.scan(&mut scanned).await {
             // The operator needs the subscription to move it past events that are damaged or refused.
             Err(error @ Error::Other(_)) if source.feed.is_none() => {
-                (None, Some(error.to_string()))
+                (Work::None, Some(error.to_string()))
             }
             Err(error @ Error::Other(durable::Error::Other(_))) => {
-                (None, Some(format!("feed: {error}")))
+                (Work::None, Some(format!("feed: {error}")))
             }
             Err(error) => return Err(error),
             // An earlier failure of the receiver comes before that of the feed.
-            Ok(since_ms) if scanned.progress.failures > 0 => (since_ms, None),
-            Ok(since_ms) => (since_ms, blocked),
+            Ok(work) if scanned.progress.failures > 0 => (work, None),
+            Ok(work) => (work, blocked),
         };
         if let Some(message) = problem {
             scanned.progress.failures += 1;
@@ -77,16 +80,25 @@ impl Status {
                 message,
             });
         }
-        let lag_ms = lag_ms(source, &scanned, since_ms).await;
+        let lag_ms = lag_ms(source, &scanned, work.since_ms()).await;
+        let due_ms = match work {
+            Work::Delayed { due_ms } => Some(due_ms),
+            Work::None | Work::Due { .. } => None,
+        };
         if !doc.progress.is_paused {
             doc = scanned;
         }
         let tail = source.tail()?.max(doc.progress.position);
-        Ok(Self { doc, tail, lag_ms })
+        Ok(Self {
+            doc,
+            tail,
+            lag_ms,
+            due_ms,
+        })
     }
 }
 
-/// Age of the oldest change that waits for a subscription, after a scan that has yielded `since_ms`.
+/// Age of the oldest change that waits for a subscription, after a scan that has yielded `since_ms`. A delay does not count.
 ///
 /// The scan knows only when a change was collected, or the timestamp of a client. Its stream knows when it has arrived.
 pub(super) async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option<u64>) -> u64 {
@@ -96,11 +108,12 @@ pub(super) async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option
         Some(arrived_ms) if source.feed.is_none() || arrived_ms < since_ms => arrived_ms,
         _ => since_ms,
     };
-    source
+    let age_ms = source
         .subscriptions
         .context
         .now_ms()
-        .saturating_sub(since_ms)
+        .saturating_sub(since_ms);
+    age_ms.saturating_sub(doc.settings.delay_ms.unwrap_or(0))
 }
 
 /// Arrival time of the oldest change that waits, if it can still be read.
@@ -126,24 +139,8 @@ async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
         name,
         ..source.stream.identity
     });
-    let version = stream
-        .refresh_live()
-        .await
-        .ok()
-        .filter(|now| (now.doc.first_held()..now.doc.log.next_seq_num).contains(&from))?;
-    let wanted = Wanted {
-        from,
-        until_ms: u64::MAX,
-        amount: Amount { count: 1, bytes: 1 },
-    };
+    let version = stream.refresh_live().await.ok()?;
+    let arrival_ms = stream.arrival_ms(&version.doc, from).await.ok()??;
     // The inherited records of a fork arrive with its creation.
-    Some(
-        stream
-            .read_held(&version.doc, wanted, None)
-            .await
-            .ok()?
-            .first()?
-            .at_ms
-            .max(version.doc.created_at_ms),
-    )
+    Some(arrival_ms.max(version.doc.created_at_ms))
 }

@@ -194,7 +194,7 @@ async fn visit(
         }
         return Ok(Found::default());
     }
-    let waits_since_ms = source.scan(&mut next).await?;
+    let waits_since_ms = source.scan(&mut next).await?.since_ms();
     // The worker that has read the wake event may have died before its claim.
     if next.progress.wake.as_ref().is_some_and(|wake| {
         wake.phase() == Phase::Announced && wake.due_ms < subscriptions.context.now_ms()
@@ -205,6 +205,7 @@ async fn visit(
         // After a conflict, another process is at work.
         documents.replace(&base, &mut next).await?;
     }
+    // A delayed event counts, too, because the timer or reminder for it may be lost.
     let has_work = waits_since_ms.is_some()
         || next.progress.batches.to_resend().is_some()
         || next.progress.position < source.tail()?;

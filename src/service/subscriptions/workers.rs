@@ -6,6 +6,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::signing::Ticket;
+use crate::service::subscriptions::source::Work;
 use crate::storage::format::subscription::{Delivery, Phase, Subscription, SubscriptionKey};
 use crate::types::subscription::stream_path;
 
@@ -100,7 +101,7 @@ impl Workers<'_> {
                     generation: doc.progress.generation,
                 });
             }
-            if doc.progress.is_paused || source.scan(&mut doc).await?.is_none() {
+            if doc.progress.is_paused || source.scan(&mut doc).await? == Work::None {
                 source.check_is_complete()?;
                 // This claim may have used up the wake event, so later work needs another.
                 doc.progress.end_wake();

@@ -9,7 +9,8 @@ use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::Fut
 
 use crate::engine::Engine;
 use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
-use crate::storage::{cas::header::Document, key, subscriptions};
+use crate::storage::format::subscription::Subscription;
+use crate::storage::{self, cas::header::Document, key, subscriptions};
 use crate::store::{Listed, list_all};
 use crate::tools::backup::copier::{CopiedStream, Copier};
 use crate::tools::backup::earlier::{Earlier, EarlierRow};
@@ -207,6 +208,12 @@ impl Run {
                     let rows = self.earlier.rows(key).await?;
                     rows.into_iter()
                         .find_map(|mut earlier| earlier.row.subscriptions.remove(&name))
+                }
+                // Its copy would lack the settings that this release does not know.
+                Ok(Some(doc)) if doc.header.min_writer > doc.writer() => {
+                    let key = Subscription::key(&entry.document());
+                    let min_writer = doc.header.min_writer;
+                    return Err(storage::Error::NewerFormat { key, min_writer }.into());
                 }
                 found => found?.map(|mut doc| {
                     doc.header = doc.header.without_history();

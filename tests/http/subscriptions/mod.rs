@@ -2,9 +2,11 @@
 
 mod blocked;
 mod commits;
+mod delays;
 mod erasure;
 mod events;
 mod failures;
+mod format;
 mod lifecycle;
 mod queries;
 mod receivers;

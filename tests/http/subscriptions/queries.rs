@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use super::{Setup, assert_has};
 
 /// Place of `min_writer` in a stored document.
-const MIN_WRITER_AT: usize = 6;
+pub(super) const MIN_WRITER_AT: usize = 6;
 
-async fn min_writer(leat: &Setup) -> u8 {
+pub(super) async fn min_writer(leat: &Setup) -> u8 {
     let key = leat.keys("documents").await.remove(0);
     leat.store
         .get(&key)

@@ -3,10 +3,12 @@
 use leat::api::ApiOptions;
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 use leat::service::{Options, Service};
-use leat::types::{name::BasinName, time::Clock};
+use leat::store::Store;
+use leat::types::{error::describe, name::BasinName, time::Clock};
 use serde_json::{Value, json};
 
-use super::{Setup, wait};
+use super::queries::MIN_WRITER_AT;
+use super::{Setup, assert_has, wait};
 use crate::support::client::Client;
 use crate::timed::Timed;
 
@@ -74,4 +76,38 @@ async fn a_subscription_is_not_restored_for_a_stream_that_has_taken_the_name_sin
     replace_stream(&leat).await;
     assert_eq!(restore(&backup, &leat.service).await, 0);
     leat.of_basin("GET", "s", Value::Null).await.is(404);
+}
+
+#[apply(simulated_test!)]
+async fn a_restored_subscription_keeps_its_format_and_its_delay() {
+    let settings = json!({"url": "ok", "format": "events", "delay_ms": 600_000});
+    let leat = Setup::following(&["1"], settings.clone()).await;
+    let backup = save(&leat).await;
+    leat.of_basin("DELETE", "s", Value::Null).await.is(204);
+    assert_eq!(restore(&backup, &leat.service).await, 1);
+    assert_has(&leat.change(json!({"paused": false})).await, settings);
+    wait(500).await;
+    assert_eq!(leat.positions("ok").await, json!([]));
+    wait(100).await;
+    assert_eq!(leat.positions("ok").await, json!([[0]]));
+}
+
+#[apply(simulated_test!)]
+async fn a_backup_refuses_a_subscription_of_a_later_release() {
+    let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
+    wait(1).await;
+    let key = leat.keys("documents").await.remove(0);
+    let stored = leat.store.get(&key).await.unwrap().unwrap();
+    let mut bytes = stored.bytes.to_vec();
+    bytes[MIN_WRITER_AT] = 99;
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..8]), &bytes[12..]);
+    bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+    leat.store
+        .replace(&key, bytes.into(), &stored.etag)
+        .await
+        .unwrap();
+    let backup = Backup::new(Timed::by(&Clock::system()));
+    let saved = backup.save(&leat.service, None, Copies::Changes).await;
+    let error = describe(&saved.expect_err("settings would be lost"));
+    assert!(error.contains("update Leat"), "{error}");
 }

@@ -4,6 +4,7 @@ mod requests;
 
 use axum::{Router, response::Response, routing::get};
 use http::{StatusCode, Uri};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::api::destructive::{Deletion, check_query};
@@ -82,6 +83,12 @@ async fn list_failing(access: Access) -> Result<Response> {
 }
 
 async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
+    // A `Value` would round the numbers in the data of events.
+    #[derive(Serialize)]
+    struct Body<T> {
+        has_more: bool,
+        parked: Vec<T>,
+    }
     let (container, name) = names(&uri)?;
     let from = query
         .u64("start_after")?
@@ -95,7 +102,10 @@ async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Re
     let page = subscriptions.parking().list(&doc, from, limit).await?;
     Ok(respond::json(
         StatusCode::OK,
-        &json!({"parked": page.items, "has_more": page.has_more}),
+        &Body {
+            has_more: page.has_more,
+            parked: page.items,
+        },
     ))
 }
 

@@ -15,6 +15,8 @@ use crate::types::limits::{BATCH_RECORDS_MAX, TERM_BYTES_MAX};
 use crate::types::name::{NamePart, StreamNamePart};
 use crate::types::{config::Patch, feed::EventKind, query::Query, subscription::SubscriptionName};
 
+/// Longest delay: ten years.
+const DELAY_MS_MAX: u64 = 3_660 * 24 * 60 * 60 * 1_000;
 /// Size of the names and values of all headers of a subscription.
 const HEADERS_BYTES_MAX: usize = 8 * 1_024;
 /// Headers that Leat or the connection sets, and the beginnings of such names.
@@ -41,6 +43,8 @@ pub(super) struct Create {
     types: Option<BTreeSet<String>>,
     query: Option<Query>,
     pub(super) position: Option<u64>,
+    format: Option<Format>,
+    delay_ms: Option<u64>,
     batch_events: Option<u64>,
     batch_bytes: Option<u64>,
     timeout_ms: Option<u64>,
@@ -48,6 +52,14 @@ pub(super) struct Create {
     pause_on_gone: Option<bool>,
     headers: Option<BTreeMap<String, String>>,
     secret: Option<String>,
+}
+
+/// How a receiver gets events.
+#[derive(PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Format {
+    Records,
+    Events,
 }
 
 fn invalid(Invalid(why): Invalid) -> Error {
@@ -87,6 +99,7 @@ impl Create {
             prefix,
             types: types.into_iter().collect(),
             query: query.items().iter().cloned().map(Into::into).collect(),
+            has_event_format: self.format == Some(Format::Events),
             batch_events: BATCH_RECORDS_MAX as u64,
             timeout_ms: TIMEOUT_MS_MAX,
             ..Settings::default()
@@ -96,6 +109,7 @@ impl Create {
             batch_events: self.batch_events,
             batch_bytes: self.batch_bytes.map_or(Patch::Keep, Patch::Set),
             timeout_ms: self.timeout_ms,
+            delay_ms: self.delay_ms.map_or(Patch::Keep, Patch::Set),
             park_after: self.park_after.map_or(Patch::Keep, Patch::Set),
             pause_on_gone: self.pause_on_gone,
             headers: self.headers.map_or(Patch::Keep, Patch::Set),
@@ -116,6 +130,7 @@ pub(super) struct Update {
     batch_events: Option<u64>,
     batch_bytes: Patch<u64>,
     timeout_ms: Option<u64>,
+    delay_ms: Patch<u64>,
     park_after: Patch<u64>,
     pause_on_gone: Option<bool>,
     headers: Patch<BTreeMap<String, String>>,
@@ -169,6 +184,7 @@ impl Update {
                 4_096..=8 * 1_024 * 1_024,
             ),
             ("timeout_ms", timeout_ms, 1_000..=TIMEOUT_MS_MAX),
+            ("delay_ms", self.delay_ms.apply(None), 0..=DELAY_MS_MAX),
             ("park_after", park_after.apply(None), 1..=10_000),
         ];
         for (field, value, allowed) in numbers {
@@ -190,11 +206,16 @@ impl Update {
             Patch::Clear => Patch::Clear,
             Patch::Set(text) => Patch::Set(parse_secret(&text)?),
         };
+        let delay_ms = match self.delay_ms {
+            Patch::Set(0) => Patch::Clear,
+            given => given,
+        };
         let tuning = Tuning {
             queue,
             batch_events,
             batch_bytes,
             timeout_ms,
+            delay_ms,
             park_after,
             pause_on_gone,
             headers,

@@ -273,7 +273,9 @@ impl Document for Subscription {
     fn writer(&self) -> u8 {
         let is_plain =
             self.settings.is_known_to_all_releases() && self.progress.batches.parked.is_empty();
-        if is_plain {
+        if self.settings.has_format_or_delay() {
+            frame::DELAYING_WRITER
+        } else if is_plain {
             self.header.writer()
         } else {
             frame::INDEXED_WRITER
@@ -318,5 +320,20 @@ impl Document for Subscription {
             );
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_frozen_example_of_writer_version_8_is_read_and_written() {
+        let frozen = include_bytes!("../../../../tests/fixtures/subscription-8-delayed.bin");
+        let doc = Subscription::decode_any(&Bytes::from_static(frozen)).unwrap();
+        assert!(doc.settings.has_event_format);
+        assert_eq!(doc.settings.delay_ms, Some(900_000));
+        assert_eq!(doc.header.min_writer, frame::DELAYING_WRITER);
+        assert_eq!(doc.encode(), frozen[..]);
     }
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
-use crate::types::query::{Query, QueryItem, Source};
+use crate::storage::format::query::{self, QueryItemProto};
+use crate::types::query::{Query, Source};
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{feed::FeedEvent, subscription::matches_pattern};
 
@@ -90,34 +91,12 @@ pub(crate) struct Settings {
     /// Begin of the tag that is the group of a message in a FIFO queue.
     #[prost(string, optional, tag = "22")]
     pub(crate) group_by_tag: Option<String>,
-}
-
-/// Stored form of an item of a query.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct QueryItemProto {
-    #[prost(string, repeated, tag = "1")]
-    types: Vec<String>,
-    #[prost(string, repeated, tag = "2")]
-    tags: Vec<String>,
-    #[prost(string, optional, tag = "3")]
-    stream: Option<String>,
-}
-
-impl From<QueryItem> for QueryItemProto {
-    fn from(
-        QueryItem {
-            types,
-            tags,
-            stream,
-            ..
-        }: QueryItem,
-    ) -> Self {
-        Self {
-            types,
-            tags,
-            stream,
-        }
-    }
+    /// Whether events are sent as a read of events gives them, instead of as records.
+    #[prost(bool, tag = "23")]
+    pub(crate) has_event_format: bool,
+    /// Time from the arrival of an event in the followed stream until it is sent.
+    #[prost(uint64, optional, tag = "24")]
+    pub(crate) delay_ms: Option<u64>,
 }
 
 impl Settings {
@@ -132,6 +111,11 @@ impl Settings {
             && !self.pause_on_gone
     }
 
+    /// Whether it has a field of writer version 8.
+    pub(super) fn has_format_or_delay(&self) -> bool {
+        self.has_event_format || self.delay_ms.is_some()
+    }
+
     /// Whether both come from the same request, which may have been sent to different servers.
     pub(crate) fn is_repeated_by(&self, other: &Self) -> bool {
         *self
@@ -143,17 +127,7 @@ impl Settings {
 
     /// The query that the records of the events must match.
     pub(crate) fn to_query(&self) -> Query {
-        let item = |QueryItemProto {
-                        types,
-                        tags,
-                        stream,
-                    }| QueryItem {
-            types,
-            tags,
-            stream,
-            tolerate: 0,
-        };
-        self.query.iter().cloned().map(item).collect()
+        query::from_proto(&self.query)
     }
 
     /// A test of whether an event and its record in the feed belong into the batches.

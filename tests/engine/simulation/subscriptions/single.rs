@@ -1,4 +1,4 @@
-//! A subscription of one stream with bad and expiring events, which an operator pauses, moves and parks.
+//! A subscription of one stream with bad, delayed and expiring events, which an operator pauses, moves and parks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::clients::{Node, items, number};
+use crate::simulation::client::Client;
 use crate::simulation::events::STREAM;
 use crate::simulation::history::{Batch, Mark, Request, marks_in};
-use crate::simulation::plan::{Action, Kind, millis};
+use crate::simulation::plan::{AGE_ERROR_MS_MAX, Action, Incident, Kind, millis};
 use crate::simulation::{SECOND, one_in, pick, s2};
 
 const PATH: &str = "basins/test-basin/subscriptions/single";
@@ -21,6 +22,7 @@ pub(super) struct Single {
     /// Number of the last call that has confirmed a position, and its mark unless it has expired or is erased.
     received: BTreeMap<u64, (u64, Option<Mark>)>,
     calls: u64,
+    delay_ms: u64,
     /// Calls before the last confirmed move to the start began.
     rewound_after: u64,
 
@@ -68,8 +70,16 @@ fn has_type(event: &Value, event_type: &str) -> bool {
 }
 
 pub(super) async fn set_up(node: &Node) {
+    let mut delay_ms = pick(&[0, 0, 8 * SECOND, 40 * SECOND]);
+    if let Kind::S2(retention) = node.client.plan.streams[STREAM]
+        && let Some(secs) = retention.age_secs()
+    {
+        delay_ms = delay_ms.min(secs * SECOND - 1);
+    }
+    node.seen().single.delay_ms = delay_ms;
     let settings = json!({
         "url": "single", "stream": "s0", "query": [{"types": TYPES}], "timeout_ms": 2_000, "park_after": pick(&[1, 2]),
+        "delay_ms": delay_ms,
     });
     let (status, answer) = node.send("PUT", PATH, "", settings).await;
     assert_eq!(status, 201, "{answer}");
@@ -111,10 +121,34 @@ pub(super) async fn park_or_resend(node: &Node) -> Option<Value> {
     change(node, json!({"park": position})).await
 }
 
+/// Whether an event has come before the end of its delay. Only the clocks can tell, so their errors are allowed for.
+fn is_early(node: &Node, event: &Value) -> bool {
+    let Client {
+        plan, ledger, host, ..
+    } = &node.client;
+    let error_ms = if plan.incidents.contains(&Incident::ClockStep) {
+        AGE_ERROR_MS_MAX
+    } else {
+        plan.skew_ms.unsigned_abs() + 2 * SECOND
+    };
+    let Some(mark) = marks_in(event.to_string().as_bytes()).pop() else {
+        return false;
+    };
+    let sent_ms = ledger.lock().sent[&mark].at_ms;
+    host.now_ms() + error_ms < sent_ms + node.seen().single.delay_ms
+}
+
 /// Yields the status of the answer.
 pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
     let events = items(&batch["events"]);
     let is_calm = node.seen().is_calm;
+    // An operator may park and resend an event that is not due yet.
+    if batch["resent"] != true
+        && let Some(early) = events.iter().find(|event| is_early(node, event))
+    {
+        let violation = format!("{early} was sent before the end of its delay");
+        node.seen().single.violations.push(violation);
+    }
     if node.fails(6) {
         return 503;
     }
