@@ -1,6 +1,5 @@
 """Runs commands: reads the states of models, lets the program decide, and appends on a condition."""
 
-import json
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
@@ -18,6 +17,7 @@ from .events import (
     StoredEvent,
     check_events,
     decode_event,
+    is_same_event,
     matches,
 )
 from .folding import Folded, States
@@ -203,21 +203,3 @@ class Command:
             "and data of its events"
         )
         return LeatError(message, answer={"position": position}, code="id_in_use")
-
-
-def is_same_event(decided: Event, stored: StoredEvent) -> bool:
-    """Ids and metadata can differ between attempts, and an erased event has no data to compare."""
-    if decided.type != stored.type or set(decided.tags) != set(stored.tags):
-        return False
-    return stored.erased or comparable(decided.data) == comparable(stored.data)
-
-
-def comparable(data: Any) -> str | bytes:
-    """A value that is equal for equal data. Leat returns bytes that are JSON as that JSON, and no data for empty bytes."""
-    if isinstance(data, bytes):
-        try:
-            data = json.loads(data.decode() or "null")
-        except ValueError:
-            return bytes(data)
-    # Keys can be sorted only after they have become strings.
-    return json.dumps(json.loads(json.dumps(data)), sort_keys=True)

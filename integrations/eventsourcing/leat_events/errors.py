@@ -1,6 +1,7 @@
 """The errors of the client."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from .events import Appended
@@ -15,7 +16,7 @@ class LeatError(Exception):
         """The HTTP status, if the error is an answer."""
         self.answer = answer or {}
         self.code: str = code or self.answer.get("code") or ("no_answer" if status is None else "gateway")
-        """A code of Leat such as `condition_failed`, or `event_erased`, `event_lost`, `no_answer`, `gateway` or `closed`."""
+        """A code of Leat such as `condition_failed`, or one of the client such as `event_erased`, `bad_signature` or `no_answer`."""
         self.position: int | None = self.answer.get("position")
         """The event that has caused the error, if there is one."""
         self.oldest: int | None = self.answer.get("oldest")
@@ -39,6 +40,17 @@ class UnknownOutcomeError(Exception):
     def repeat(self) -> Appended:
         """Sends the same append again. Its events are stored at most once."""
         return self._repeat()
+
+
+@contextmanager
+def needing_field(field: str, feature: str) -> Iterator[None]:
+    """Replaces the error of a release that does not know a field."""
+    try:
+        yield
+    except LeatError as error:
+        if error.status == 400 and f"unknown field `{field}`" in str(error):
+            raise LeatError(f"This release of Leat cannot {feature}. Upgrade it to 0.1.4 or later", 400, code="not_supported") from error
+        raise
 
 
 def is_indefinite(error: BaseException) -> bool:

@@ -1,8 +1,11 @@
 """Events, queries and cursors, and their form in JSON."""
 
+import json
+import math
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
+from datetime import timedelta
 from typing import Any, NamedTuple, TypedDict
 
 
@@ -78,6 +81,36 @@ class Appended:
     """Whether Leat had these events already, under the `id` or `command_id` that the caller gave."""
 
 
+@dataclass(frozen=True)
+class Erasure:
+    """What an erasure has removed, or what a dry run would remove."""
+
+    events: int
+    """Those that were erased before do not count."""
+    copies: int
+    """Their copies in feeds and among parked events."""
+    is_complete: bool
+    """Only a dry run can be incomplete. Its numbers are then lower bounds, or its lists are cut."""
+    types: Mapping[str, int]
+    """In a dry run by a token that may read, the number of events of each type."""
+    other_tags: Mapping[str, int]
+    """In such a dry run, the number of events for each tag that the query does not name. These entities would lose data, too."""
+
+
+@dataclass(frozen=True)
+class Link:
+    """Lets a browser read the events of a query. The first four fields are the options of the client for TypeScript."""
+
+    url: str
+    basin: str
+    stream: str
+    link: str
+    expires_at: str
+    """A time in the form of RFC 3339."""
+    events_url: str
+    """The whole address, for `fetch` or `EventSource`."""
+
+
 def encode_event(event: Event) -> dict[str, Any]:
     encoded: dict[str, Any] = {"type": event.type, "tags": list(event.tags)}
     if isinstance(event.data, bytes):
@@ -109,6 +142,24 @@ def matches(item: QueryItem, event: Event) -> bool:
     types = item.get("types")
     has_type = not types or event.type in types
     return has_type and all(tag in event.tags for tag in item.get("tags", ()))
+
+
+def comparable(data: Any) -> str | bytes:
+    """A value that is equal for equal data. Leat returns bytes that are JSON as that JSON, and no data for empty bytes."""
+    if isinstance(data, bytes):
+        try:
+            data = json.loads(data.decode() or "null")
+        except ValueError:
+            return bytes(data)
+    # Keys can be sorted only after they have become strings.
+    return json.dumps(json.loads(json.dumps(data)), sort_keys=True)
+
+
+def is_same_event(sent: Event, stored: StoredEvent) -> bool:
+    """Ids and metadata can differ between attempts, and an erased event has no data to compare."""
+    if sent.type != stored.type or set(sent.tags) != set(stored.tags):
+        return False
+    return stored.erased or comparable(sent.data) == comparable(stored.data)
 
 
 def normal_query(query: Query) -> list[QueryItem]:
@@ -148,3 +199,25 @@ def check_cursor(after: Cursor | None) -> Cursor:
     if after is not None and not isinstance(after, Cursor):
         raise TypeError(f"after must be the Cursor of a read, but is {after!r}")
     return after or START
+
+
+def check_whole_number(number: int, what: str) -> int:
+    if type(number) is not int or number < 0:
+        raise ValueError(f"{what} must be an int of at least 0, but is {number!r}")
+    return number
+
+
+def milliseconds(duration: timedelta | float, what: str) -> int:
+    """Takes a `timedelta` or a number of seconds."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
+        raise TypeError(f"{what} must be a timedelta or a number of seconds, but is {duration!r}")
+    if not 0 <= seconds < math.inf:
+        raise ValueError(f"{what} must be finite and not negative, but is {duration!r}")
+    return round(seconds * 1_000)
+
+
+def check_choice(value: str, choices: Sequence[str], what: str) -> str:
+    if value not in choices:
+        raise ValueError(f"{what} must be {' or '.join(map(repr, choices))}, but is {value!r}")
+    return value

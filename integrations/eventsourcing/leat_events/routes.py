@@ -6,11 +6,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 from uuid import uuid4
 
-from .errors import LeatError, UnknownOutcomeError
+from .errors import LeatError, UnknownOutcomeError, needing_field
 from .events import (
     Appended,
     Cursor,
+    Erasure,
     Event,
+    Link,
     Query,
     StoredEvent,
     decode_event,
@@ -24,10 +26,15 @@ from .transport import (
     Request,
     Transport,
     compact,
+    fits_url,
     read_request,
+    route_of,
 )
 
 log = logging.getLogger("leat_events")
+
+ERASED_CHOICES = ("error", "deliver", "skip")
+LOST_CHOICES = ("error", "skip")
 
 
 class Routes:
@@ -36,13 +43,13 @@ class Routes:
         self.name = name
         self.erased = erased
         self.lost = lost
-        self._basin = basin
+        self.basin = basin
         self._path = f"streams/{quote(name, safe='')}"
         self._has_warned = False
 
     def set_up(self) -> None:
-        basin = Request("POST", "basins", body={"basin": self._basin, "config": {"default_stream_config": FOREVER}})
-        stream = Request("POST", "streams", {"basin": self._basin}, {"stream": self.name, "config": FOREVER})
+        basin = Request("POST", "basins", body={"basin": self.basin, "config": {"default_stream_config": FOREVER}})
+        stream = Request("POST", "streams", {"basin": self.basin}, {"stream": self.name, "config": FOREVER})
         for request in [basin, stream]:
             try:
                 self.transport.call(request)
@@ -52,7 +59,7 @@ class Routes:
 
     def page(self, query: Query, after: Cursor, **options: object) -> Json:
         """Reads one page. The options are further parameters of the request."""
-        parameters = {"basin": self._basin, "after": after.position, "history": after.history, **options}
+        parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
         try:
             page = self.transport.call(read_request(f"{self._path}/events", parameters, query))
         except LeatError as error:
@@ -84,17 +91,19 @@ class Routes:
             remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
             raise LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
 
-    def accepted(self, events: Iterable[Json]) -> Iterator[StoredEvent]:
+    def accepted(self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None) -> Iterator[StoredEvent]:
         """Raises an error at an event without its content, unless the user wants it delivered or skipped."""
+        erased = erased or self.erased
+        lost = lost or self.lost
         for found in events:
             if found.get("lost"):
-                if self.lost == "error":
+                if lost == "error":
                     raise self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
-            elif not found.get("erased") or self.erased == "deliver":
+            elif not found.get("erased") or erased == "deliver":
                 yield decode_event(found)
-            elif self.erased == "error":
-                remedy = 'Your state may depend on it. To get its type and tags, pass erased="deliver", and test event.erased'
-                raise self._without_content(found, "erased", remedy)
+            elif erased == "error":
+                remedy = 'To get its type and tags, pass erased="deliver", and test event.erased. To go on without it, pass erased="skip"'
+                raise self._without_content(found, "erased", f"Your state may depend on it. {remedy}")
 
     def append(self, events: Sequence[Event], condition: Json | None) -> Appended:
         if not events:
@@ -108,7 +117,7 @@ class Routes:
             raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
         # A later repeat must send the same data, also if the caller has changed its objects.
         body = json.loads(text)
-        append = Append(self.transport, Request("POST", f"{self._path}/events", {"basin": self._basin}, body, expects="last"))
+        append = Append(self.transport, Request("POST", f"{self._path}/events", {"basin": self.basin}, body, expects="last"))
         # A random id can only be found again by another attempt of this call.
         has_own_id = events[0].id is not None
 
@@ -121,7 +130,7 @@ class Routes:
                 raise
             if "warning" in receipt and not self._has_warned:
                 self._has_warned = True
-                log.warning("Leat warns about the stream %r of %s: %s", self.name, self._basin, receipt["warning"])
+                log.warning("Leat warns about the stream %r of %s: %s", self.name, self.basin, receipt["warning"])
             return Appended(receipt["first"], receipt["last"], has_own_id and headers.get("leat-repeat") == "true")
 
         return send()
@@ -129,9 +138,44 @@ class Routes:
     def save_state(self, body: Json) -> None:
         """Tries once. Without the state, reads only take longer."""
         try:
-            self.transport.send(Request("PUT", f"{self._path}/state", {"basin": self._basin}, body))
+            self.transport.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
         except (LeatError, UnicodeEncodeError) as error:
             log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
+
+    def erase(self, body: Json) -> Erasure:
+        """Sends the request until the erasure is complete. The timeout begins again whenever it has advanced."""
+        request = Request("POST", f"{self._path}/erase", {"basin": self.basin}, body, expects="is_complete")
+        if body["dry_run"]:
+            # Another dry run would begin at the start again.
+            return erasure_of(self.transport.call(request))
+        searched = -1
+        try:
+            while not (progress := self._erase_beyond(request, searched))["is_complete"]:
+                searched = progress["searched"]
+        except LeatError as error:
+            is_refusal = not error.is_temporary() and error.code != "closed"
+            if is_refusal and searched < 0:
+                raise
+            fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
+            raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
+        return erasure_of(progress)
+
+    def link(self, query: Query, expires_in: int) -> Link:
+        body = {"basin": self.basin, "stream": self.name, "query": query, "expires_in": expires_in}
+        with needing_field("query", "limit a link to a query"):
+            answer = self.transport.call(Request("POST", "links", body=body, expects="link"))
+        # A server without a token ignores links, and would show all events if the address lacked the query.
+        parameters = {"basin": self.basin, "query": compact(query) if fits_url(query) else None, "link": answer["link"]}
+        url = self.transport.url
+        events_url = url + route_of(Request("GET", f"{self._path}/events", parameters))
+        return Link(url, self.basin, self.name, answer["link"], answer["expires_at"], events_url)
+
+    def _erase_beyond(self, request: Request, searched: int) -> Json:
+        for _ in self.transport.attempts():
+            progress = self.transport.call(request)
+            if progress["is_complete"] or progress["searched"] > searched:
+                return progress
+        raise LeatError(f"It has not advanced beyond {searched} positions")
 
     def _without_content(self, found: Json, kind: str, remedy: str) -> LeatError:
         fact = f"The event at position {found['position']} of {self.name!r} was {kind}"
@@ -140,6 +184,17 @@ class Routes:
 
 def cursor_of(page: Json) -> Cursor:
     return Cursor(page["head"], page["history"])
+
+
+def erasure_of(answer: Json) -> Erasure:
+    is_cut = answer.get("has_more_types") or answer.get("has_more_tags")
+    return Erasure(
+        events=answer["records"],
+        copies=answer["copies"],
+        is_complete=answer["is_complete"] and not is_cut,
+        types=answer.get("types", {}),
+        other_tags=answer.get("other_tags", {}),
+    )
 
 
 def condition_of(items: Sequence[object], after: Cursor) -> Json:

@@ -1,28 +1,46 @@
 """One stream of events: reads, appends, and commands that do both."""
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from itertools import islice
 from typing import Any, Literal, Self, TypeVar, overload
 
 from .commands import Command, Decision, Turns
+from .deliveries import (
+    Body,
+    Delivery,
+    Headers,
+    OnExpired,
+    Reception,
+    message_body,
+    signed_body,
+)
 from .errors import LeatError
 from .events import (
     Appended,
     Batch,
     Condition,
     Cursor,
+    Erasure,
     Event,
+    Link,
     Query,
     StoredEvent,
+    check_choice,
     check_cursor,
     check_events,
+    check_whole_number,
+    milliseconds,
     normal_query,
 )
 from .folding import States
+from .memory import MemoryStore, MemoryTransport
 from .models import Model
-from .routes import Routes, condition_of, cursor_of
-from .transport import NAME_BYTES_MAX, RECORDS_MAX, URL, Transport
+from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of, cursor_of
+from .signatures import Signatures
+from .subscriptions import Settings, Subscription
+from .transport import NAME_BYTES_MAX, RECORDS_MAX, URL, Json, Transport
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -36,7 +54,7 @@ class EventStream:
 
     def __init__(
         self,
-        url: str,
+        url: str | MemoryStore,
         basin: str,
         stream: str,
         *,
@@ -46,7 +64,8 @@ class EventStream:
         lost: Literal["error", "skip"] = "error",
     ) -> None:
         """A failing request or a conflicting decision is repeated for `timeout` seconds, and one attempt may be silent for half of that."""
-        if not isinstance(url, str) or not re.fullmatch(URL, url):
+        is_address = isinstance(url, str) and re.fullmatch(URL, url)
+        if not is_address and not isinstance(url, MemoryStore):
             raise ValueError(f"url must be an address such as http://127.0.0.1:4437, without /v1, but is {url!r}")
         for kind, name in [("basin", basin), ("stream", stream)]:
             # A URL cannot have dots as a part of its path.
@@ -57,11 +76,11 @@ class EventStream:
             raise ValueError("token must be one line of ASCII")
         if not TIMEOUT_SECONDS_MIN <= timeout < float("inf"):
             raise ValueError(f"timeout must be at least {TIMEOUT_SECONDS_MIN} seconds and finite, but is {timeout!r}")
-        if erased not in ("error", "deliver", "skip"):
-            raise ValueError(f"erased must be 'error', 'deliver' or 'skip', but is {erased!r}")
-        if lost not in ("error", "skip"):
-            raise ValueError(f"lost must be 'error' or 'skip', but is {lost!r}")
-        self._routes = Routes(Transport(url, token, timeout), basin, stream, erased=erased, lost=lost)
+        check_choice(erased, ERASED_CHOICES, "erased")
+        check_choice(lost, LOST_CHOICES, "lost")
+        transport = MemoryTransport(url, timeout) if isinstance(url, MemoryStore) else Transport(url, token, timeout)
+        self._routes = Routes(transport, basin, stream, erased=erased, lost=lost)
+        self._signatures = Signatures(transport)
         self._states = States(self._routes)
         self._turns = Turns()
 
@@ -73,7 +92,7 @@ class EventStream:
 
     def close(self) -> None:
         """Closes the connections. That ends `follow`, and fails the other calls that are under way."""
-        self._routes.transport.connections.close()
+        self._routes.transport.close()
 
     def set_up(self) -> None:
         """Creates the basin and the stream with infinite retention, as far as they are missing."""
@@ -156,6 +175,101 @@ class EventStream:
         if command_id is not None and (not isinstance(command_id, str) or not command_id):
             raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
         return Command(self._routes, self._states, self._turns, checked, decision, command_id).run()
+
+    def subscribe(
+        self,
+        name: str,
+        *,
+        url: str | None = None,
+        queue: str | None = None,
+        query: Query = (),
+        delay: timedelta | float | None = None,
+        start: int | None = None,
+        group_by_tag: str | None = None,
+        park_after: int | None = None,
+        batch_events: int | None = None,
+    ) -> None:
+        """Lets Leat send the events that match to a webhook or a queue of SQS, each no earlier than `delay` after its arrival.
+
+        A new subscription begins at the position `start`, by default at the end of the stream. An existing one keeps its position,
+        and gets the new settings. If its query or `group_by_tag` differs, the call fails with `other_subscription`.
+        """
+        settings = Settings(
+            url=url,
+            queue=queue,
+            query=normal_query(query),
+            delay_ms=None if delay is None else milliseconds(delay, "delay") or None,
+            position=None if start is None else check_whole_number(start, "start"),
+            group_by_tag=group_by_tag,
+            park_after=None if park_after is None else check_whole_number(park_after, "park_after"),
+            batch_events=None if batch_events is None else check_whole_number(batch_events, "batch_events"),
+        )
+        Subscription(self._routes, name).ensure(settings)
+
+    def unsubscribe(self, name: str) -> None:
+        """Deletes a subscription of this stream, if it exists. Events that still wait are not sent."""
+        Subscription(self._routes, name).delete()
+
+    def receive(
+        self,
+        request: Headers,
+        body: Body | None = None,
+        *,
+        subscription: str | Sequence[str],
+        erased: Literal["error", "deliver", "skip"] | None = None,
+        lost: Literal["error", "skip"] | None = None,
+        on_expired: OnExpired | None = None,
+    ) -> Delivery:
+        """Checks the request of a webhook, and returns its events. Pass its headers and unchanged body, or only the event of Lambda.
+
+        All subscriptions of a store have the same keys, so `subscription` names those that you expect. `erased` and `lost` replace
+        the options of the client. Events that were gone before their delivery are the error `events_gone`, unless `on_expired` takes them.
+        """
+        reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
+        signature, content = signed_body(request, body)
+        self._signatures.check(signature, content)
+        return reception.delivery_of(content)
+
+    def receive_sqs(
+        self,
+        message: Mapping[str, Any] | str,
+        *,
+        subscription: str | Sequence[str],
+        erased: Literal["error", "deliver", "skip"] | None = None,
+        lost: Literal["error", "skip"] | None = None,
+        on_expired: OnExpired | None = None,
+    ) -> Delivery:
+        """Returns the event in a message of SQS, as boto3 or Lambda passes it. The options are those of `receive`.
+
+        A message has no signature, so only Leat should have the permission to send to the queue.
+        """
+        reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
+        return reception.delivery_of(message_body(message))
+
+    def erase(
+        self, query: Query | None = None, *, positions: Sequence[int] | None = None, dry_run: bool = False, confirm_all: bool = False
+    ) -> Erasure:
+        """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
+
+        It returns when no read shows them any more. A query that matches every event needs `confirm_all`. A dry run only counts.
+        """
+        if not isinstance(dry_run, bool) or not isinstance(confirm_all, bool):
+            raise TypeError(f"dry_run and confirm_all must be True or False, but are {dry_run!r} and {confirm_all!r}")
+        selection: Json
+        if query is not None and positions is None:
+            selection = {"query": normal_query(query)}
+        elif positions is not None and query is None:
+            selection = {"positions": [check_whole_number(position, "A position") for position in positions]}
+        else:
+            raise TypeError("erase needs either a query or positions")
+        return self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
+
+    def link(self, query: Query, *, expires_in: timedelta | float = 3_600) -> Link:
+        """Returns an address at which anybody can read and follow the events that match, and no others, for up to 30 days."""
+        items = normal_query(query)
+        if {} in items:
+            raise ValueError("Each item in the query of a link needs a type or a tag, or the link would read all events")
+        return self._routes.link(items, milliseconds(expires_in, "expires_in") // 1_000)
 
     def _read_forwards(self, query: Query, after: Cursor, before: int | None, limit: int | None) -> Batch:
         events: list[StoredEvent] = []

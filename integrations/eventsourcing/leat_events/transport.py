@@ -43,36 +43,38 @@ class Answer(NamedTuple):
     headers: HTTPMessage
 
 
+class Response(NamedTuple):
+    status: int
+    text: str
+    headers: HTTPMessage
+
+
 class Transport:
     """Any number of threads may share a transport, also across a fork."""
 
     def __init__(self, url: str, token: str, timeout: float) -> None:
-        self._url = url.rstrip("/")
+        self.url = url.rstrip("/")
         self._headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
         self._timeout = timeout
-        self.connections = Connections(self._url, timeout / 2)
+        self.connections = Connections(self.url, timeout / 2)
         # A read that waits for records must end before its connection counts as silent.
         self.wait_seconds = min(max(1, int(timeout / 4)), 60)
 
+    def close(self) -> None:
+        self.connections.close()
+
     def exchange(self, request: Request, stop: Event | None = None) -> Answer:
         """Sends a request once."""
-        query = urlencode({name: value for name, value in request.query.items() if value is not None}, quote_via=quote)
-        target = f"{urlsplit(self._url).path}/v1/{request.path}?{query}".removesuffix("?")
+        target = urlsplit(self.url).path + route_of(request)
         body = None if request.body is None else compact(request.body).encode()
-        try:
-            with self.connections.use(stop) as connection:
-                connection.request(request.method, target, body, {**self._headers, **request.headers})
-                with connection.getresponse() as response:
-                    status, text = response.status, response.read().decode(errors="replace")
-        except (OSError, HTTPException) as error:
-            raise LeatError(f"Leat at {self._url} has not answered: {error!r}") from error
+        status, text, headers = self._transmit(request, target, body, stop)
         answer = {} if status == 204 else self._parse(text)
         if status >= 300:
-            raise LeatError(f"Leat at {self._url} has answered {status}: {(answer or {}).get('message', text[:200])}", status, answer)
+            raise LeatError(f"Leat at {self.url} has answered {status}: {(answer or {}).get('message', text[:200])}", status, answer)
         if answer is None or (request.expects and request.expects not in answer):
             # A function that ends early can leave a part of its response, or an error of its platform with the status 200.
-            raise LeatError(f"The answer of {self._url} is incomplete, or not from Leat: {text[:200]!r}")
-        return Answer(answer, response.headers)
+            raise LeatError(f"The answer of {self.url} is incomplete, or not from Leat: {text[:200]!r}")
+        return Answer(answer, headers)
 
     def send(self, request: Request, stop: Event | None = None) -> Json:
         """Sends a request once, and returns the body of its answer."""
@@ -102,6 +104,15 @@ class Transport:
             pause = min(2 * pause, 1)
             yield
 
+    def _transmit(self, request: Request, target: str, body: bytes | None, stop: Event | None) -> Response:
+        try:
+            with self.connections.use(stop) as connection:
+                connection.request(request.method, target, body, {**self._headers, **request.headers})
+                with connection.getresponse() as response:
+                    return Response(response.status, response.read().decode(errors="replace"), response.headers)
+        except (OSError, HTTPException) as error:
+            raise LeatError(f"Leat at {self.url} has not answered: {error!r}") from error
+
     def _parse(self, text: str) -> Json | None:
         try:
             answer = json.loads(text)
@@ -130,6 +141,12 @@ class Append:
             is_settled = error.code in ("condition_failed", "id_in_use")
             self.may_be_stored = not is_settled and (self.may_be_stored or is_indefinite(error))
             raise
+
+
+def route_of(request: Request) -> str:
+    """The path from `/v1/` on, with the parameters."""
+    query = urlencode({name: value for name, value in request.query.items() if value is not None}, quote_via=quote)
+    return f"/v1/{request.path}?{query}".removesuffix("?")
 
 
 def read_request(path: str, parameters: Json, query: Sequence[object]) -> Request:

@@ -1,5 +1,6 @@
 """Reads and appends of `leat_events`."""
 
+import json
 import os
 import select
 import socket
@@ -7,9 +8,9 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from unittest.mock import patch
 
 import leat_events
 from leat_events import (
@@ -20,22 +21,22 @@ from leat_events import (
     EventStream,
     UnknownOutcomeError,
 )
-from leat_events.transport import Transport
-from support import URL, ClientCase, call, recorded_requests
+from support import (
+    URL,
+    ClientCase,
+    InMemory,
+    attempts,
+    call,
+    needs_leat,
+    positions,
+    recorded_requests,
+)
 
 A = [{"tags": ["a"]}]
 
 
-def positions(batch):
-    return [event.position for event in batch.events]
-
-
-def attempts(count):
-    """Replaces the timeout by a number of attempts."""
-    return patch.object(Transport, "attempts", lambda _: iter([None] * count))
-
-
 class Client(ClientCase):
+    @needs_leat
     def test_the_client_works_with_only_the_standard_library(self):
         folder = self.enterContext(TemporaryDirectory())
         Path(folder, "leat_events").symlink_to(Path(leat_events.__file__).parent)
@@ -46,9 +47,13 @@ stream = EventStream({URL!r}, {self.basin!r}, "shop", token=os.environ["LEAT_TOK
 seats = capacity(3, {{"types": ["booked"]}})
 stream.decide(seats, lambda _: [Event("booked")])
 print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
+try:
+    stream.receive({{}}, b"", subscription="mails")
+except ImportError as error:
+    print("extra [webhooks]" in str(error))
 """
         output = subprocess.check_output([sys.executable, "-S", "-c", program], env={**os.environ, "PYTHONPATH": folder}, cwd=folder)
-        self.assertEqual(output, b"None 2\n")
+        self.assertEqual(output, b"None 2\nTrue\n")
 
     def test_events_come_back_as_they_were_appended(self):
         data = [{"ü": [1, 2.5, None], "data": 1 << 70}, "text", 0, False, b"\xff", None]
@@ -97,6 +102,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
             rest = pool.submit(list, found)
         self.assertEqual(rest.result(), [])
 
+    @needs_leat
     def test_a_cursor_that_does_not_fit_is_refused(self):
         self.stream.append([Event("t")] * 2)
         cursor = self.stream.read().cursor
@@ -107,6 +113,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
         self.assert_fails("other_history", self.stream.read, after=cursor)
         self.assert_fails("other_history", self.stream.append, [Event("t")], Condition(A, cursor))
 
+    @needs_leat
     def test_a_read_or_model_that_would_miss_expired_events_fails(self):
         seats = leat_events.capacity(5, A[0])
         self.stream.append([Event("t", ["a"])] * 2)
@@ -121,7 +128,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
 
     def test_an_erased_event_is_an_error_unless_it_is_delivered_or_skipped(self):
         self.stream.append([Event("t", ["a"], "secret")] * 3)
-        self.erase(2)
+        self.stream.erase(positions=[2])
         for read in [self.stream.read, self.stream.last]:
             self.assertEqual(self.assert_fails("event_erased", read, A).position, 2)
         delivered = self.new_stream(erased="deliver").last(A)
@@ -129,12 +136,14 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
         skipping = self.new_stream(erased="skip")
         self.assertEqual((positions(skipping.read(A)), skipping.last(A).position), ([0, 1], 1))
 
+    @needs_leat
     def test_a_lost_event_is_an_error_unless_it_is_skipped(self):
         self.stream.append([Event("t", ["a"])])
         self.post("shop", "records", {"records": [{"headers": [["leat-lost", "true"]]}]})
         self.assert_fails("event_lost", self.new_stream(erased="skip").read, A)
         self.assertEqual(positions(self.new_stream(lost="skip").read(A)), [0])
 
+    @needs_leat
     def test_an_append_is_stored_once_if_requests_and_responses_are_lost(self):
         faults = [lambda send: send(), lambda _: None, b'{"errorMessage":"timed out"}']
         for position, fault in enumerate(faults):
@@ -146,6 +155,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
         self.assertEqual([self.stream.append([Event("t", id="x")]).is_repeat for _ in range(2)], [False, True])
         self.assert_fails("id_in_use", self.stream.append, [Event("other", id="x")])
 
+    @needs_leat
     def test_an_unknown_outcome_can_be_repeated(self):
         data = {"n": 1}
         with attempts(1), self.assertRaises(UnknownOutcomeError) as raised:
@@ -154,6 +164,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
         self.assertEqual(raised.exception.repeat(), Appended(0, 0))
         self.assertEqual([event.data for event in self.stream.read().events], [{"n": 1}])
 
+    @needs_leat
     def test_an_append_that_has_reached_no_server_is_not_unknown(self):
         # A port that is bound without a listener refuses connections.
         port = self.enterContext(socket.socket())
@@ -161,6 +172,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
         with attempts(2):
             self.assert_fails("no_answer", self.new_stream(f"http://127.0.0.1:{port.getsockname()[1]}").append, [Event("t")])
 
+    @needs_leat
     def test_a_connection_that_the_server_has_closed_is_not_used(self):
         stream = self.new_stream(self.proxy())
         stream.read()
@@ -170,6 +182,72 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
             select.select([idle.sock], [], [])
         with attempts(1):
             self.assertEqual(stream.append([Event("t")]), Appended(0, 0))
+
+    def test_a_repeat_needs_the_same_ids_types_tags_and_data(self):
+        first, second = Event("t", ["a", "b"], {"x": 1, "y": 2}, id="x"), Event("t", id="y")
+        self.stream.append([first, second], Condition(A))
+        same = Event("t", ["b", "a"], b'{"y": 2, "x": 1}', id="x", metadata={"attempt": "2"})
+        self.assertEqual(self.stream.append([same, second], Condition(A)), Appended(0, 1))
+        self.assertEqual(self.stream.append([same], Condition(A)), Appended(0, 0))
+        for events in [[replace(first, data=1)], [replace(first, tags=["a"])], [first, Event("t", id="z")], [first, second, second]]:
+            self.assertEqual(self.assert_fails("id_in_use", self.stream.append, events).position, 0)
+        self.stream.erase(A)
+        self.assertTrue(self.stream.append([replace(first, data=1)]).is_repeat)
+        # Leat looks for the id only after the cursor of a condition.
+        self.assertEqual(self.stream.append([first], Condition(A, Cursor(0, None))).first, 2)
+
+    def test_a_cursor_of_another_stream_or_beyond_the_end_is_refused(self):
+        other = self.new_stream(name="other")
+        self.assert_fails("stream_not_found", other.read)
+        other.set_up()
+        for code, cursor in [("other_history", other.read().cursor), ("beyond_end", Cursor(0, None))]:
+            self.assert_fails(code, self.stream.read, after=cursor)
+            self.assert_fails(code, self.stream.append, [Event("t")], Condition(A, cursor))
+        self.basin += "-missing"
+        self.assert_fails("basin_not_found", self.new_stream().append, [Event("t")])
+        self.basin = "short"
+        self.assert_fails("bad_json", self.new_stream().set_up)
+
+    def test_each_limit_takes_its_value_and_refuses_more(self):
+        append = lambda *arguments, **options: self.stream.append([Event(*arguments, **options)])
+        names = lambda count, length=1: [f"{n:0{length}}" for n in range(count)]
+        for most, action in [
+            (1_000, lambda n: self.stream.append([Event("t")] * n)),
+            (100, lambda n: append("t", names(n))),
+            (512, lambda n: append("t" * n)),
+            (256, lambda n: append("t", ["ü" * n])),
+            (512, lambda n: append("t", id="i" * n)),
+            (100, lambda n: append("t", data=json.loads("[" * n + "]" * n))),
+            ((1 << 20) - 22, lambda n: append("t", data="x" * n, id="i")),
+            (256, lambda n: self.stream.read([{"tags": [name]} for name in names(n)])),
+            (1_024, lambda n: self.stream.read([{"types": names(n)}])),
+            (128, lambda n: self.stream.read([{"types": names(n, 512)}])),
+            (512, lambda n: self.stream.append([Event("t")], Condition([{"tags": ["a" * n]}]))),
+            (1_000, lambda n: self.stream.erase(positions=range(n), dry_run=True)),
+        ]:
+            self.assert_fails("invalid", action, most + 1)
+            action(most)
+
+    def test_what_leat_refuses_has_its_code(self):
+        for code, event in [
+            ("invalid", Event("")),
+            ("invalid", Event("t", [""])),
+            ("invalid", Event("t", id="")),
+            ("invalid", Event("t", metadata={"tag": "a"})),
+            ("invalid", Event("t", metadata={"leat-lost": "true"})),
+            ("bad_json", Event(7)),
+            ("bad_json", Event("t", metadata={"attempt": 1})),
+        ]:
+            self.assert_fails(code, self.stream.append, [Event("t"), event])
+        self.assert_fails("invalid", self.stream.read, [{"stream": "shop"}])
+        self.assert_fails("bad_query", self.stream.read, before=-1)
+        self.assertEqual(self.stream.read().events, [])
+
+    def test_a_page_ends_at_one_mebibyte(self):
+        for _ in range(3):
+            self.stream.append([Event("t", data="x" * 400_000)])
+        self.assertEqual([positions(batch) for batch in self.stream.catch_up()], [[0, 1], [2]])
+        self.assertEqual(positions(self.stream.read(backwards=True)), [2, 1, 0])
 
     def test_bad_input_is_named_and_stores_nothing(self):
         for error, text, action in [
@@ -191,3 +269,7 @@ print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
         ]:
             self.assertRaisesRegex(error, text, action)
         self.assertEqual(self.stream.read().events, [])
+
+
+class ClientInMemory(InMemory, Client):
+    pass

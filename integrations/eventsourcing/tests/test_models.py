@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 from leat_events import Appended, Event, Model, capacity
 from leat_events.commands import Turn
-from support import ClientCase, call, recorded_requests
+from support import ClientCase, InMemory, call, needs_leat, recorded_requests
 
 A = [{"tags": ["a"]}]
 BOOKED = {"types": ["booked"], "tags": ["show"]}
@@ -160,7 +160,7 @@ class Models(ClientCase):
         self.stream.append(add(100, *[1] * 11))
         skipping, delivering = self.new_stream(erased="skip"), self.new_stream(erased="deliver")
         self.assertEqual([stream.state(self.total) for stream in (self.stream, skipping, delivering)], [111] * 3)
-        self.erase(0)
+        self.stream.erase(positions=[0])
         self.assertEqual([stream.state(self.total) for stream in (self.new_stream(erased="skip"), skipping, delivering)], [11] * 3)
         # The states that the others have saved meanwhile do not hide the erasure.
         for stream in [self.stream, self.new_stream()]:
@@ -170,11 +170,12 @@ class Models(ClientCase):
         for _ in range(2):
             self.stream.append(add(*[1] * 600))
         skipping, victims = self.new_stream(erased="skip"), iter(range(1_200))
-        with recorded_requests(lambda request: "after=" in request.target and self.erase(next(victims))) as requests:
+        with recorded_requests(lambda request: "after=" in request.target and self.stream.erase(positions=[next(victims)])) as requests:
             self.assertEqual(skipping.state(self.total), 1_197)
         self.assertEqual((methods(requests).count("GET"), methods(requests).count("PUT")), (8, 0))
         self.assertEqual(skipping.state(self.total), 1_196)
 
+    @needs_leat
     def test_a_cached_state_of_another_history_is_dropped(self):
         self.stream.append(add(1, 2))
         self.assertEqual(self.stream.state(self.total), 3)
@@ -190,6 +191,7 @@ class Models(ClientCase):
                 self.stream.state(self.total_of(tag))
         self.assertEqual(self.applied, [0, 1, 0])
 
+    @needs_leat
     def test_a_refused_save_is_no_error(self):
         self.stream.append(add(*[1] * 10))
         scope = {"basins": {"exact": self.basin}, "streams": {"exact": "shop"}, "ops": ["read"]}
@@ -272,3 +274,7 @@ class Models(ClientCase):
         ]:
             self.assertRaisesRegex(error, text, action)
         self.assertEqual(self.stream.decide(self.total, add), Appended(0, 0))
+
+
+class ModelsInMemory(InMemory, Models):
+    pass

@@ -1,0 +1,161 @@
+"""Turns the request of a webhook, or a message of SQS, into events."""
+
+import json
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Protocol
+
+from .errors import LeatError
+from .events import Cursor, StoredEvent, check_choice
+from .routes import ERASED_CHOICES, LOST_CHOICES, Routes
+from .subscriptions import check_name
+from .transport import Json
+
+Body = bytes | bytearray | memoryview | str
+
+
+class Headers(Protocol):
+    """A dict, or the headers of a web framework."""
+
+    def items(self) -> Iterable[tuple[Any, Any]]: ...
+
+
+@dataclass(frozen=True)
+class Delivery:
+    """What one call or message of a subscription brings. Leat can send an event more than once."""
+
+    events: list[StoredEvent]
+    subscription: str
+    is_resent: bool
+    """Whether the event was parked. It then comes with its old position, and is no repeat."""
+
+
+class Gap(NamedTuple):
+    """Stands for events that were gone before they could be sent. They need not match the query."""
+
+    subscription: str
+    position: int
+    """The position of the last of them."""
+    events: int
+
+
+OnExpired = Callable[[Gap], object]
+
+
+class Reception:
+    """What a receiver expects of a delivery."""
+
+    def __init__(
+        self, routes: Routes, subscription: str | Sequence[str], *, erased: str | None, lost: str | None, on_expired: OnExpired | None
+    ) -> None:
+        if on_expired is not None and not callable(on_expired):
+            raise TypeError(f"on_expired must be a function, but is {on_expired!r}")
+        self._routes = routes
+        several = subscription if isinstance(subscription, list | tuple) else [subscription]
+        self._names = [check_name(name) for name in several]
+        self._erased = check_choice(erased or routes.erased, ERASED_CHOICES, "erased")
+        self._lost = check_choice(lost or routes.lost, LOST_CHOICES, "lost")
+        self._on_expired = on_expired
+
+    def delivery_of(self, body: bytes) -> Delivery:
+        envelope = parse_envelope(body)
+        name = envelope["subscription_id"]
+        if envelope["basin"] != self._routes.basin or name not in self._names:
+            fact = f"The delivery is from the subscription {name!r} of {envelope['basin']!r}"
+            raise LeatError(f"{fact}, and not from {self._names} of {self._routes.basin!r}", code="other_subscription")
+        found = [self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
+        present = [event for event in found if "expired" not in event]
+        events = list(self._routes.accepted(present, erased=self._erased, lost=self._lost))
+        for event in found:
+            if "expired" in event:
+                self._report(Gap(name, event["position"], event["expired"]))
+        return Delivery(events, name, envelope.get("resent", False))
+
+    def _report(self, gap: Gap) -> None:
+        if self._on_expired is None:
+            fact = f"{gap.events} events up to position {gap.position} of {self._routes.name!r} were gone before their delivery"
+            remedy = "To go on without them, pass a function as on_expired"
+            raise LeatError(f"{fact}. {remedy}", answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone")
+        self._on_expired(gap)
+
+    def _resolve(self, reference: Json) -> Json:
+        """Reads an event that was too large to be sent."""
+        position = reference["position"]
+        gone = {"position": position, "expired": 1}
+        try:
+            page = next(self._routes.pages([{}], Cursor(position - 1 if position else None, None), before=position + 1))
+        except LeatError as error:
+            if error.code == "events_gone":
+                return gone
+            raise
+        # A delivery does not name its stream or history, so the time must show that this is the same event.
+        for event in page["events"]:
+            if event["timestamp"] == reference["timestamp"]:
+                return dict(event)
+        fact = f"The delivery refers to an event that {self._routes.name!r} does not have at position {position}"
+        cause = "The subscription follows another stream, or this one was deleted or restored"
+        raise LeatError(f"{fact}. {cause}", answer={"position": position}, code="other_history")
+
+
+def parse_envelope(body: bytes) -> Json:
+    parsed = None
+    with suppress(ValueError, RecursionError):
+        parsed = json.loads(body)
+    envelope = parsed if isinstance(parsed, dict) else {}
+    if not {"subscription_id", "basin"} <= envelope.keys() or not isinstance(envelope.get("events"), list):
+        raise LeatError("The body is not a delivery of a subscription of Leat", code="bad_delivery")
+    if not all(isinstance(event, dict) and {"position", "type", "tags"} <= event.keys() for event in envelope["events"]):
+        fact = f"The subscription {envelope['subscription_id']!r} does not send events"
+        raise LeatError(f'{fact}. Create it with subscribe, or with "format":"events"', code="bad_delivery")
+    return envelope
+
+
+def signed_body(request: Headers, body: Body | None) -> tuple[str | None, bytes]:
+    """The header with the signature, and the body. Without a body, `request` is the event of a Lambda function."""
+    if not hasattr(request, "items"):
+        raise TypeError(f"receive needs the headers of the request as a mapping, but got a {type(request).__name__}")
+    if body is not None:
+        return signature_in(request), bytes_of(body)
+    if not isinstance(request, Mapping) or not request.keys() & {"headers", "multiValueHeaders"}:
+        raise TypeError("receive needs headers and a body, or the Lambda event of an HTTP request. For SQS, call receive_sqs")
+    # A load balancer sends only one of these two fields.
+    repeated = request.get("multiValueHeaders") or {}
+    headers = request.get("headers") or {name: ",".join(values) for name, values in repeated.items()}
+    content = bytes_of(request.get("body") or "")
+    return signature_in(headers), b64decode(content) if request.get("isBase64Encoded") else content
+
+
+def signature_in(headers: Headers) -> str | None:
+    for name, value in headers.items():
+        # The second name is that in the environment of WSGI.
+        if text_of(name).lower() in ("webhook-signature", "http_webhook_signature"):
+            return text_of(value)
+    return None
+
+
+def message_body(message: Mapping[str, Any] | str) -> bytes:
+    """Takes a message of boto3, a record of a Lambda event, or the body of either."""
+    if isinstance(message, str):
+        return bytes_of(message)
+    if isinstance(message, Mapping):
+        for field in ["Body", "body"]:
+            if field in message:
+                return bytes_of(message[field])
+    # The object of a resource of boto3 has attributes instead.
+    elif hasattr(message, "body"):
+        return bytes_of(message.body)
+    raise TypeError('receive_sqs needs one message with its body, such as an element of event["Records"] or of response["Messages"]')
+
+
+def bytes_of(body: Body) -> bytes:
+    if isinstance(body, str):
+        return body.encode(errors="surrogatepass")
+    if not isinstance(body, bytes | bytearray | memoryview):
+        raise TypeError(f"The body must be the bytes or text as they have arrived, but is a {type(body).__name__}")
+    return bytes(body)
+
+
+def text_of(value: object) -> str:
+    return value.decode("latin-1") if isinstance(value, bytes) else str(value)

@@ -1,0 +1,5 @@
+"""A store in memory for unit tests. It answers the requests that the client would send to Leat."""
+
+from .store import MemoryStore, MemoryTransport
+
+__all__ = ["MemoryStore", "MemoryTransport"]

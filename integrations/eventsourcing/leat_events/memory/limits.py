@@ -1,0 +1,98 @@
+"""The limits of Leat that the client does not check itself."""
+
+import json
+from base64 import b64decode
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from ..events import Event, QueryItem
+from ..transport import NAME_BYTES_MAX, Json, compact
+
+BATCH_BYTES_MAX = 1 << 20
+TAGS_MAX = 100
+DEPTH_MAX = 100
+QUERY_ITEMS_MAX = 256
+QUERY_NAMES_MAX = 1_024
+QUERY_BYTES_MAX = 64 << 10
+
+
+class RefusalError(Exception):
+    """Becomes the answer to a request."""
+
+    def __init__(self, status: int, code: str, message: str, **fields: int) -> None:
+        super().__init__(message)
+        self.status = status
+        self.answer = {"code": code, "message": message, **fields}
+
+
+def invalid(message: str) -> RefusalError:
+    return RefusalError(422, "invalid", message)
+
+
+def check_count(count: int, least: int, most: int, what: str) -> None:
+    if not least <= count <= most:
+        raise invalid(f"{what} must be {least} to {most}, got {count}")
+
+
+def check_name(name: str, what: str) -> None:
+    check_count(len(name.encode()), 1, NAME_BYTES_MAX, f"the bytes of {what}")
+
+
+def check_query(query: Sequence[QueryItem]) -> None:
+    check_count(len(query), 0, QUERY_ITEMS_MAX, "the items of a query")
+    names = [name for item in query for name in [*item.get("types", ()), *item.get("tags", ())]]
+    for name in names:
+        check_name(name, "a type or tag of a query")
+    check_count(len(names), 0, QUERY_NAMES_MAX, "the types and tags of a query")
+    check_count(len("".join(names).encode()), 0, QUERY_BYTES_MAX, "the bytes of the types and tags of a query")
+    if any("stream" in item for item in query):
+        raise invalid("only a query for a feed can name a `stream`: leave it out")
+
+
+def checked_event(given: Json) -> Event:
+    """The event of an append, with its data as a read returns it."""
+    metadata = given.get("metadata", {})
+    if not all(isinstance(text, str) for text in [given["type"], given.get("id", ""), *metadata.values()]):
+        raise RefusalError(400, "bad_json", "the type and id of an event, and the values of its metadata, must be strings")
+    check_count(len(given["tags"]), 0, TAGS_MAX, "the tags of an event")
+    check_name(given["type"], "a type")
+    for tag in given["tags"]:
+        check_name(tag, "a tag")
+    if "id" in given:
+        check_name(given["id"], "an id")
+    for name in metadata:
+        if name in ("", "type", "tag", "id") or name.startswith("leat-"):
+            raise invalid(f"`metadata` cannot have the name {name!r}")
+    check_count(depth_of(given.get("data")), 0, DEPTH_MAX, "the nesting of `data`")
+    data = data_of(b64decode(given["data_base64"])) if "data_base64" in given else given.get("data")
+    return Event(given["type"], given["tags"], data, id=given.get("id"), metadata=dict(sorted(metadata.items())))
+
+
+def data_of(body: bytes) -> Any:
+    """Leat returns a body as JSON if it is JSON without white space around it."""
+    if body == body.strip():
+        with suppress(ValueError, RecursionError):
+            # `int` refuses the constants that JSON lacks, such as NaN.
+            data = json.loads(body.decode() or "null", parse_constant=int)
+            if depth_of(data) <= DEPTH_MAX:
+                return data
+    return body
+
+
+def depth_of(data: Any) -> int:
+    depth = 0
+    level = [data]
+    while containers := [value for value in level if isinstance(value, list | dict)]:
+        depth += 1
+        level = [value for container in containers for value in (container.values() if isinstance(container, dict) else container)]
+    return depth
+
+
+def size_of(given: Json) -> int:
+    """The bytes of an event in JSON that count for the limit of an append or page."""
+    headers = [("type", given["type"]), *(("tag", tag) for tag in given["tags"]), *given.get("metadata", {}).items()]
+    if "id" in given:
+        headers.append(("id", given["id"]))
+    body = compact(given["data"]).encode() if "data" in given else b64decode(given.get("data_base64", ""))
+    return 8 + sum(2 + len(name.encode()) + len(value.encode()) for name, value in headers) + len(body)

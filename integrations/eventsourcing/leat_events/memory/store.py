@@ -1,0 +1,185 @@
+"""The routes, the clock and the deliveries of a store in memory."""
+
+import json
+import re
+import threading
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from http.client import HTTPMessage
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from ..errors import LeatError
+from ..events import milliseconds
+from ..transport import Json, Request, Response, Transport
+from .limits import RefusalError, check_count, check_query
+from .stream import MemoryStream
+from .subscriptions import MemorySubscription, Signer
+
+BASIN = r"[a-z0-9][a-z0-9-]{6,46}[a-z0-9]"
+LINK_SECONDS_MAX = 30 * 24 * 60 * 60
+# Calls for events that a handler has appended itself, after which it counts as an endless loop.
+OWN_CALLS_MAX = 1_000
+
+
+class MemoryStore:
+    """Stands in for Leat in unit tests: pass it to `EventStream` instead of the URL. Any number of clients and threads may share it.
+
+    It has no tokens, feeds, expiry or parking. Only `advance` moves its clock, and each append by a millisecond.
+    """
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._now_ms = int(time.time() * 1_000)
+        self._basins: dict[str, dict[str, MemoryStream]] = {}
+        self._subscriptions: dict[tuple[str, str], MemorySubscription] = {}
+
+    def advance(self, duration: timedelta | float) -> None:
+        """Moves the clock for delays and timestamps forward. A number means seconds."""
+        with self._changed:
+            self._now_ms += milliseconds(duration, "The duration")
+
+    def deliver(self, subscription: str, handler: Callable[..., object]) -> int:
+        """Calls the handler until no event of the subscription is due, and returns the number of calls.
+
+        For a `url`, the call is `handler(headers, body)`. For a `queue`, it is `handler(message)`, with a record as Lambda passes it.
+        If the handler raises an error, so does this method, and the next `deliver` brings the same events again.
+        """
+        with self._changed:
+            named = [found for (_, name), found in self._subscriptions.items() if name == subscription]
+        if not named:
+            raise ValueError(f"No subscription is named {subscription!r}. Call subscribe first")
+        return sum(self._deliver(found, handler) for found in named)
+
+    def _deliver(self, subscription: MemorySubscription, handler: Callable[..., object]) -> int:
+        with self._changed:
+            calls_max = subscription.count_waiting() + OWN_CALLS_MAX
+        for calls in range(calls_max):
+            with self._changed:
+                call = subscription.next_call(self._now_ms)
+                if call is None:
+                    return calls
+                body = call.body.encode()
+                headers = self._signer.headers_for(body) if "url" in subscription.settings else None
+            if headers:
+                handler(headers, body)
+            else:
+                handler({"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body})
+            with self._changed:
+                subscription.position = max(subscription.position, call.next_position)
+        raise RuntimeError(f"The handler was called {calls_max} times, because it keeps appending events that its subscription gets")
+
+    @cached_property
+    def _signer(self) -> Signer:
+        return Signer()
+
+    def answer(self, method: str, target: str, body: bytes | None, closed: threading.Event) -> Response:
+        """Answers a request of a client. A read stops waiting when that client is closed."""
+        address = urlsplit(target)
+        path = [unquote(segment) for segment in address.path.removeprefix("/v1/").split("/")]
+        parameters = dict(parse_qsl(address.query))
+        given = json.loads(body or "{}")
+        headers = HTTPMessage()
+        with self._changed:
+            try:
+                match method, path:
+                    case "POST", ["streams", name, "events"]:
+                        answer = self._append(self._stream(parameters["basin"], name), given, headers)
+                    case _, ["streams", name, "events", *_]:
+                        answer = self._read(self._stream(parameters["basin"], name), parameters, given, closed)
+                    case _:
+                        answer = self._manage(method, path, parameters, given)
+            except RefusalError as refusal:
+                return Response(refusal.status, json.dumps(refusal.answer), headers)
+            return Response(200, json.dumps(answer), headers)
+
+    def wake_readers(self) -> None:
+        with self._changed:
+            self._changed.notify_all()
+
+    def _append(self, stream: MemoryStream, body: Json, headers: HTTPMessage) -> Json:
+        # The events of two appends must not look like those of one.
+        self._now_ms += 1
+        answer, is_repeat = stream.append(body, self._now_ms)
+        if is_repeat:
+            headers["leat-repeat"] = "true"
+        self.wake_readers()
+        return answer
+
+    def _read(self, stream: MemoryStream, parameters: dict[str, str], body: Json, closed: threading.Event) -> Json:
+        query = body.get("query") or json.loads(parameters["query"])
+        if "wait" in parameters:
+            self._changed.wait_for(lambda: closed.is_set() or stream.page(query, parameters)["events"], int(parameters["wait"]))
+        return stream.page(query, parameters)
+
+    def _manage(self, method: str, path: list[str], parameters: dict[str, str], body: Json) -> Json:
+        match method, path:
+            case "POST", ["basins"]:
+                if not re.fullmatch(BASIN, body["basin"]):
+                    raise RefusalError(400, "bad_json", "a basin needs 8 to 48 of a-z, 0-9 and '-', and no '-' at its start or end")
+                self._basins.setdefault(body["basin"], {})
+            case "POST", ["streams"]:
+                self._basin(parameters["basin"]).setdefault(body["stream"], MemoryStream())
+            case "PUT", ["streams", name, "state"]:
+                self._stream(parameters["basin"], name).save_state(body)
+            case "POST", ["streams", name, "erase"]:
+                return self._stream(parameters["basin"], name).erase(body)
+            case _, ["basins", basin, "subscriptions", name]:
+                return self._manage_subscription(method, basin, name, body)
+            case "POST", ["links"]:
+                return self._link(body)
+            case "GET", ["stream", "__ds", "jwks.json"]:
+                return self._signer.published_keys()
+            case _:
+                raise RefusalError(404, "not_found", f"a store in memory has no route {method} {'/'.join(path)}")
+        return {}
+
+    def _manage_subscription(self, method: str, basin: str, name: str, body: Json) -> Json:
+        if method == "DELETE":
+            self._subscriptions.pop((basin, name), None)
+            return {}
+        if method == "PUT":
+            new = MemorySubscription(basin, name, self._stream(basin, body["stream"]), body)
+            if self._subscriptions.setdefault((basin, name), new).settings != new.settings:
+                raise RefusalError(409, "resource_already_exists", f"subscription `{name}` already exists with other settings")
+        subscription = self._subscriptions.get((basin, name))
+        if subscription is None:
+            raise RefusalError(404, "subscription_not_found", f"subscription `{name}` does not exist")
+        if method == "PATCH":
+            subscription.change(body)
+        return subscription.describe()
+
+    def _link(self, body: Json) -> Json:
+        check_query(body["query"])
+        check_count(body["expires_in"], 1, LINK_SECONDS_MAX, "`expires_in`")
+        expires_at = datetime.fromtimestamp(self._now_ms // 1_000 + body["expires_in"], UTC)
+        return {"link": "memory", "expires_at": f"{expires_at:%Y-%m-%dT%H:%M:%SZ}"}
+
+    def _basin(self, name: str) -> dict[str, MemoryStream]:
+        if name not in self._basins:
+            raise RefusalError(404, "basin_not_found", f"basin `{name}` does not exist: call set_up")
+        return self._basins[name]
+
+    def _stream(self, basin: str, name: str) -> MemoryStream:
+        if name not in self._basin(basin):
+            raise RefusalError(404, "stream_not_found", f"stream `{name}` does not exist: call set_up")
+        return self._basins[basin][name]
+
+
+class MemoryTransport(Transport):
+    """Passes requests to a store in memory instead of the network."""
+
+    def __init__(self, store: MemoryStore, timeout: float) -> None:
+        super().__init__("memory:", "unused", timeout)
+        self._store = store
+        self._closed = threading.Event()
+
+    def close(self) -> None:
+        self._closed.set()
+        self._store.wake_readers()
+
+    def _transmit(self, request: Request, target: str, body: bytes | None, stop: threading.Event | None) -> Response:
+        if self._closed.is_set():
+            raise LeatError("The connection to Leat is closed", code="closed")
+        return self._store.answer(request.method, target, body, self._closed)

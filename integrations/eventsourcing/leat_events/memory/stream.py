@@ -1,0 +1,182 @@
+"""The events and saved states of one stream in memory."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from secrets import token_hex
+
+from ..events import Event, Query, StoredEvent, encode_event, is_same_event, matches
+from ..routes import count_up_to
+from ..transport import RECORDS_MAX, Json, compact
+from .limits import (
+    BATCH_BYTES_MAX,
+    RefusalError,
+    check_count,
+    check_query,
+    checked_event,
+    invalid,
+    size_of,
+)
+
+# Types, and tags, that the dry run of an erasure counts.
+COUNTED_NAMES_MAX = 100
+
+
+class MemoryStream:
+    """Its callers hold the lock of the store."""
+
+    def __init__(self) -> None:
+        self.events: list[StoredEvent] = []
+        self.history = token_hex(8)
+        self._edition = token_hex(8)
+        self._sizes: list[int] = []
+        self._states: dict[str, Json] = {}
+
+    def matching(self, query: Query, positions: Iterable[int]) -> Iterator[StoredEvent]:
+        for position in positions:
+            if any(matches(item, self.events[position]) for item in query):
+                yield self.events[position]
+
+    def first_batch(self, events: Iterable[StoredEvent], count_max: int = RECORDS_MAX) -> tuple[list[StoredEvent], bool]:
+        """As many events as a page takes, and whether it is full."""
+        batch: list[StoredEvent] = []
+        size = 0
+        for event in events:
+            size += self._sizes[event.position]
+            if size > BATCH_BYTES_MAX:
+                return batch, True
+            batch.append(event)
+            if len(batch) == count_max:
+                return batch, True
+        return batch, False
+
+    def append(self, body: Json, timestamp: int) -> tuple[Json, bool]:
+        """Returns the answer, and whether the append is a repeat."""
+        check_count(len(body["events"]), 1, RECORDS_MAX, "the events of an append")
+        events = [checked_event(given) for given in body["events"]]
+        sizes = [size_of(given) for given in body["events"]]
+        check_count(sum(sizes), 0, BATCH_BYTES_MAX, "the bytes of an append")
+        condition = body["condition"] or {}
+        items = condition.get("fail_if_events_match", [])
+        check_query(items)
+        self._check_cursor(condition.get("after"), condition.get("history"))
+        later = self.events[count_up_to(condition.get("after")) :]
+        if earlier := next((event for event in later if event.id == events[0].id), None):
+            self._check_repeat(events, earlier)
+            return {"first": earlier.position, "last": earlier.position + len(events) - 1}, True
+        check_condition(items, later)
+        first = len(self.events)
+        for position, event in enumerate(events, first):
+            self.events.append(StoredEvent(**vars(event), position=position, timestamp=timestamp))
+        self._sizes += sizes
+        return {"first": first, "last": len(self.events) - 1}, False
+
+    def page(self, query: Query, parameters: Mapping[str, str]) -> Json:
+        check_query(query)
+        after = position_in(parameters, "after")
+        before = position_in(parameters, "before")
+        # A page that only asks for a number of events is empty beyond the end.
+        is_slice = "limit" in parameters and "history" not in parameters
+        if not is_slice:
+            self._check_cursor(after, parameters.get("history"))
+        state = self._states.get(compact([parameters.get("state"), query]))
+        start = count_up_to(state["position"] if state else after)
+        end = len(self.events) if before is None else min(before, len(self.events))
+        is_backwards = "backwards" in parameters
+        positions = range(start, end)[:: -1 if is_backwards else 1]
+        events, is_full = self.first_batch(self.matching(query, positions), int(parameters.get("limit", RECORDS_MAX)))
+        has_more = is_full and events[-1].position != positions[-1]
+        head = end - 1 if end else None
+        if has_more and not is_backwards:
+            head = events[-1].position
+        page: Json = {
+            "events": list(map(json_of, events)),
+            "head": head,
+            "next": events[-1].position if has_more else head,
+            "has_more": has_more,
+            "oldest": 0,
+            "history": self.history,
+        }
+        # The first append gives a stream its index, and thus an edition.
+        if self.events:
+            page["edition"] = self._edition
+        if state:
+            page["state"] = state
+        return page
+
+    def save_state(self, body: Json) -> None:
+        if body["edition"] != self._edition:
+            raise RefusalError(409, "other_edition", "the stream has another `edition`, so the state was not saved")
+        self._states[compact([body["name"], body["query"]])] = {"position": body["position"], "data": body["data"]}
+
+    def erase(self, body: Json) -> Json:
+        events = [event for event in self._selected(body) if not event.erased]
+        answer = {"records": len(events), "copies": 0, "searched": len(self.events), "is_complete": True}
+        if body["dry_run"]:
+            named = {tag for item in body.get("query", []) for tag in item.get("tags", [])}
+            types = Counter(event.type for event in events)
+            tags = Counter(tag for event in events for tag in sorted(set(event.tags) - named))
+            return answer | first_counts(types, "types", "has_more_types") | first_counts(tags, "other_tags", "has_more_tags")
+        for event in events:
+            erased = replace(event, data=None, metadata={"leat-erased": "true"}, erased=True)
+            self.events[event.position] = erased
+            self._sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
+        if events:
+            self._edition = token_hex(8)
+            self._states.clear()
+        return answer
+
+    def _selected(self, erasure: Json) -> Iterator[StoredEvent]:
+        if "positions" in erasure:
+            positions = sorted(set(erasure["positions"]))
+            check_count(len(erasure["positions"]), 1, RECORDS_MAX, "the positions of an erasure")
+            if positions[-1] >= len(self.events):
+                raise invalid(f"the stream has no position {positions[-1]}")
+            return self.matching([{}], positions)
+        check_query(erasure["query"])
+        if {} in erasure["query"] and not erasure["confirm_all"] and not erasure["dry_run"]:
+            raise invalid("this query matches every event: to erase all of them, set `confirm_all`")
+        return self.matching(erasure["query"], range(len(self.events)))
+
+    def _check_cursor(self, after: int | None, history: str | None) -> None:
+        if history not in (None, self.history):
+            raise RefusalError(409, "other_history", "the stream has another `history`: read the events again")
+        if count_up_to(after) > len(self.events):
+            raise RefusalError(409, "beyond_end", f"`after` is {after}, but the stream has only {len(self.events)} positions")
+
+    def _check_repeat(self, events: Sequence[Event], first: StoredEvent) -> None:
+        following = self.events[first.position : first.position + len(events)]
+        stored = [event for event in following if event.timestamp == first.timestamp]
+        has_same_ids = [event.id for event in events] == [event.id for event in stored]
+        if not has_same_ids or not all(map(is_same_event, events, stored)):
+            message = f"the event at position {first.position} has the `id` of the first event, but its append had other events"
+            raise RefusalError(409, "id_in_use", message, position=first.position)
+
+
+def check_condition(items: Sequence[Json], events: Iterable[StoredEvent]) -> None:
+    left = [item.get("tolerate", 0) for item in items]
+    for event in events:
+        for index, item in enumerate(items):
+            left[index] -= matches({"types": item.get("types", ()), "tags": item.get("tags", ())}, event)
+            if left[index] < 0:
+                message = f"the event at position {event.position} matches the condition: read the events again, and decide again"
+                raise RefusalError(412, "condition_failed", message, position=event.position)
+
+
+def position_in(parameters: Mapping[str, str], name: str) -> int | None:
+    if name not in parameters:
+        return None
+    if not parameters[name].isdecimal():
+        raise RefusalError(400, "bad_query", f"`{name}` must be a position, got {parameters[name]}")
+    return int(parameters[name])
+
+
+def first_counts(counts: Counter[str], field: str, more_field: str) -> Json:
+    first = list(counts.items())[:COUNTED_NAMES_MAX]
+    return {field: dict(sorted(first)), more_field: len(first) < len(counts)}
+
+
+def json_of(event: StoredEvent) -> Json:
+    """An event as a page or a delivery has it."""
+    found = {"position": event.position, "timestamp": event.timestamp, **encode_event(event)}
+    return found | {"erased": True} if event.erased else found

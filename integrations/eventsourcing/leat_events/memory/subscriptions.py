@@ -1,0 +1,95 @@
+"""A subscription to a stream in memory, and the signatures of its calls."""
+
+import time
+from base64 import urlsafe_b64encode
+from itertools import takewhile
+from secrets import token_hex
+from typing import NamedTuple
+
+from ..signatures import needing_cryptography
+from ..transport import RECORDS_MAX, Json, compact
+from .limits import check_count, check_query, invalid
+from .stream import MemoryStream, json_of
+
+MESSAGE_BYTES_MAX = 256 << 10
+PARK_AFTER_MAX = 10_000
+
+
+class Call(NamedTuple):
+    body: str
+    next_position: int
+
+
+class MemorySubscription:
+    """Its callers hold the lock of the store."""
+
+    def __init__(self, basin: str, name: str, stream: MemoryStream, body: Json) -> None:
+        self._envelope = {"subscription_id": name, "basin": basin, "feed": stream.history}
+        self._stream = stream
+        self.settings = {field: value for field, value in body.items() if field != "position"}
+        self.position: int = body.get("position", len(stream.events))
+        check_query(body.get("query", []))
+        check_count(self.position, 0, len(stream.events), "`position`")
+        check_settings(self.settings)
+
+    def change(self, body: Json) -> None:
+        settings = {field: value for field, value in (self.settings | body).items() if value is not None}
+        check_settings(settings)
+        self.settings = settings
+
+    def describe(self) -> Json:
+        return self.settings | {"position": self.position}
+
+    def count_waiting(self) -> int:
+        return len(self._stream.events) - self.position
+
+    def next_call(self, now_ms: int) -> Call | None:
+        """The next events whose delay has passed."""
+        latest = now_ms - self.settings.get("delay_ms", 0)
+        waiting = self._stream.matching(self.settings.get("query", [{}]), range(self.position, len(self._stream.events)))
+        due = takewhile(lambda event: event.timestamp <= latest, waiting)
+        is_queue = "queue" in self.settings
+        events, _ = self._stream.first_batch(due, 1 if is_queue else self.settings.get("batch_events", RECORDS_MAX))
+        if not events:
+            return None
+        next_position = events[-1].position + 1
+        envelope = self._envelope | {"next_position": next_position}
+        found = list(map(json_of, events))
+        body = compact(envelope | {"events": found})
+        if is_queue and len(body.encode()) > MESSAGE_BYTES_MAX:
+            reference = {field: value for field, value in found[0].items() if field not in ("data", "data_base64", "metadata")}
+            body = compact(envelope | {"events": [reference | {"reference": True}]})
+        return Call(body, next_position)
+
+
+class Signer:
+    """Signs with a key of its own, so that a test runs the real check of signatures."""
+
+    def __init__(self) -> None:
+        with needing_cryptography():
+            from cryptography.hazmat.primitives.asymmetric import ed25519
+        self._key = ed25519.Ed25519PrivateKey.generate()
+        self._key_id = token_hex(8)
+
+    def published_keys(self) -> Json:
+        key = encode(self._key.public_key().public_bytes_raw())
+        return {"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": self._key_id, "x": key}]}
+
+    def headers_for(self, body: bytes) -> dict[str, str]:
+        # The receiver compares this time with the real clock.
+        seconds = int(time.time())
+        signature = encode(self._key.sign(f"{seconds}.".encode() + body))
+        return {"content-type": "application/json", "webhook-signature": f"t={seconds},kid={self._key_id},ed25519={signature}"}
+
+
+def check_settings(settings: Json) -> None:
+    if "url" in settings and not settings["url"].startswith(("https://", "http://")):
+        raise invalid("the URL of the receiver must begin with https://")
+    if "group_by_tag" in settings and not settings.get("queue", "").endswith(".fifo"):
+        raise invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`")
+    check_count(settings.get("batch_events", 1), 1, RECORDS_MAX, "`batch_events`")
+    check_count(settings.get("park_after", 1), 1, PARK_AFTER_MAX, "`park_after`")
+
+
+def encode(data: bytes) -> str:
+    return urlsafe_b64encode(data).decode().rstrip("=")

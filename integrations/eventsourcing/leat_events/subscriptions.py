@@ -1,0 +1,127 @@
+"""Creates, changes and deletes the subscriptions of one stream."""
+
+import re
+from dataclasses import dataclass
+from urllib.parse import quote
+
+from .errors import LeatError, needing_field
+from .events import Query, QueryItem, normal_query
+from .routes import Routes
+from .transport import Json, Request, compact
+
+NAME = r"[A-Za-z0-9_:-][A-Za-z0-9_.:-]{0,127}"
+# Another process can create or delete a subscription between two requests.
+RACES = ("resource_already_exists", "subscription_not_found")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """What a program asks of a subscription. The names are those of Leat."""
+
+    url: str | None
+    queue: str | None
+    query: list[QueryItem]
+    delay_ms: int | None
+    position: int | None
+    group_by_tag: str | None
+    park_after: int | None
+    batch_events: int | None
+
+    def __post_init__(self) -> None:
+        receivers = [receiver for receiver in (self.url, self.queue) if receiver is not None]
+        if len(receivers) != 1 or not isinstance(receivers[0], str):
+            raise TypeError("subscribe needs a string as either url or queue")
+
+
+class Subscription:
+    def __init__(self, routes: Routes, name: str) -> None:
+        self._transport = routes.transport
+        self._stream = routes.name
+        self._name = check_name(name)
+        self._path = f"basins/{quote(routes.basin, safe='')}/subscriptions/{name}"
+
+    def ensure(self, wanted: Settings) -> None:
+        for _ in self._transport.attempts():
+            try:
+                if found := self._find():
+                    self._change(found, wanted)
+                else:
+                    self._create(wanted)
+                return
+            except LeatError as error:
+                if error.code not in RACES:
+                    raise
+                last = error
+        raise last
+
+    def delete(self) -> None:
+        if self._find():
+            self._transport.call(Request("DELETE", self._path))
+
+    def _find(self) -> Json | None:
+        try:
+            found = self._transport.call(Request("GET", self._path, expects="position"))
+        except LeatError as error:
+            if error.code == "subscription_not_found":
+                return None
+            raise
+        # All streams of a basin share the names of subscriptions.
+        if found.get("stream") != self._stream:
+            followed = f"the stream {found['stream']!r}" if found.get("stream") else "the feed"
+            raise LeatError(f"The subscription {self._name!r} follows {followed}, not {self._stream!r}", code="other_subscription")
+        return found
+
+    def _create(self, wanted: Settings) -> None:
+        body = {field: value for field, value in vars(wanted).items() if value is not None}
+        if {} in wanted.query:
+            del body["query"]
+        with needing_field("format", "send events to a subscription"):
+            self._transport.call(Request("PUT", self._path, body={"format": "events", "stream": self._stream, **body}, expects="position"))
+
+    def _change(self, found: Json, wanted: Settings) -> None:
+        if difference := fixed_difference(found, wanted):
+            position = found["position"]
+            fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
+            remedy = f"Choose a new name, or call unsubscribe and then subscribe with start={position}, which is its position now"
+            raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
+        # Even an empty change costs a write, and ends the pause after a failed call.
+        if changes := changes_to(found, wanted):
+            self._transport.call(Request("PATCH", self._path, body=changes, expects="position"))
+
+
+def fixed_difference(found: Json, wanted: Settings) -> str | None:
+    """Describes a setting that differs, and that only a new subscription can have otherwise."""
+    if found.get("format") != "events":
+        return 'the format "records"'
+    if meaning_of(found.get("query", [])) != meaning_of(wanted.query):
+        return f"the query {compact(found.get('query', []))}"
+    if (found.get("queue") is None) != (wanted.queue is None):
+        return "a url instead of a queue" if wanted.url is None else "a queue instead of a url"
+    if found.get("group_by_tag") != wanted.group_by_tag:
+        return f"group_by_tag={found.get('group_by_tag')!r}"
+    return None
+
+
+def changes_to(found: Json, wanted: Settings) -> Json:
+    """A missing delay means none. Other missing settings stay as an operator may have set them."""
+    given = {"url": wanted.url, "queue": wanted.queue, "park_after": wanted.park_after, "batch_events": wanted.batch_events}
+    changes: Json = {field: value for field, value in given.items() if value not in (None, found.get(field))}
+    # Leat shows the URL of a queue that was given by its name.
+    if "queue" in changes and found["queue"].endswith(f"/{wanted.queue}"):
+        del changes["queue"]
+    if (found.get("delay_ms") or None) != wanted.delay_ms:
+        changes["delay_ms"] = wanted.delay_ms
+    return changes
+
+
+def meaning_of(query: Query) -> set[str]:
+    """A value that does not depend on the order of items, types and tags."""
+    items = normal_query(query)
+    return set() if {} in items else set(map(compact, items))
+
+
+def check_name(name: object) -> str:
+    if not isinstance(name, str) or not re.fullmatch(NAME, name):
+        rule = "1 to 128 letters, digits, '-', '_', '.' or ':', and no '.' at its start"
+        raise ValueError(f"The name of a subscription must have {rule}, but is {name!r}")
+    return name
