@@ -1,0 +1,58 @@
+"""Compares the store in memory with Leat call by call, and runs its example."""
+
+import re
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from unittest import TestCase
+
+from leat_events import Condition, Cursor, Event, LeatError, MemoryStore
+from support import ClientCase
+
+TYPES = ["a", "b", "c"]
+TAGS = ["x", "y", "z"]
+DATA = [None, 1, {"k": [1.5, "ü"]}, b"", b"\xff", b"[1]", b" 1", b"null", b"NaN"]
+
+
+def outcome(stream, seed, tail):
+    """Makes the call that the seed chooses. Its result has neither times nor the history, which differ between stores."""
+    random = Random(seed)
+    some = lambda names: random.sample(names, random.randint(0, 2))
+    query = [{"types": some(TYPES), "tags": some(TAGS)} for _ in range(random.randint(1, 2))]
+    cursor = Cursor(random.choice([None, random.randint(max(0, tail - 8), tail)]), None)
+    try:
+        match random.choices(["append", "read", "erase"], [8, 11, 1])[0]:
+            case "append":
+                ids = [f"{seed}.{n}" for n in range(random.randint(1, 3))]
+                events = [Event(random.choice(TYPES), some(TAGS), random.choice(DATA), id=one) for one in ids]
+                condition = random.choice([None, Condition(query, cursor)])
+                appends = [stream.append(events, condition) for _ in range(random.randint(1, 2))]
+                return [vars(appended) for appended in appends]
+            case "read":
+                before = random.choice([None, random.randint(0, tail + 1)])
+                batch = stream.read(query, after=cursor, before=before, limit=random.choice([None, 1, 3]), backwards=random.random() < 0.5)
+                return [replace(event, timestamp=0) for event in batch.events], batch.cursor.position
+            case "erase":
+                return stream.erase(query, dry_run=random.random() < 0.5)
+    except LeatError as error:
+        return error.status, error.code, error.position
+
+
+class Comparison(ClientCase):
+    def test_random_calls_have_the_same_outcomes(self):
+        leat = self.new_stream(erased="deliver")
+        memory = self.new_stream(MemoryStore(), erased="deliver")
+        memory.set_up()
+        for seed in range(300):
+            tail = len(memory.read().events)
+            self.assertEqual(outcome(memory, seed, tail), outcome(leat, seed, tail), f"seed {seed}")
+
+
+class Readme(TestCase):
+    def test_the_unit_test_in_the_readme_passes(self):
+        # `integrations/test` runs the programs that need a server, whose language is spelt `python`.
+        readme = Path(__file__).parents[1].joinpath("README.md").read_text("utf-8")
+        [program] = re.findall(r"^```py\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+        subprocess.run([sys.executable, "-c", program], check=True)
