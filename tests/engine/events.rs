@@ -10,7 +10,7 @@ use leat::types::record::Record;
 use leat::{Condition, Declined, EventRead, FeedConfig, NewEvent, Query, QueryItem, StoredEvent};
 
 use crate::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
-use crate::{faulty::Fault, fixtures::frozen_store};
+use crate::{faulty::Fault, fixtures::frozen_store, sweeps::manifests};
 
 const HOUR: u64 = 60 * 60 * 1_000;
 
@@ -667,4 +667,46 @@ async fn the_frozen_example_of_an_indexed_stream_is_searched_by_its_segments() {
             .map(|appended| (appended.first, appended.is_repeat)),
         Ok((9, true))
     );
+}
+
+#[apply(simulated_test!)]
+async fn a_read_of_an_old_version_notices_that_its_segments_lack_trimmed_events() {
+    let cluster = small();
+    let writer = cluster.process_with_basin().await;
+    for first in (0..200).step_by(5) {
+        fill(&writer, first..first + 5).await;
+    }
+    let frozen = cluster.process();
+    let continued = EventRead::from(Query::tag("n10")).after(5);
+    let mut reader = frozen
+        .service
+        .events()
+        .read(&target("s"), continued)
+        .await
+        .expect("opened");
+
+    let trim = Record::new(120u64.to_be_bytes().to_vec()).with_header("", "trim");
+    writer
+        .append_input("s", batch(vec![trim]))
+        .await
+        .expect("trimmed");
+    cluster.clock.advance_ms(30 * HOUR);
+    cluster.process().sweep().await.expect("swept");
+    assert!(manifests(&cluster).await[0].first_held() > 10);
+    // The segments are built again, from the records that are left.
+    for listed in writer.service_list("index/").await {
+        if listed.key.contains("/events/") {
+            cluster.store.delete(&listed.key).await.expect("deleted");
+        }
+    }
+    let builder = cluster.process();
+    builder
+        .service
+        .events()
+        .index(&target("s"))
+        .await
+        .expect("built");
+
+    let error = reader.next_page(10).await.expect_err("event 10 is gone");
+    assert!(error.to_string().contains("before position 120"), "{error}");
 }

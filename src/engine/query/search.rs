@@ -53,6 +53,8 @@ pub(crate) struct Found {
     pub(crate) records: Vec<SequencedRecord>,
     /// Positions that may have further ones.
     pub(crate) rest: Range<u64>,
+    /// Whether segments may have let it skip records.
+    pub(crate) has_used_index: bool,
     is_full: bool,
     bytes: u64,
     headers: usize,
@@ -173,16 +175,17 @@ impl Search<'_> {
         let mut found = Found {
             records: Vec::new(),
             rest: range.clone(),
+            has_used_index: false,
             is_full: limit.count == 0,
             bytes: 0,
             headers: 0,
         };
         let deadline = Deadline::after(TIME_MAX);
         let mut parts = self.plan(&range).await;
-        let has_spans = parts
+        found.has_used_index = parts
             .iter()
             .any(|part| matches!(part.candidates, Candidates::In { .. }));
-        let hashes = if has_spans {
+        let hashes = if found.has_used_index {
             Hashes::of(self.pattern)
         } else {
             Vec::new()

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, Error, Result};
@@ -16,6 +17,7 @@ use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
 use crate::engine::stream::repeat::is_same_event;
 use crate::engine::versions::ManifestVersion;
+use crate::storage::format::trims::TRIM_DELAY_MS;
 use crate::types::event::{Appended, Condition, Declined, Direction};
 use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
@@ -62,6 +64,7 @@ impl Events<'_> {
         let end = range.end.min(version.doc.log.next_seq_num);
         let mut version = version.clone();
         let mut retries = ReadRetries::default();
+        let mut has_checked_trims = false;
         let page = loop {
             let missing = retries.missing();
             let read = async {
@@ -73,21 +76,31 @@ impl Events<'_> {
                     direction,
                     missing,
                 };
-                let Found { records, rest, .. } = search
-                    .run(range.start.max(oldest).min(end)..end, limit)
-                    .await?;
-                Ok(Page {
-                    records,
-                    rest,
-                    oldest,
-                })
+                let start = range.start.max(oldest).min(end);
+                Ok((search.run(start..end, limit).await?, oldest))
             };
-            match read.await {
+            let (found, oldest) = match read.await {
                 Err(Error::Missing(id)) => {
                     version = retries.next_version(versions, &version, id).await?;
+                    continue;
                 }
-                outcome => break outcome?,
+                outcome => outcome?,
+            };
+            if found.has_used_index && !has_checked_trims {
+                has_checked_trims = true;
+                if let Some(newer) = self
+                    .without_record(&version, range.start.max(oldest))
+                    .await?
+                {
+                    version = newer;
+                    continue;
+                }
             }
+            break Page {
+                records: found.records,
+                rest: found.rest,
+                oldest,
+            };
         };
 
         let bytes: u64 = page
@@ -98,6 +111,23 @@ impl Events<'_> {
         let meter = &versions.shared.meter;
         meter.count(&[(Counter::ReadBytes, bytes as i64)]);
         Ok(page)
+    }
+
+    /// A newer version of the same history that no longer has a record. Segments that were built from it lack that record, so a search
+    /// of the older version may have missed it (I-42). A trim takes effect late, so a version of the last seconds knows it.
+    async fn without_record(
+        self,
+        searched: &ManifestVersion,
+        position: u64,
+    ) -> Result<Option<Arc<ManifestVersion>>> {
+        let versions = &self.0.versions;
+        let recent = versions
+            .live_within(Duration::from_millis(TRIM_DELAY_MS))
+            .await?;
+        let trimmed_to = recent.doc.log.trimmed_to(versions.shared.clock.now_ms());
+        let is_gone = position < trimmed_to.max(recent.doc.first_held());
+        let has_same_history = recent.doc.header.history() == searched.doc.header.history();
+        Ok((is_gone && has_same_history).then_some(recent))
     }
 
     /// Appends a batch unless it is a repeat, or its condition fails.
