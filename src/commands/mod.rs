@@ -5,6 +5,7 @@
 //! Exit codes: 0 success, 1 the command failed, found a problem or was interrupted, 2 wrong usage.
 
 mod backup;
+mod events;
 mod repair;
 mod retention;
 mod transfer;
@@ -132,6 +133,9 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
     match tool {
         Tool::Backup(config) => Box::pin(backup::run(config, stores)).await,
         Tool::Completions(script) => Ok(Stdout.write_all(&script).map(|()| ExitCode::SUCCESS)?),
+        Tool::Events(config) => Box::pin(events::run(&config))
+            .await
+            .map(|()| ExitCode::SUCCESS),
         Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
         Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
         Tool::Retention(config) => Box::pin(retention::run(config, stores))

@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::config::args::{
     HealthArgs, InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs,
 };
-use crate::config::tools::ToolArgs;
+use crate::config::tools::{ToolArgs, events};
 
 const SERVE_EXAMPLES: &str = "\
 Examples:
@@ -97,6 +97,9 @@ pub(crate) enum RoleArgs {
     /// Show what the store contains
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(InspectArgs),
+    /// Read, follow, append or erase events through a server or function
+    #[command(after_help = events::EXAMPLES)]
+    Events(events::EventsArgs),
     #[command(flatten)]
     Tool(ToolArgs),
     /// Print a script that completes commands and flags in a shell

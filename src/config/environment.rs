@@ -21,8 +21,9 @@ const PREFIXES: [&str; 8] = [
     "NO_PROXY",
 ];
 /// Variables that have no flag.
-const WITHOUT_FLAG: [&str; 5] = [
+const WITHOUT_FLAG: [&str; 6] = [
     "LEAT_ROOT_TOKEN",
+    "LEAT_TOKEN",
     "LEAT_ROLE",
     "LEAT_DELIVERY_QUEUE",
     "LEAT_BACKUP_INTERVAL_HOURS",
@@ -79,7 +80,7 @@ fn trimmed(value: &OsStr) -> Result<OsString, String> {
 }
 
 /// One line for each variable whose name is almost that of a setting. Other names with `LEAT_` are no mistake: clients have
-/// `LEAT_URL`, and Kubernetes sets `LEAT_PORT` for a service with the name `leat`.
+/// `LEAT_BASIN`, and Kubernetes sets `LEAT_PORT` for a service with the name `leat`.
 pub(crate) fn misspelled_variables() -> Vec<String> {
     let command = CommandLine::command();
     let flags = command

@@ -312,6 +312,11 @@ impl Invocation {
             Some(RoleArgs::Completions { shell }) => {
                 return Ok(Self::of_completions(checker, shell));
             }
+            Some(RoleArgs::Events(args)) => {
+                let tool = Tool::Events(args.check(&mut checker, lookup));
+                let invocation = Self::without_store(&mut checker, tool, "leat=warn");
+                return checker.finish(invocation).map_err(UsageError::Values);
+            }
             Some(RoleArgs::Serve(args)) => serve(&mut checker, args),
             Some(RoleArgs::Lambda(args)) => lambda(&mut checker, args),
             Some(RoleArgs::Setup(args)) => setup(&mut checker, args),
@@ -359,12 +364,17 @@ impl Invocation {
     fn of_completions(mut checker: Checker<'_>, shell: clap_complete::Shell) -> Self {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut CommandLine::command(), "leat", &mut script);
+        Self::without_store(&mut checker, Tool::Completions(script), "off")
+    }
+
+    /// A command that opens no store, and ignores the variables for stores and for the log.
+    fn without_store(checker: &mut Checker<'_>, tool: Tool, log_filter: &str) -> Self {
         Self {
-            command: Command::Tool(Box::new(Tool::Completions(script))),
+            command: Command::Tool(Box::new(tool)),
             stores: checker.stores([""; 2], "memory:", None),
             log: LogConfig {
                 format: OutputFormat::Text,
-                filter: "off".to_owned(),
+                filter: log_filter.to_owned(),
                 otlp_endpoint: None,
             },
             subscriptions: SubscriptionConfig::default(),

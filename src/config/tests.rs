@@ -480,12 +480,12 @@ fn documented_form(help: &str) -> (String, Option<String>) {
     (first.into_iter().chain(letters).collect(), default)
 }
 
-#[test]
-fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() {
-    let documented = documented_settings();
+/// The variable, default and meaning of each flag. If commands share a flag, the last one counts.
+fn flags_of<'a>(
+    commands: impl IntoIterator<Item = &'a clap::Command>,
+) -> BTreeMap<String, [String; 3]> {
     let mut flags = BTreeMap::new();
-    let command = CommandLine::command();
-    for command in command.get_subcommands().chain([&command]) {
+    for command in commands {
         for arg in command
             .get_arguments()
             .filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"))
@@ -505,21 +505,35 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
             flags.insert(format!("--{flag}"), [variable, default, meaning]);
         }
     }
+    flags
+}
+
+#[test]
+fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() {
+    let documented = documented_settings();
+    let command = CommandLine::command();
+    let mut flags = Vec::from_iter(flags_of(command.get_subcommands().chain([&command])));
+    // The commands of `leat events` can give a flag another meaning, which needs another row.
+    for nested in command
+        .get_subcommands()
+        .flat_map(clap::Command::get_subcommands)
+    {
+        flags.extend(flags_of([nested]));
+    }
     for (flag, [variable, default, meaning]) in &flags {
-        let row = documented.iter().find(|row| row[0] == *flag);
-        let row = row.unwrap_or_else(|| panic!("docs/configuration.md does not list {flag}"));
+        // A meaning can start with the names of the commands that have the flag.
+        let row = documented
+            .iter()
+            .find(|row| row[0] == *flag && row[3].ends_with(meaning));
+        let row =
+            row.unwrap_or_else(|| panic!("docs/configuration.md does not list {flag}: {meaning}"));
         assert_eq!(
             (&row[1], &row[2]),
             (variable, default),
             "variable and default of {flag}"
         );
-        // A meaning can start with the names of the commands that have the flag.
-        assert!(
-            row[3].ends_with(meaning),
-            "the texts of {flag} differ:\n docs: {}\n help: {meaning}",
-            row[3]
-        );
     }
+    let flags = BTreeMap::from_iter(flags);
     let documented: BTreeSet<_> = documented.into_iter().map(|[flag, ..]| flag).collect();
     let unknown: Vec<_> = documented
         .iter()

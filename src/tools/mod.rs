@@ -9,8 +9,10 @@
 //! | `recover` | `leat recover` continues after the loss of the express store |
 //! | `retention` | `leat retention` changes how long a whole basin keeps its records |
 //! | `transfer` | `leat export` and `leat import` |
+//! | `events` | `leat events` reads, follows, appends and erases through a server |
 
 pub mod backup;
+pub(crate) mod events;
 pub mod inspect;
 pub(crate) mod progress;
 pub(crate) mod question;

@@ -166,6 +166,8 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/api/http/webhooks/*",
             "src/serve/mod.rs",
             "src/runtime/telemetry/traces.rs",
+            "src/config/tools/events.rs",
+            "src/tools/events/client.rs",
         ],
     ),
     ("opentelemetry", &["src/runtime/telemetry/traces.rs"]),

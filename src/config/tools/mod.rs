@@ -3,6 +3,7 @@
 //! They are no variants of [`Role`](crate::config::Role), because programs that match on it must keep compiling.
 
 pub(crate) mod backup;
+pub(crate) mod events;
 pub(crate) mod repair;
 pub(crate) mod retention;
 pub(crate) mod transfer;
@@ -44,6 +45,7 @@ pub(crate) enum Tool {
     Backup(backup::BackupConfig),
     /// The script to print.
     Completions(Vec<u8>),
+    Events(events::EventsConfig),
     Export(transfer::ExportConfig),
     Import(transfer::ImportConfig),
     Repair(repair::RepairConfig),
@@ -73,9 +75,16 @@ pub(crate) fn advice(error: &clap::Error) -> Option<String> {
         .or(error.get(ContextKind::InvalidArg))?
         .to_string();
     let advice = match word.as_str() {
-        "read" | "get" | "cat" | "query" => "`leat export BASIN STREAM` prints records",
-        "tail" | "follow" => "`leat export BASIN STREAM --follow` prints records as they arrive",
-        "append" | "write" | "put" | "migrate" => "`leat import BASIN STREAM` appends records",
+        "read" | "get" | "cat" | "query" => {
+            "`leat events read BASIN STREAM` prints events, and `leat export BASIN STREAM` records"
+        }
+        "tail" | "follow" => {
+            "`leat events follow BASIN STREAM` prints events as they arrive, and `leat export BASIN STREAM --follow` records"
+        }
+        "append" | "write" | "put" | "migrate" => {
+            "`leat events append BASIN STREAM` appends events, and `leat import BASIN STREAM` records"
+        }
+        "erase" => "`leat events erase BASIN STREAM` erases events",
         "list" | "ls" => "`leat inspect` lists basins, and `leat inspect BASIN` their streams",
         _ => return None,
     };

@@ -1,0 +1,73 @@
+//! Connects `leat events` to signals and to the end of its pipe.
+
+use std::{io, os::fd::AsFd};
+
+use tokio::{io::Interest, net::unix::pipe};
+
+use crate::config::stores::BoxError;
+use crate::config::tools::events::{Action, EventsConfig};
+use crate::serve;
+use crate::tools::events::read::{self, Mode};
+use crate::tools::events::{append::Append, client::Client, erase, output::printable};
+use crate::types::error::describe;
+
+const INTERRUPTED: &str = "the command was interrupted";
+
+pub(super) async fn run(config: &EventsConfig) -> Result<(), BoxError> {
+    let Err(error) = run_action(config).await else {
+        return Ok(());
+    };
+    match error.downcast_ref::<io::Error>() {
+        // The reader has enough, as in `leat events read … | head`.
+        Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Some(error) => Err(format!("cannot write the output: {error}").into()),
+        // An error of the server can quote the text of other users.
+        None => Err(printable(&describe(&*error)).into()),
+    }
+}
+
+/// The handlers of signals are installed after stdin was read, so that Ctrl-C ends a command that waits for input.
+async fn run_action(config: &EventsConfig) -> Result<(), BoxError> {
+    let client = &mut Client::new(config)?;
+    match &config.action {
+        Action::Read { args, backwards } if *backwards => {
+            read::run(client, args, Mode::Backwards).await
+        }
+        Action::Read { args, .. } => read::run(client, args, Mode::Forwards).await,
+        Action::Follow(args) => {
+            let mut signals = serve::signals()?;
+            tokio::select! {
+                outcome = read::run(client, args, Mode::Follow) => outcome,
+                _ = signals.recv() => Ok(()),
+                Ok(()) = closed_stdout() => Ok(()),
+            }
+        }
+        Action::Append(args) => {
+            let append = Append::new(args)?;
+            let mut signals = serve::signals()?;
+            tokio::select! {
+                outcome = append.send(client) => outcome,
+                _ = signals.recv() => Err(append.unknown(INTERRUPTED)),
+            }
+        }
+        Action::Erase(args) => {
+            erase::preview(client, args).await?;
+            if args.dry_run {
+                return Ok(());
+            }
+            let mut signals = serve::signals()?;
+            tokio::select! {
+                outcome = erase::run(client, args) => outcome,
+                _ = signals.recv() => Err(erase::unknown(INTERRUPTED)),
+            }
+        }
+    }
+}
+
+/// Waits until the reader has closed the pipe, which a follower of a quiet stream would not learn by writing. Fails for a file.
+async fn closed_stdout() -> io::Result<()> {
+    let stdout = io::stdout().as_fd().try_clone_to_owned()?;
+    // The checking constructor would make stdout non-blocking.
+    let pipe = pipe::Sender::from_owned_fd_unchecked(stdout)?;
+    pipe.ready(Interest::ERROR).await.map(drop)
+}

@@ -1,0 +1,222 @@
+//! Flags and settings of `leat events`.
+
+use clap::{Args, Subcommand, value_parser};
+use reqwest::Url;
+use serde_json::value::RawValue;
+
+use crate::config::{Lookup, check::Checker, is_loopback};
+use crate::types::name::{BasinName, StreamName};
+use crate::types::query::{Query, QueryItem};
+use crate::types::{error::Invalid, text::parse_json};
+
+pub(crate) const EXAMPLES: &str = r#"Examples:
+  leat events append demo-basin bank --type opened --tag account:7 --data '{"balance":100}'
+  leat events read demo-basin bank --tag account:7 --backwards --limit 10
+  leat events follow demo-basin bank --type opened | jq .data
+  leat events erase demo-basin bank --type registered --tag account:7
+
+Put the token into the variable LEAT_TOKEN. A pipe or file gets JSON Lines, and a terminal a short form."#;
+
+#[derive(Debug, Args)]
+pub(crate) struct EventsArgs {
+    /// Address of the server or function. The token is read from LEAT_TOKEN
+    #[arg(long, env = "LEAT_URL", global = true, display_order = 100)]
+    #[arg(default_value = "http://127.0.0.1:4437")]
+    url: String,
+
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Print the events that match
+    Read {
+        #[command(flatten)]
+        args: ReadArgs,
+
+        /// Print the newest event first
+        #[arg(long)]
+        backwards: bool,
+    },
+    /// Print the events that match, then new ones as they arrive, until Ctrl-C or SIGTERM
+    Follow(ReadArgs),
+    /// Append one event from flags, or all JSON Lines of stdin in one atomic append
+    Append(AppendArgs),
+    /// Show which events match, ask, and erase their data and metadata for good
+    Erase(EraseArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StreamArgs {
+    /// The basin
+    #[arg(value_parser = |text: &str| BasinName::try_from(text))]
+    pub(crate) basin: BasinName,
+
+    /// The stream
+    #[arg(value_parser = |text: &str| StreamName::try_from(text))]
+    pub(crate) stream: StreamName,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QueryArgs {
+    /// Only events with this tag; repeat it to demand several tags
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
+
+    /// Only events of this type; repeat it to allow several types
+    #[arg(long = "type", value_name = "TYPE")]
+    types: Vec<String>,
+
+    /// Only events that match this query, in place of --tag and --type
+    #[arg(long, value_name = "JSON", value_parser = parse_query, conflicts_with_all = ["tags", "types"])]
+    query: Option<Query>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReadArgs {
+    #[command(flatten)]
+    stream: StreamArgs,
+
+    #[command(flatten)]
+    pub(crate) selection: QueryArgs,
+
+    /// Only events after this position
+    #[arg(long, value_name = "POSITION")]
+    pub(crate) after: Option<u64>,
+
+    /// End after this many events
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
+    pub(crate) limit: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AppendArgs {
+    #[command(flatten)]
+    stream: StreamArgs,
+
+    /// Type of the event. Without it, the events are read from stdin
+    #[arg(long = "type", value_name = "TYPE")]
+    pub(crate) event_type: Option<String>,
+
+    /// Tag of the event; repeat it for several tags
+    #[arg(long = "tag", value_name = "TAG", requires = "event_type")]
+    pub(crate) tags: Vec<String>,
+
+    /// Data of the event, in JSON
+    #[arg(long, value_name = "JSON", value_parser = parse_value, requires = "event_type", allow_negative_numbers = true)]
+    pub(crate) data: Option<Box<RawValue>>,
+
+    /// Id of the first event, by which a repeat is recognized [default: that of the first line, or a random one]
+    #[arg(long)]
+    pub(crate) id: Option<String>,
+
+    /// Condition of the append, an object with fail_if_events_match and after
+    #[arg(long, value_name = "JSON", value_parser = parse_condition)]
+    pub(crate) condition: Option<Box<RawValue>>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EraseArgs {
+    #[command(flatten)]
+    stream: StreamArgs,
+
+    #[command(flatten)]
+    pub(crate) selection: QueryArgs,
+
+    /// Print what would be done and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+
+    /// Do not ask
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+/// The settings of `leat events`.
+#[derive(Debug)]
+pub(crate) struct EventsConfig {
+    /// The address without `/v1`, and without a slash at its end.
+    pub(crate) url: String,
+    pub(crate) is_loopback: bool,
+    pub(crate) token: Option<String>,
+    pub(crate) action: Action,
+}
+
+impl EventsArgs {
+    pub(crate) fn check(self, checker: &mut Checker<'_>, lookup: Lookup<'_>) -> EventsConfig {
+        let url = Url::parse(&self.url).ok().filter(is_address);
+        if url.is_none() {
+            // The value is not repeated, because it may contain a password or a link.
+            checker.problem(
+                "--url (LEAT_URL) must be an address such as http://127.0.0.1:4437, without a user name, `?` or `#`",
+            );
+        }
+        // There is no flag for it, because other users of the machine can read flags.
+        let token = lookup("LEAT_TOKEN").unwrap_or_default().trim().to_owned();
+        if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            checker.problem("LEAT_TOKEN must consist of visible ASCII characters, without spaces");
+        }
+        if matches!(&self.action, Action::Erase(args) if args.selection.query().is_unrestricted()) {
+            checker
+                .problem("this would erase every event: select some with --tag, --type or --query");
+        }
+        let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
+        let address = url.as_ref().map_or("", Url::as_str).trim_end_matches('/');
+        EventsConfig {
+            url: address.strip_suffix("/v1").unwrap_or(address).to_owned(),
+            is_loopback: is_loopback(&format!("{host}:0")),
+            token: Some(token).filter(|token| !token.is_empty()),
+            action: self.action,
+        }
+    }
+}
+
+impl Action {
+    pub(crate) fn stream(&self) -> &StreamArgs {
+        match self {
+            Self::Read { args, .. } | Self::Follow(args) => &args.stream,
+            Self::Append(args) => &args.stream,
+            Self::Erase(args) => &args.stream,
+        }
+    }
+}
+
+impl QueryArgs {
+    /// The query of the flags, which has no items if there are none.
+    pub(crate) fn query(&self) -> Query {
+        if self.tags.is_empty() && self.types.is_empty() {
+            return self.query.clone().unwrap_or_default();
+        }
+        Query::from(QueryItem {
+            types: self.types.clone(),
+            tags: self.tags.clone(),
+            ..QueryItem::default()
+        })
+    }
+}
+
+fn is_address(url: &Url) -> bool {
+    matches!(url.scheme(), "http" | "https")
+        && !url.authority().contains('@')
+        && !url.as_str().contains(['?', '#'])
+}
+
+fn parse_query(text: &str) -> Result<Query, Invalid> {
+    parse_json(text.as_bytes())
+        .map_err(|why| Invalid(format!(r#"it must be like `[{{"tags":["a"]}}]`: {why}"#)))
+}
+
+fn parse_value(text: &str) -> Result<Box<RawValue>, Invalid> {
+    parse_json(text.as_bytes()).map_err(|why| Invalid(format!("it must be JSON: {why}")))
+}
+
+/// The server checks the fields. But it would take `null`, which `jq` prints for a missing value, for no condition.
+fn parse_condition(text: &str) -> Result<Box<RawValue>, Invalid> {
+    let condition = parse_value(text)?;
+    if !condition.get().starts_with('{') {
+        let example = r#"{"fail_if_events_match":[{"tags":["a"]}],"after":7}"#;
+        return Err(Invalid(format!("it must be like `{example}`")));
+    }
+    Ok(condition)
+}

@@ -1,0 +1,175 @@
+//! `leat events append`: one atomic append that is safe to repeat.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Read};
+
+use data_encoding::HEXLOWER;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::config::{stores::BoxError, tools::events::AppendArgs};
+use crate::tools::events::client::{Client, Patience};
+use crate::tools::events::output::{note, print};
+use crate::types::text::{any_value, explain_json, without_bom};
+use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
+
+/// An event as the API takes it, or as a read has printed it. The server checks the values.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, expecting = "an event")]
+struct Event {
+    #[serde(rename = "type")]
+    event_type: String,
+    tags: Option<Vec<String>>,
+    id: Option<String>,
+    metadata: Option<BTreeMap<String, String>>,
+    #[serde(default, deserialize_with = "data")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
+    data_base64: Option<String>,
+    #[serde(rename = "position", skip_serializing)]
+    _position: Option<u64>,
+    #[serde(rename = "timestamp", skip_serializing)]
+    _timestamp: Option<u64>,
+    #[serde(skip_serializing)]
+    stream: Option<String>,
+    #[serde(default, skip_serializing, alias = "lost")]
+    erased: bool,
+}
+
+/// A request whose first event has an id.
+#[derive(Serialize)]
+pub(crate) struct Append<'a> {
+    events: Vec<Event>,
+    condition: Option<&'a RawValue>,
+    /// The id, if it is random.
+    #[serde(skip)]
+    random_id: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Appended {
+    first: u64,
+    last: u64,
+    warning: Option<String>,
+}
+
+impl<'a> Append<'a> {
+    /// Takes the event of the flags, or reads stdin to its end.
+    pub(crate) fn new(args: &'a AppendArgs) -> Result<Self, BoxError> {
+        let mut events = match &args.event_type {
+            Some(event_type) => vec![Event {
+                event_type: event_type.clone(),
+                tags: Some(args.tags.clone()),
+                data: args.data.clone(),
+                ..Event::default()
+            }],
+            None if io::stdin().is_terminal() => Vec::new(),
+            None => read_stdin()?,
+        };
+        let Some(first) = events.first_mut() else {
+            return Err(
+                "there is no event: use --type, or pipe JSON Lines into the command".into(),
+            );
+        };
+        let mut random_id = None;
+        match (&first.id, &args.id) {
+            (Some(own), Some(given)) if own != given => {
+                return Err(format!("the first event has the id `{own}`: leave out --id").into());
+            }
+            (None, None) => {
+                random_id = Some(HEXLOWER.encode(&random::<16>()));
+                first.id.clone_from(&random_id);
+            }
+            (None, given) => first.id.clone_from(given),
+            (Some(_), _) => {}
+        }
+        Ok(Self {
+            events,
+            condition: args.condition.as_deref(),
+            random_id,
+        })
+    }
+
+    pub(crate) async fn send(&self, client: &mut Client<'_>) -> Result<(), BoxError> {
+        let body = serde_json::to_string(self)?;
+        let call = client.call("events", "", Some(&body), Patience::Short);
+        let answer = match call.await {
+            Ok(answer) => answer,
+            Err(failure) if failure.is_indefinite => {
+                return Err(self.unknown(&failure.to_string()));
+            }
+            Err(failure) => return Err(failure.into()),
+        };
+        let Appended {
+            first,
+            last,
+            warning,
+        } = answer.body;
+        if let Some(warning) = warning {
+            note(&format!("warning: {warning}"));
+        }
+        // With a random id, the earlier request was an attempt of this command.
+        if answer.is_repeat && self.random_id.is_none() {
+            note("An earlier request has stored this already, so it was not stored again.");
+        }
+        let line = if first == last {
+            format!("Stored at position {first}.")
+        } else {
+            format!("Stored at positions {first} to {last}.")
+        };
+        Ok(print(&answer.json, &[line])?)
+    }
+
+    /// The error for an append that may have been stored.
+    pub(crate) fn unknown(&self, why: &str) -> BoxError {
+        let flag = self.random_id.as_ref().map(|id| format!(" with --id {id}"));
+        let flag = flag.unwrap_or_default();
+        format!("it is unknown whether the events are stored: {why}; you can safely repeat the command{flag}").into()
+    }
+}
+
+fn read_stdin() -> Result<Vec<Event>, BoxError> {
+    let mut input = Vec::new();
+    let mut stdin = io::stdin().take(REQUEST_BODY_BYTES_MAX as u64 + 1);
+    stdin
+        .read_to_end(&mut input)
+        .map_err(|error| format!("cannot read stdin: {error}"))?;
+    if input.len() > REQUEST_BODY_BYTES_MAX {
+        let max = size(REQUEST_BODY_BYTES_MAX as u64);
+        return Err(format!("stdin has more than {max}, which is too much for one append").into());
+    }
+    let input = without_bom(&input)?;
+    let mut events = Vec::new();
+    for parsed in serde_json::Deserializer::from_slice(input).into_iter() {
+        let mut event: Event = parsed.map_err(|error| {
+            let why = explain_json(input, &error);
+            format!(
+                r#"each line of stdin must be like `{{"type":"a","tags":["b"],"data":1}}`: {why}"#
+            )
+        })?;
+        let mut has_content = !event.erased;
+        // A feed describes its copies in metadata that no append may have.
+        if event.stream.is_some()
+            && let Some(metadata) = &mut event.metadata
+        {
+            has_content &= metadata
+                .get("leat-type")
+                .is_none_or(|kind| kind == "record");
+            metadata.retain(|name, _| !name.starts_with("leat-"));
+        }
+        if !has_content {
+            let number = events.len() + 1;
+            return Err(format!(
+                "event number {number} of stdin is erased, lost or a reference, so its data is missing: leave it out"
+            )
+            .into());
+        }
+        events.push(event);
+    }
+    Ok(events)
+}
+
+/// Reads `null` as data, too.
+fn data<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Ok(any_value(json)?.map(RawValue::to_owned))
+}

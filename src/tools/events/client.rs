@@ -1,0 +1,218 @@
+//! Requests to one stream of a server or function, with retries.
+
+use std::time::Duration;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::{RequestBuilder, StatusCode, header, redirect};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+
+use crate::config::tools::events::EventsConfig;
+use crate::storage::cas::backoff::Backoff;
+use crate::tools::events::output::note;
+use crate::types::{error::root_cause, time::Deadline};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest silence of a server. It is far longer than a long poll.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_UNIT: Duration = Duration::from_millis(100);
+/// Time for which a request is repeated after its first failure.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+const FOLLOWER_RETRY_TIME: Duration = Duration::from_secs(365 * 86_400);
+/// Characters that an error quotes of an answer that is not from Leat.
+const QUOTED_CHARS_MAX: usize = 200;
+
+pub(crate) struct Client<'a> {
+    http: reqwest::Client,
+    config: &'a EventsConfig,
+    /// Whether a connection has ever succeeded. Until then, a failure means a wrong address or certificate, not a restart.
+    has_connected: bool,
+}
+
+/// How long a failing request is repeated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    Short,
+    Follower,
+}
+
+/// A successful answer.
+pub(super) struct Answer<T> {
+    pub(super) body: T,
+    pub(super) json: Box<RawValue>,
+    pub(super) is_repeat: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct Failure {
+    message: String,
+    is_temporary: bool,
+    /// Whether the request may have an effect nevertheless.
+    pub(super) is_indefinite: bool,
+}
+
+impl<'a> Client<'a> {
+    pub(crate) fn new(config: &'a EventsConfig) -> reqwest::Result<Self> {
+        let mut builder = reqwest::Client::builder()
+            .redirect(redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(READ_TIMEOUT)
+            .user_agent(concat!("leat/", env!("CARGO_PKG_VERSION")));
+        if config.is_loopback {
+            builder = builder.no_proxy();
+        }
+        if config.url.starts_with("http:") {
+            // Otherwise a container without root certificates gets no client.
+            builder = builder.tls_certs_only([]);
+        }
+        Ok(Self {
+            http: builder.build()?,
+            config,
+            has_connected: false,
+        })
+    }
+
+    /// Sends a GET, or a POST if there is a body. Each of the encoded `parameters` begins with `&`.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &mut self,
+        route: &str,
+        parameters: &str,
+        body: Option<&str>,
+        patience: Patience,
+    ) -> Result<Answer<T>, Failure> {
+        let mut backoff = None;
+        let mut is_indefinite = false;
+        loop {
+            let request = self.request(route, parameters, body);
+            let mut failure = match self.attempt(request).await {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
+            };
+            // A later refusal says nothing about an earlier attempt.
+            is_indefinite |= failure.is_indefinite;
+            failure.is_indefinite = is_indefinite;
+            if !failure.is_temporary {
+                return Err(failure);
+            }
+            let backoff = backoff.get_or_insert_with(|| {
+                let mut time = RETRY_TIME;
+                if patience == Patience::Follower {
+                    note(&format!("warning: {failure}; trying again"));
+                    time = FOLLOWER_RETRY_TIME;
+                }
+                Backoff::new(RETRY_UNIT, Deadline::after(time))
+            });
+            if !backoff.may_retry().await {
+                return Err(failure);
+            }
+        }
+    }
+
+    fn request(&self, route: &str, parameters: &str, body: Option<&str>) -> RequestBuilder {
+        let names = self.config.action.stream();
+        let stream = encode(names.stream.as_str());
+        let url = format!(
+            "{}/v1/streams/{stream}/{route}?basin={}{parameters}",
+            self.config.url, names.basin
+        );
+        let request = match body {
+            None => self.http.get(url),
+            Some(body) => self
+                .http
+                .post(url)
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(body.to_owned()),
+        };
+        match &self.config.token {
+            Some(token) => request.bearer_auth(token),
+            None => request,
+        }
+    }
+
+    async fn attempt<T: DeserializeOwned>(
+        &mut self,
+        request: RequestBuilder,
+    ) -> Result<Answer<T>, Failure> {
+        let sent = request.send().await;
+        self.has_connected |= !sent.as_ref().is_err_and(reqwest::Error::is_connect);
+        let response = sent.map_err(|error| self.unanswered(&error))?;
+        let status = response.status();
+        let is_repeat = response.headers().contains_key("leat-repeat");
+        let text = response.text().await;
+        let text = text.map_err(|error| self.unanswered(&error))?;
+        // A function that ends early can leave a part of its answer, or an error of its platform, with the status 200.
+        if status.is_success()
+            && let Ok(body) = serde_json::from_str(&text)
+            && let Ok(json) = RawValue::from_string(text.clone())
+        {
+            return Ok(Answer {
+                body,
+                json,
+                is_repeat,
+            });
+        }
+        Err(self.refused(status, &text))
+    }
+
+    fn unanswered(&self, error: &reqwest::Error) -> Failure {
+        let what = if error.is_connect() {
+            "cannot connect to"
+        } else {
+            "no complete answer from"
+        };
+        Failure {
+            message: format!("{what} {}: {}", self.config.url, root_cause(error)),
+            is_temporary: self.has_connected,
+            is_indefinite: !error.is_connect(),
+        }
+    }
+
+    fn refused(&self, status: StatusCode, text: &str) -> Failure {
+        #[derive(Default, Deserialize)]
+        struct Refusal {
+            code: String,
+            message: String,
+        }
+
+        let Refusal { code, message } = serde_json::from_str(text).unwrap_or_default();
+        let url = &self.config.url;
+        let message = if status.is_redirection() {
+            format!("{url} has answered {status}, and redirects are not followed: check --url")
+        } else if status == StatusCode::UNAUTHORIZED && self.config.token.is_none() {
+            format!("{url} needs a token: put it into the variable LEAT_TOKEN")
+        } else if code == "not_found" && message.contains("/events/query`") {
+            format!("{url} runs a release that takes no long queries: shorten the query")
+        } else if code.is_empty() {
+            let quote = self.quote(text);
+            format!("{url} has answered {status}, but not as Leat does: `{quote}`")
+        } else {
+            format!("{message} ({} {code})", status.as_u16())
+        };
+        let may_have_run = status.is_success() || status.is_server_error();
+        let is_busy = matches!(status.as_u16(), 408 | 429) || code == "transaction_conflict";
+        Failure {
+            message,
+            is_temporary: may_have_run || is_busy,
+            is_indefinite: may_have_run && code != "server_draining",
+        }
+    }
+
+    /// The title of a web page, or the beginning of another text.
+    fn quote(&self, text: &str) -> String {
+        let title = text
+            .split_once("<title>")
+            .and_then(|(_, rest)| rest.split_once("</title>"));
+        let mut text = title.map_or(text, |(title, _)| title).trim().to_owned();
+        // Some gateways repeat a header that they refuse.
+        if let Some(token) = &self.config.token {
+            text = text.replace(token, "$LEAT_TOKEN");
+        }
+        text.chars().take(QUOTED_CHARS_MAX).collect()
+    }
+}
+
+/// Encodes a segment of a path, or the value of a parameter.
+pub(super) fn encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}

@@ -1,0 +1,107 @@
+//! `leat events erase`: the preview of an erasure, and the erasure.
+
+use std::{collections::BTreeMap, io};
+
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::config::{stores::BoxError, tools::events::EraseArgs};
+use crate::tools::events::client::{Client, Patience};
+use crate::tools::events::output::{note, print};
+use crate::tools::question::confirm;
+use crate::types::display::count;
+
+/// The answer to an erasure or its dry run. Only a dry run with a token that may read has types and tags.
+#[derive(Deserialize)]
+struct Erased {
+    records: u64,
+    copies: u64,
+    is_complete: bool,
+    #[serde(default)]
+    types: BTreeMap<String, u64>,
+    #[serde(default)]
+    has_more_types: bool,
+    #[serde(default)]
+    other_tags: BTreeMap<String, u64>,
+    #[serde(default)]
+    has_more_tags: bool,
+}
+
+/// Shows what would be erased. Unless that is all, it fails if the user does not agree.
+pub(crate) async fn preview(client: &mut Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
+    let body = json!({"query": args.selection.query(), "dry_run": true}).to_string();
+    let call = client.call::<Erased>("erase", "", Some(&body), Patience::Short);
+    let answer = call.await?;
+    let lines = answer.body.preview();
+    if args.dry_run {
+        return Ok(print(&answer.json, &lines)?);
+    }
+    lines.iter().for_each(|line| note(line));
+    if !args.yes && !confirm(&mut io::stderr(), "Erase their data and metadata for good?")? {
+        return Err("nothing was erased".into());
+    }
+    Ok(())
+}
+
+/// Repeats the erasure until it is complete. Each request continues where the last one has stopped.
+pub(crate) async fn run(client: &mut Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
+    let body = json!({"query": args.selection.query()}).to_string();
+    let mut has_begun = false;
+    loop {
+        let call = client.call::<Erased>("erase", "", Some(&body), Patience::Short);
+        let answer = match call.await {
+            Ok(answer) => answer,
+            Err(failure) if has_begun || failure.is_indefinite => {
+                return Err(unknown(&failure.to_string()));
+            }
+            Err(failure) => return Err(failure.into()),
+        };
+        let amount = answer.body.amount();
+        if answer.body.is_complete {
+            return Ok(print(&answer.json, &[format!("Erased {amount}.")])?);
+        }
+        note(&format!("Erased {amount} so far."));
+        has_begun = true;
+    }
+}
+
+/// The error for an erasure that may have begun.
+pub(crate) fn unknown(why: &str) -> BoxError {
+    format!("it is unknown how much is erased: {why}; repeat the command to complete the erasure")
+        .into()
+}
+
+impl Erased {
+    fn amount(&self) -> String {
+        let events = count(self.records, "event");
+        match self.copies {
+            0 => events,
+            1 => format!("{events} and 1 copy"),
+            copies => format!("{events} and {copies} copies"),
+        }
+    }
+
+    fn preview(&self) -> Vec<String> {
+        let bound = if self.is_complete { "" } else { "at least " };
+        let mut lines = vec![format!("This would erase {bound}{}.", self.amount())];
+        for (title, counts, has_more) in [
+            ("Types:", &self.types, self.has_more_types),
+            (
+                "Other tags of these events:",
+                &self.other_tags,
+                self.has_more_tags,
+            ),
+        ] {
+            if has_more || !counts.is_empty() {
+                lines.push(title.to_owned());
+            }
+            for (name, number) in counts {
+                lines.push(format!("{number:>8}  {name}"));
+            }
+            if has_more {
+                lines.push("  and more that are not listed".to_owned());
+            }
+        }
+        lines
+    }
+}

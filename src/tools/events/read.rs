@@ -1,0 +1,131 @@
+//! `leat events read` and `leat events follow`: prints one page after another.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{json, value::RawValue};
+
+use crate::config::{stores::BoxError, tools::events::ReadArgs};
+use crate::tools::events::client::{Client, Failure, Patience, encode};
+use crate::tools::events::output::{note, print_events};
+use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
+
+/// Gateways take URLs of about 8 KiB, which also have the name of the stream.
+const URL_QUERY_BYTES_MAX: usize = 6_000;
+/// Some gateways stop waiting after 29 seconds.
+const WAIT_SECS: u64 = 20;
+/// Pause after a long poll without events. A function that has little time does not wait at all.
+const IDLE_PAUSE: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Forwards,
+    Backwards,
+    Follow,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    events: Vec<Box<RawValue>>,
+    head: Option<u64>,
+    next: Option<u64>,
+    has_more: bool,
+    oldest: u64,
+    history: Option<String>,
+    warning: Option<String>,
+}
+
+pub(crate) async fn run(
+    client: &mut Client<'_>,
+    args: &ReadArgs,
+    mode: Mode,
+) -> Result<(), BoxError> {
+    let query = args.selection.query();
+    let limit = args.limit.unwrap_or(u64::MAX);
+    let mut after = args.after;
+    let mut before = None;
+    let mut history = None;
+    let mut printed = 0;
+    let mut is_first = true;
+    while printed < limit {
+        let page_limit = (limit - printed).min(BATCH_RECORDS_MAX as u64);
+        // The first request does not wait, so that a wrong position is noticed at once.
+        let waits = mode == Mode::Follow && !is_first;
+        let parameters = [
+            parameter("limit", Some(page_limit)),
+            parameter("after", after),
+            parameter("before", before),
+            parameter("history", history.as_deref()),
+            parameter("backwards", (mode == Mode::Backwards).then_some(true)),
+            parameter("wait", waits.then_some(WAIT_SECS)),
+        ];
+        let page = fetch(client, &query, parameters.concat(), mode).await?;
+        if is_first && let Some(warning) = &page.warning {
+            note(&format!("warning: {warning}"));
+        }
+        is_first = false;
+        if mode == Mode::Backwards {
+            before = page.next;
+        } else {
+            check_continues(&page, after)?;
+            after = page.next.or(after);
+        }
+        print_events(&page.events)?;
+        printed += page.events.len() as u64;
+        history = page.history.or(history);
+        if !page.has_more && mode != Mode::Follow {
+            break;
+        }
+        if !page.has_more && page.events.is_empty() {
+            tokio::time::sleep(IDLE_PAUSE).await;
+        }
+    }
+    if printed == 0 && io::stdout().is_terminal() {
+        note("No event matches.");
+    }
+    Ok(())
+}
+
+fn parameter(name: &str, value: Option<impl ToString>) -> String {
+    let encoded = value.map(|value| encode(&value.to_string()));
+    encoded.map_or_else(String::new, |value| format!("&{name}={value}"))
+}
+
+async fn fetch(
+    client: &mut Client<'_>,
+    query: &Query,
+    mut parameters: String,
+    mode: Mode,
+) -> Result<Page, Failure> {
+    let patience = match mode {
+        Mode::Follow => Patience::Follower,
+        Mode::Forwards | Mode::Backwards => Patience::Short,
+    };
+    // Without a query, a token that is limited to one gets its own.
+    let given = (!query.items().is_empty()).then(|| json!(query));
+    let in_url = parameter("query", given);
+    // Only a long query goes into the body, because release 0.1.3 lacks that route.
+    let (route, body) = if in_url.len() > URL_QUERY_BYTES_MAX {
+        ("events/query", Some(json!({"query": query}).to_string()))
+    } else {
+        parameters += &in_url;
+        ("events", None)
+    };
+    let answer = client.call(route, &parameters, body.as_deref(), patience);
+    Ok(answer.await?.body)
+}
+
+/// Release 0.1.3 answers a read after any position, and later ones do so beyond the end if there is a limit.
+fn check_continues(page: &Page, after: Option<u64>) -> Result<(), String> {
+    match after {
+        Some(after) if Some(after) > page.head => Err(format!(
+            "position {after} lies beyond the end of the stream"
+        )),
+        Some(after) if page.oldest.saturating_sub(1) > after => Err(format!(
+            "events after position {after} were trimmed or have expired: to go on without them, use --after {}",
+            page.oldest - 1
+        )),
+        _ => Ok(()),
+    }
+}
