@@ -14,6 +14,7 @@ mod support;
 
 mod backup;
 mod calls;
+mod commands;
 mod deadlines;
 mod durable;
 mod empty_responses;
