@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, Error, Result};
 use crate::engine::freshness::Ticket;
-use crate::engine::query::{Found, Limit, Search};
+use crate::engine::query::{Limit, Search};
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
