@@ -21,7 +21,7 @@ mod weight;
 pub(super) use builder::Builder;
 pub(super) use indexer::Indexer;
 pub(crate) use search::Limit;
-pub(super) use search::{Found, Search};
+pub(super) use search::Search;
 pub(super) use segments::Segments;
 pub(crate) use verify::SegmentFault;
 pub(super) use verify::verify;
