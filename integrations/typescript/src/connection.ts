@@ -11,7 +11,7 @@ export type Request = {
   /** JSON to send. */
   body?: string;
   /** By default, a request with a body is a POST, and any other a GET. */
-  method?: "PUT";
+  method?: "PUT" | "PATCH" | "DELETE";
   /** A field without which an answer is not from Leat. */
   expects?: string;
   /** Time for which Leat may hold the request. */
@@ -30,16 +30,20 @@ const CONNECT_CODES = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNEC
 export class Connection {
   readonly #url: string;
   readonly #headers: Headers;
+  readonly #link: string | undefined;
   readonly #timeoutMs: number;
   readonly #fetch: NonNullable<Options["fetch"]>;
 
-  constructor({ url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
+  constructor({ url, accessToken, link, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
     if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
       throw new TypeError(`url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`);
     }
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
     }
+    if (link !== undefined && (typeof link !== "string" || link === "")) throw new TypeError("link must be the field link of what the method link returns.");
+    if (link && accessToken) throw new TypeError("A client takes either a link or an accessToken, and a browser must not get the token.");
+    this.#link = link;
     this.#url = url.replace(/\/+$/, "");
     this.#headers = new Headers({ "content-type": "application/json", ...(accessToken && { authorization: `Bearer ${accessToken}` }) });
     this.#timeoutMs = timeoutMs;
@@ -72,7 +76,7 @@ export class Connection {
 
   async #send<Body>(request: Request): Promise<Answer<Body>> {
     const [{ ok, status, headers }, text] = await this.#exchange(request, attemptMs(this.#timeoutMs, request.waitMs ?? 0));
-    const answer = parseObject(text);
+    const answer = status === 204 ? {} : parseObject(text);
     if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
     if (ok) throw new LeatError("no_answer", `The answer of ${this.#url} is incomplete, or not from Leat: ${text.slice(0, 200)}`);
@@ -82,7 +86,8 @@ export class Connection {
 
   async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<[Response, string]> {
     signal?.throwIfAborted();
-    const query = Object.entries(parameters).flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
+    const given = Object.entries({ ...parameters, link: this.#link });
+    const query = given.flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
     const url = `${this.#url}/v1/${path}${query.length > 0 ? "?" : ""}${query.join("&")}`;
     const attempt = new AbortController();
     const abort = () => attempt.abort(new Error("the time is over"));

@@ -53,3 +53,16 @@ export function isUnknownField(error: unknown, name: string): boolean {
 export function checkArray(value: unknown, what: string): void {
   if (!Array.isArray(value)) throw new TypeError(`${what} must be an array.`);
 }
+
+/** Refuses an option that the method does not have, because ignoring it would change what the call does. */
+export function checkOptions(method: string, options: object, known: readonly string[]): void {
+  if (typeof options !== "object" || options === null) throw new TypeError(`${method} needs its options in an object.`);
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) throw new TypeError(`${method} has no option ${JSON.stringify(unknown)}, only ${known.join(", ")}.`);
+}
+
+/** Replaces the error of a release that does not know a field. */
+export function explainOldRelease(error: unknown, field: string, feature: string): unknown {
+  if (!(error instanceof LeatError && error.status === 400 && error.message.includes(`unknown field \`${field}\``))) return error;
+  return new LeatError("not_supported", `This release of Leat cannot ${feature}. Upgrade it to 0.1.4 or later.`, { status: 400, cause: error });
+}

@@ -83,7 +83,8 @@ export class Folds {
     if (edition === undefined || cursor.position === null) return;
     const shouldSave = unsaved >= SAVE_AFTER_EVENTS && new Blob([json]).size <= STATE_BYTES_MAX;
     this.#cache.set(this.keyOf(model), { json, cursor, edition, unsaved: shouldSave ? 0 : unsaved });
-    if (!shouldSave) return;
+    // A link can only read.
+    if (!shouldSave || this.#options.link) return;
     const body = JSON.stringify({ name: this.#savedName(model), query: model.query, position: cursor.position, edition, data: JSON.parse(json) });
     await this.#connection.sendOptional({ method: "PUT", path: `${this.#path}/state`, parameters: { basin: this.#options.basin }, body, signal });
   }

@@ -95,6 +95,16 @@ export function matches({ types, tags }: QueryItem, event: NewEvent): boolean {
   return hasType && (tags ?? []).every((tag) => event.tags?.includes(tag));
 }
 
+/** Whether no event can fail to match. */
+export function matchesEverything(query: Query): boolean {
+  return itemsOf(query).some((item) => !item?.types?.length && !item?.tags?.length);
+}
+
+/** A text that is equal for queries that differ only in order and repeats. */
+export function canonicalQuery(query: Query): string {
+  return JSON.stringify([...new Set(itemsOf(query).map(canonicalItem))].sort());
+}
+
 /** The units that others may take before these events. Events that take none may depend on the exact count, so they leave none. */
 function spareUnits({ name, counts }: AnyModel, state: () => unknown, events: readonly NewEvent[]): number {
   if (!counts) return 0;
@@ -124,8 +134,11 @@ function isItem(item: unknown): boolean {
 }
 
 function isSameItem(one: QueryItem, other: QueryItem): boolean {
-  const textOf = ({ types, tags }: QueryItem) => JSON.stringify([types, tags].map((terms) => [...new Set(terms)].sort()));
-  return textOf(one) === textOf(other);
+  return canonicalItem(one) === canonicalItem(other);
+}
+
+function canonicalItem({ types, tags }: QueryItem): string {
+  return JSON.stringify([types, tags].map((terms) => [...new Set(terms)].sort()));
 }
 
 /** Whether JSON keeps the value, apart from its fields. */

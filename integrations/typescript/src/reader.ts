@@ -80,6 +80,13 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return page;
   }
 
+  /** Returns the event at a position, also if it is erased or lost. */
+  async at(position: number): Promise<Found<E> | undefined> {
+    const cursor = { position: position > 0 ? position - 1 : null, history: null };
+    const page = await this.page([], cursor, { before: position + 1 });
+    return page.events[0];
+  }
+
   /** Returns the newest matches that the user accepts, the newest first. */
   async backwards(query: Query, { after, before, limit, signal }: BackwardsOptions): Promise<FoundBatch<E>> {
     checkWholeNumber("limit", limit, 1);
@@ -121,7 +128,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state };
     const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal };
     const json = JSON.stringify(query);
-    if (encodeURIComponent(json + (state ?? "")).length <= URL_QUERY_BYTES_MAX) {
+    // A request without a query gets all events that a link or token permits.
+    if (json === "[]") return { ...request, path: `${this.#path}/events`, parameters };
+    if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
     }
     return { ...request, path: `${this.#path}/events/query`, parameters, body: JSON.stringify({ query }) };

@@ -1,5 +1,6 @@
 // Recognises repeated commands, and reports repeats.
 
+import { fromBase64 } from "./bytes.js";
 import { LeatError } from "./errors.js";
 import type { AnyEvent, Appended, NewEvent, QueryItem, StoredEvent } from "./types.js";
 
@@ -73,7 +74,7 @@ function areSameEvents(decided: readonly NewEvent[], stored: readonly Stored[]):
   return decided.length === stored.length && decided.every((event, index) => isSameEvent(event, stored[index]!));
 }
 
-function isSameEvent(decided: NewEvent, stored: Stored): boolean {
+export function isSameEvent(decided: NewEvent, stored: Stored): boolean {
   if (decided.type !== stored.type || tagsOf(decided) !== tagsOf(stored)) return false;
   return stored.erased === true || dataOf(decided) === dataOf(stored);
 }
@@ -86,7 +87,7 @@ function tagsOf({ tags }: NewEvent): string {
 function dataOf({ data, data_base64 }: AnyEvent): string {
   const json = JSON.stringify(data);
   if (json !== undefined) return sortedJson(json);
-  const bytes = Uint8Array.from(atob(data_base64 ?? ""), (char) => char.charCodeAt(0));
+  const bytes = fromBase64(data_base64 ?? "");
   try {
     return sortedJson(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes));
   } catch {

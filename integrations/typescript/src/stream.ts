@@ -1,16 +1,23 @@
-// One stream of events: reads, appends, and commands that do both.
+// One stream of events: reads, appends, commands, subscriptions and erasures.
 
 import { Command } from "./command.js";
 import { Connection, isAbort, isIndefinite } from "./connection.js";
+import { erase } from "./erasure.js";
 import { checkArray, hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
 import { Folds } from "./folds.js";
+import { Handlers } from "./handlers.js";
+import { createLink } from "./links.js";
 import { checkModel, isModel } from "./models.js";
 import { checkCursor, Reader, START } from "./reader.js";
 import type { Found, FoundBatch, Page } from "./reader.js";
+import { Receiver, subscriptionsOf } from "./receiver.js";
 import { appended, CommandId } from "./repeats.js";
+import { Subscriptions } from "./subscriptions.js";
 import { Turns } from "./turns.js";
 import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
-import type { Model, Models, NewEvent, Options, Query, ReadEvent, ReadOptions } from "./types.js";
+import type { Delivery, EraseOptions, Erasure, HandlerOptions, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
+import type { Reactions, ReadEvent, ReadOptions, ReceiveOptions, SqsHandler, SqsMessage, SubscribeOptions } from "./types.js";
+import type { WebhookHandler, WebhookRequest } from "./types.js";
 
 const FOREVER = { retention_policy: { infinite: {} } };
 /** Gateways end a request after about 30 seconds. */
@@ -28,6 +35,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   readonly #path: string;
   readonly #reader: Reader<E>;
   readonly #folds: Folds;
+  readonly #subscriptions: Subscriptions;
+  readonly #receiver: Receiver;
   readonly #turns = new Turns();
   #hasWarned = false;
 
@@ -44,6 +53,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#path = `streams/${encodeURIComponent(stream)}`;
     this.#reader = new Reader(this.#connection, this.#options, this.#path);
     this.#folds = new Folds(this.#connection, this.#reader, this.#options, this.#path);
+    this.#subscriptions = new Subscriptions(this.#connection, this.#options);
+    this.#receiver = new Receiver(this.#connection, this.#reader, this.#options);
   }
 
   /** Creates the basin and the stream with infinite retention, as far as they are missing. Warns if the stream will delete events. */
@@ -173,6 +184,57 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const append = (events: readonly NewEvent[], options: AppendOptions) => this.append(events as NewEvent<E>[], options);
     const client = { connection: this.#connection, reader: this.#reader, folds: this.#folds, turns: this.#turns, append };
     return new Command(client, { subject, decideOn, id, signal }).run();
+  }
+
+  /**
+   * Lets Leat send the events that match to a URL or queue, at least once.
+   *
+   * Call it at each start. An existing subscription keeps its position, and gets a changed receiver, delay or limit. If its query
+   * differs, the call fails with `other_subscription`.
+   */
+  subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
+    return this.#subscriptions.subscribe(name, options);
+  }
+
+  /** Deletes a subscription of this stream if it exists. The events that still wait are not sent. */
+  unsubscribe(name: string, { signal }: { signal?: AbortSignal } = {}): Promise<void> {
+    return this.#subscriptions.unsubscribe(name, signal);
+  }
+
+  /** Returns the events in the request of a webhook, if Leat has signed it for one of the named subscriptions. */
+  async receive(request: WebhookRequest, options: ReceiveOptions): Promise<Delivery<E, OnErased>> {
+    const envelope = await this.#receiver.openRequest(request, subscriptionsOf("receive", options));
+    return (await this.#receiver.resolve(envelope, options)) as Delivery<E, OnErased>;
+  }
+
+  /** Returns the event in a message of SQS, if it is from one of the named subscriptions. */
+  async receiveSqs(message: SqsMessage, options: ReceiveOptions): Promise<Delivery<E, OnErased>> {
+    const envelope = this.#receiver.openMessage(message, subscriptionsOf("receiveSqs", options));
+    return (await this.#receiver.resolve(envelope, options)) as Delivery<E, OnErased>;
+  }
+
+  /**
+   * Returns a handler for `fetch`, `node:http` or Lambda, which calls the reaction of a subscription for each event, one after the other.
+   *
+   * If a reaction throws, the handler logs the error and answers so that Leat sends the events again.
+   */
+  webhookHandler(reactions: Reactions<E, OnErased>, options: HandlerOptions = {}): WebhookHandler {
+    return new Handlers(this.#receiver, reactions as Reactions, options).webhook();
+  }
+
+  /** Returns a Lambda handler for a queue. If a reaction throws, so does the handler, and SQS sends the messages again. */
+  sqsHandler(reactions: Reactions<E, OnErased>, options: HandlerOptions = {}): SqsHandler {
+    return new Handlers(this.#receiver, reactions as Reactions, options).sqs();
+  }
+
+  /** Removes the data and metadata of the events that match, for good. It returns when no read has them any more. */
+  erase(query: Query<E["type"]>, options: EraseOptions = {}): Promise<Erasure> {
+    return erase(this.#connection, { path: this.#path, basin: this.#options.basin }, query, options);
+  }
+
+  /** Returns the options of a client that can read and follow only the events of this query. Send them to a browser as JSON. */
+  link(query: Query<E["type"]>, options: LinkOptions = {}): Promise<Link> {
+    return createLink(this.#connection, this.#options, query, options);
   }
 
   async #decideOnEvents(

@@ -1,4 +1,4 @@
-// Events, queries, models and options.
+// Events, queries, models, subscriptions and options.
 
 /** The events of a stream are a union of such types, for example `{ type: "opened"; data: { cents: number } }`. */
 export type AnyEvent = { type: string; data?: unknown; data_base64?: string };
@@ -110,6 +110,8 @@ export type Options<OnErased extends "deliver" = never> = {
   stream: string;
   /** Root token or access token, if Leat requires one. */
   accessToken?: string;
+  /** Replaces the token in a browser. The client can then only read the events of the link's query. */
+  link?: string;
   /** A failing request is repeated for this long, and one attempt may take half of it. Default: 30,000. */
   timeoutMs?: number;
   /** Whether a read throws at an erased event, delivers it, or skips it. `deliver` must also be a type argument. Default: `error`. */
@@ -119,3 +121,96 @@ export type Options<OnErased extends "deliver" = never> = {
   /** Replaces the global `fetch`, for example to sign requests. It must not repeat them, or the client misses that an outcome is unknown. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 };
+
+/** Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with `groupByTag`. */
+export type Target = { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
+
+export type SubscribeOptions<Type extends string = string> = Target & {
+  /** Default: all events. */
+  query?: Query<Type>;
+  /** An event is sent no earlier than this long after its append. */
+  delayMs?: number;
+  /** Where a new subscription begins. A number is the position of its first event. Default: `end`. */
+  from?: "start" | "end" | number;
+  /** Leat sets an event aside after it has failed alone this many times. By default, it blocks all later ones. */
+  parkAfter?: number;
+  /** The most events in one call. */
+  batchEvents?: number;
+  /** The largest body of a call. The receiver reads a larger event from the stream. */
+  batchBytes?: number;
+  /** The time for an answer. */
+  timeoutMs?: number;
+  /** Further headers of each call. */
+  headers?: Record<string, string>;
+  signal?: AbortSignal;
+};
+
+/** A `Request` of fetch, Node's `IncomingMessage`, the Lambda event of a function URL, gateway or load balancer, or `{ headers, body }`. */
+export type WebhookRequest = { headers?: object | null; multiValueHeaders?: object | null; body?: unknown; isBase64Encoded?: boolean };
+
+/** One of the `Records` of a Lambda event, a message of the AWS SDK, or the body of either. */
+export type SqsMessage = { body: string } | { Body?: string } | string;
+
+/** What a receiver does with events that have no content. By default it fails, so that Leat sends them again. */
+export type HandlerOptions = {
+  /** Default: the option of the client. */
+  erased?: "error" | "skip";
+  /** Default: the option of the client. */
+  lost?: "error" | "skip";
+  /** Is told that `count` events up to `position` were gone before their delivery. The receiver then goes on. */
+  onExpired?: (gap: { subscription: string; position: number; count: number }) => unknown;
+};
+
+/** `subscription` has the names that the receiver accepts. */
+export type ReceiveOptions = HandlerOptions & { subscription: string | readonly string[] };
+
+export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
+  subscription: string;
+  events: ReadEvent<E, OnErased>[];
+  /** Whether the event was parked, and now comes after later ones. */
+  isResent: boolean;
+};
+
+/** A function for the name of each subscription. It can get an event more than once. */
+export type Reactions<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Record<string, (event: ReadEvent<E, OnErased>) => unknown>;
+
+/** The part of Node's `ServerResponse` that a handler uses. */
+export type NodeResponse = { writeHead(status: number, headers: Record<string, string>): unknown; end(body: string): unknown };
+
+export type WebhookHandler = {
+  (request: Request): Promise<Response>;
+  (request: WebhookRequest, response: NodeResponse): Promise<void>;
+  (event: WebhookRequest, context?: object): Promise<{ statusCode: number; headers: Record<string, string>; body: string }>;
+};
+
+export type SqsHandler = (event: { Records: readonly { body: string }[] }) => Promise<void>;
+
+export type EraseOptions = {
+  /** Only counts what would be erased. */
+  dryRun?: boolean;
+  /** Must be true for a query that matches every event. */
+  confirmAll?: boolean;
+  signal?: AbortSignal;
+};
+
+export type Erasure = {
+  /** Events that were erased, or that would be. Those that were erased before do not count. */
+  events: number;
+  /** Their copies in the feed and among parked events. */
+  copies: number;
+  /** Only a dry run can be incomplete. Its numbers are then lower bounds, or its lists are cut. */
+  isComplete: boolean;
+  /** In a dry run, the number of events of each type, if the token may read them. */
+  types?: Record<string, number>;
+  /** In a dry run, the number of events for each tag that the query does not name. These entities would lose data, too. */
+  otherTags?: Record<string, number>;
+};
+
+export type LinkOptions = {
+  /** Seconds, up to 30 days. Default: 3,600. */
+  expiresIn?: number;
+  signal?: AbortSignal;
+};
+
+/** The options for `new EventStream(…)` in a browser. `expiresAt` is a time in the form of RFC 3339. */
+export type Link = { url: string; basin: string; stream: string; link: string; expiresAt: string };

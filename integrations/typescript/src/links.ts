@@ -1,0 +1,31 @@
+// Asks Leat for a link that reads only the events of a query.
+
+import { fromBase64 } from "./bytes.js";
+import type { Connection } from "./connection.js";
+import { checkArray, checkOptions, explainOldRelease, LeatError } from "./errors.js";
+import { matchesEverything } from "./models.js";
+import type { Link, LinkOptions, Options, Query } from "./types.js";
+
+export async function createLink(connection: Connection, client: Options<"deliver">, query: Query, options: LinkOptions): Promise<Link> {
+  checkArray(query, "The query of a link");
+  checkOptions("link", options, ["expiresIn", "signal"]);
+  if (matchesEverything(query)) throw new TypeError("Each item in the query of a link needs a type or a tag, or the link would read all events.");
+  const { url, basin, stream } = client;
+  const body = JSON.stringify({ basin, stream, query, expires_in: options.expiresIn });
+  const answer = await connection
+    .call<{ link: string; expires_at: string }>({ path: "links", body, expects: "link", signal: options.signal })
+    .catch((error: unknown) => Promise.reject(explainOldRelease(error, "query", "limit a link to a query")));
+  const { link, expires_at } = answer.body;
+  if (!isLimited(link)) throw new LeatError("not_supported", "Leat has signed a link that is not limited to the query, so it would read all events.");
+  return { url, basin, stream, link, expiresAt: expires_at };
+}
+
+/** Whether the claims of a link have a query. Releases that cannot enforce it refuse such claims. */
+function isLimited(link: string): boolean {
+  try {
+    const claims = JSON.parse(new TextDecoder().decode(fromBase64(link.split(".")[1] ?? "")));
+    return claims.events.query.length > 0;
+  } catch {
+    return false;
+  }
+}

@@ -1,0 +1,97 @@
+// A store in memory for unit tests. It replaces only `fetch`, so all logic of the client is the real one.
+
+import { toBase64Url, utf8 } from "../bytes.js";
+import { EventStream } from "../stream.js";
+import type { AnyEvent, Options, SqsHandler } from "../types.js";
+import { attempt, malformed, Refusal } from "./checks.js";
+import { randomId } from "./log.js";
+import { Routes } from "./routes.js";
+import type { Subscription } from "./subscription.js";
+
+/** Calls after which `deliver` gives up, because reactions seem to cause each other without end. */
+const CALLS_MAX = 10_000;
+
+/** Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens. */
+export class MemoryStore {
+  readonly #routes = new Routes();
+  readonly #keyId = randomId();
+  #keyPair: Promise<CryptoKeyPair> | undefined;
+  #nowMs = Date.now();
+
+  /** The option `fetch` for a client. It ignores the host of the URL, and sends nothing. */
+  readonly fetch = async (url: string, { method = "GET", body, signal }: RequestInit = {}): Promise<Response> => {
+    signal?.throwIfAborted();
+    const { pathname, searchParams: parameters } = new URL(url);
+    const path = pathname.slice(pathname.indexOf("/v1/") + "/v1/".length).split("/").map(decodeURIComponent);
+    if (path.join("/") === "stream/__ds/jwks.json") return Response.json({ keys: [await this.#publicKey()] });
+    try {
+      const json: unknown = body == null ? null : attempt(() => JSON.parse(String(body)));
+      if (json === undefined) throw malformed("the body is not JSON");
+      return await this.#routes.answer({ method, path, parameters, body: json, nowMs: this.#nowMs, signal: signal ?? undefined });
+    } catch (error) {
+      if (error instanceof Refusal) return Response.json(error.body, { status: error.status });
+      throw error;
+    }
+  };
+
+  /** Returns a client of a stream in this store, and creates the stream if it is missing. */
+  open<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never>(options: Partial<Options<OnErased>> = {}): EventStream<E, OnErased> {
+    const { url = "http://memory.invalid", basin = "unit-tests", stream = "events" } = options;
+    const client = new EventStream<E, OnErased>({ ...options, url, basin, stream, fetch: this.fetch });
+    this.#routes.ensureStream(basin, stream);
+    return client;
+  }
+
+  /** Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise. */
+  advance(durationMs: number): void {
+    if (!Number.isSafeInteger(durationMs) || durationMs < 0) throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
+    this.#nowMs += durationMs;
+  }
+
+  /**
+   * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the handler appends.
+   *
+   * It throws if the handler does not answer with a success. The next call then sends these events again.
+   */
+  deliver(handler: (request: Request) => Response | Promise<Response>): Promise<void> {
+    return this.#deliver("url", async ({ name, settings }, body) => {
+      const headers = { ...settings.headers, "content-type": "application/json", "webhook-signature": await this.#sign(body) };
+      const response = await handler(new Request(settings.url!, { method: "POST", headers, body }));
+      if (!response.ok) throw new Error(`The receiver of ${JSON.stringify(name)} has answered ${response.status}: ${await response.text()}`);
+    });
+  }
+
+  /** Sends a Lambda event for each due event of the subscriptions with a queue. If the handler throws, the next call sends it again. */
+  deliverSqs(handler: SqsHandler): Promise<void> {
+    return this.#deliver("queue", (_subscription, body) => handler({ Records: [{ body }] }));
+  }
+
+  async #deliver(target: "url" | "queue", send: (subscription: Subscription, body: string) => Promise<void>): Promise<void> {
+    for (let calls = 0; calls < CALLS_MAX; calls++) {
+      const subscriptions = this.#routes.subscriptions.filter(({ settings }) => settings[target] !== undefined);
+      const subscription = subscriptions.find((candidate) => candidate.nextCall(this.#nowMs));
+      const call = subscription?.nextCall(this.#nowMs);
+      if (!subscription || !call) return;
+      await send(subscription, call.body);
+      subscription.position = call.nextPosition;
+    }
+    throw new Error(`Events are still due after ${CALLS_MAX} calls. A reaction may append an event that causes it again.`);
+  }
+
+  /** The receiver compares the time of a signature with the real clock. */
+  async #sign(body: string): Promise<string> {
+    const seconds = Math.floor(Date.now() / 1_000);
+    const signature = await crypto.subtle.sign("Ed25519", (await this.#keys()).privateKey, utf8(`${seconds}.${body}`));
+    return `t=${seconds},kid=${this.#keyId},ed25519=${toBase64Url(new Uint8Array(signature))}`;
+  }
+
+  async #publicKey(): Promise<object> {
+    const { kty, crv, x } = await crypto.subtle.exportKey("jwk", (await this.#keys()).publicKey);
+    return { kty, crv, x, kid: this.#keyId };
+  }
+
+  #keys(): Promise<CryptoKeyPair> {
+    this.#keyPair ??= crypto.subtle.generateKey("Ed25519", false, ["sign", "verify"]) as Promise<CryptoKeyPair>;
+    return this.#keyPair;
+  }
+}

@@ -1,0 +1,218 @@
+// The events and saved states of one stream in memory.
+
+import { utf8 } from "../bytes.js";
+import { matches, matchesEverything } from "../models.js";
+import type { ConditionItem } from "../models.js";
+import type { Page } from "../reader.js";
+import { isSameEvent } from "../repeats.js";
+import type { Query } from "../types.js";
+import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
+import { parseCondition, parseEvents, parseQuery, Refusal, required } from "./checks.js";
+import type { Event } from "./checks.js";
+
+const STATE_BYTES_MAX = 1 << 20;
+
+export type Stored = Event & { position: number; timestamp: number; erased?: true };
+export type Entry = { event: Stored; bytes: number; arrivalMs: number };
+
+export type Read = {
+  query: Query;
+  after?: number;
+  before?: number;
+  history?: string;
+  isBackwards: boolean;
+  limit?: number;
+  waitSecs?: number;
+  state?: string;
+};
+
+export class Log {
+  readonly history = randomId();
+  readonly #entries: Entry[] = [];
+  readonly #states = new Map<string, { position: number; data: unknown }>();
+  readonly #followers = new Set<() => void>();
+  /** A stream gets an edition with its first event. */
+  #edition: string | undefined;
+
+  /** The position of the next event. */
+  get tail(): number {
+    return this.#entries.length;
+  }
+
+  /** The entries that match, from a position up to another, which is excluded. */
+  matching(query: Query, from: number, to = this.tail): Entry[] {
+    return this.#entries.slice(from, to).filter(({ event }) => query.length === 0 || query.some((item) => matches(item, event)));
+  }
+
+  append(body: unknown, nowMs: number): { first: number; last: number; isRepeat: boolean } {
+    const given = fieldsOf(body, { events: "list", condition: "any" });
+    const condition = fieldsOf(given.condition ?? {}, { fail_if_events_match: "list", after: "number", history: "text" });
+    const events = parseEvents(required(given.events, "events"));
+    const items = parseCondition(condition.fail_if_events_match);
+    const id = events[0]?.id;
+    if (id === undefined && items.some(({ tolerate }) => tolerate)) throw invalid("with `tolerate`, the first event needs an `id`");
+    this.#checkCursor(condition.after, condition.history);
+    const from = (condition.after ?? -1) + 1;
+
+    const earlier = id === undefined ? undefined : this.matching([], from).find(({ event }) => event.id === id);
+    if (earlier) return this.#repeat(events, earlier.event);
+    if (given.condition != null) this.#checkCondition(items, from);
+
+    const first = this.tail;
+    // The clock stands still, but clients tell appends apart by their timestamps.
+    const timestamp = Math.max(nowMs, (this.#entries.at(-1)?.event.timestamp ?? 0) + 1);
+    for (const event of events) this.#entries.push({ event: { position: this.tail, timestamp, ...event }, bytes: bytesOf(event), arrivalMs: nowMs });
+    this.#edition ??= randomId();
+    for (const wake of this.#followers) wake();
+    return { first, last: this.tail - 1, isRepeat: false };
+  }
+
+  /** A read waits in real time, as its client does. */
+  async read(read: Read, signal: AbortSignal | undefined): Promise<Page> {
+    const isSlice = read.limit !== undefined && read.history === undefined && read.waitSecs === undefined;
+    this.#checkCursor(isSlice ? undefined : read.after, read.history);
+    const deadline = performance.now() + 1_000 * (read.waitSecs ?? 0);
+    for (;;) {
+      const page = this.#page(read);
+      const hasEnded = read.isBackwards || this.tail >= (read.before ?? Infinity);
+      const waitMs = deadline - performance.now();
+      if (page.events.length > 0 || hasEnded || waitMs <= 0) return page;
+      await this.#nextAppend(waitMs, signal);
+      signal?.throwIfAborted();
+    }
+  }
+
+  saveState(body: unknown): void {
+    const given = fieldsOf(body, { name: "text", query: "list", position: "number", edition: "text", data: "any" });
+    const name = required(given.name, "name");
+    const query = parseQuery(required(given.query, "query"));
+    const position = required(given.position, "position");
+    const data = required(given.data, "data");
+    checkName("the name of a state", name);
+    checkRange("the bytes of a state", utf8(JSON.stringify(data)).length, 0, STATE_BYTES_MAX);
+    if (checkedId("edition", required(given.edition, "edition")) !== this.#edition) {
+      throw new Refusal(409, "other_edition", "the stream has another `edition`, or none, so the state was not saved");
+    }
+    checkRange("`position`", position, 0, this.tail - 1);
+    this.#states.set(stateKey(name, query), { position, data });
+  }
+
+  erase(body: unknown): object {
+    const given = fieldsOf(body, { query: "list", dry_run: "flag", confirm_all: "flag" });
+    if (!given.query) throw invalid("an erasure in memory needs a `query`");
+    const query = parseQuery(given.query);
+    if (matchesEverything(query) && !given.confirm_all && !given.dry_run) {
+      throw invalid('this query matches every event: to erase all of them, add `"confirm_all":true`');
+    }
+    const entries = this.matching(query, 0).filter(({ event }) => !event.erased);
+    const numbers = { records: entries.length, copies: 0, searched: this.tail, is_complete: true };
+    if (given.dry_run) {
+      const named = query.flatMap(({ tags = [] }) => tags);
+      const otherTags = entries.flatMap(({ event }) => [...new Set(event.tags)]).filter((tag) => !named.includes(tag));
+      return { ...numbers, types: countsOf(entries.map(({ event }) => event.type)), other_tags: countsOf(otherTags) };
+    }
+    for (const entry of entries) {
+      entry.event = { ...entry.event, data: undefined, data_base64: undefined, metadata: { "leat-erased": "true" }, erased: true };
+      entry.bytes = bytesOf(entry.event);
+    }
+    if (entries.length > 0) {
+      this.#edition = randomId();
+      this.#states.clear();
+    }
+    return numbers;
+  }
+
+  #page({ query, after, before = Infinity, isBackwards, limit = BATCH_EVENTS_MAX, state: stateName }: Read): Page {
+    const state = stateName === undefined ? undefined : this.#states.get(stateKey(stateName, query));
+    const from = (state?.position ?? after ?? -1) + 1;
+    const end = Math.min(before, this.tail);
+    const found = this.matching(query, from, end);
+    const events = firstBatch(isBackwards ? found.reverse() : found, limit).map(({ event }) => event);
+    // A full page ends at its last event. Any other has searched its whole range.
+    const isFull = events.length < found.length || events.length === Math.min(limit, BATCH_EVENTS_MAX);
+    const last = isFull ? events.at(-1)?.position : undefined;
+    const common = { state, events, oldest: 0, history: this.history, edition: this.#edition };
+    if (isBackwards) {
+      const next = last ?? Math.min(from, end);
+      return { ...common, head: positionOrNull(end - 1), next, has_more: next > from };
+    }
+    const head = last ?? end - 1;
+    return { ...common, head: positionOrNull(head), next: positionOrNull(Math.max(head, from - 1)), has_more: head < end - 1 };
+  }
+
+  #checkCursor(after: number | undefined, history: string | undefined): void {
+    if (history !== undefined && checkedId("history", history) !== this.history) {
+      throw new Refusal(409, "other_history", "the stream has another `history`: read the events again");
+    }
+    if (after !== undefined && after >= this.tail) {
+      throw new Refusal(409, "beyond_end", `\`after\` is ${after}, but the stream has only ${this.tail} positions`, { after, events: this.tail });
+    }
+  }
+
+  #checkCondition(items: ConditionItem[], from: number): void {
+    const all: ConditionItem[] = items.length > 0 ? items : [{}];
+    const excess = all.flatMap((item) => this.matching([item], from)[item.tolerate ?? 0]?.event.position ?? []);
+    if (excess.length === 0) return;
+    const position = Math.min(...excess);
+    throw new Refusal(412, "condition_failed", `the event at position ${position} matches the condition`, { position });
+  }
+
+  #repeat(events: Event[], { position, timestamp }: Stored): { first: number; last: number; isRepeat: boolean } {
+    const isStored = (event: Event, index: number) => {
+      const stored = this.#entries[position + index]?.event;
+      return stored?.timestamp === timestamp && stored.id === event.id && isSameEvent(event, stored);
+    };
+    if (events.every(isStored)) return { first: position, last: position + events.length - 1, isRepeat: true };
+    throw new Refusal(409, "id_in_use", `the event at position ${position} has the \`id\` of the first event, but its append had other events`, { position });
+  }
+
+  #nextAppend(waitMs: number, signal: AbortSignal | undefined): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = () => {
+        clearTimeout(timer);
+        this.#followers.delete(wake);
+        signal?.removeEventListener("abort", wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, signal?.aborted ? 0 : waitMs);
+      this.#followers.add(wake);
+      signal?.addEventListener("abort", wake);
+    });
+  }
+}
+
+/** The entries that fit into one page or call. The first one always fits. */
+export function firstBatch(entries: Entry[], limit: number): Entry[] {
+  const batch: Entry[] = [];
+  let bytes = 0;
+  for (const entry of entries.slice(0, Math.min(limit, BATCH_EVENTS_MAX))) {
+    bytes += entry.bytes;
+    if (bytes > BATCH_BYTES_MAX && batch.length > 0) break;
+    batch.push(entry);
+  }
+  return batch;
+}
+
+export function randomId(): string {
+  return Array.from(crypto.getRandomValues(new Uint8Array(8)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+function checkedId(name: string, id: string): string {
+  if (!/^[\da-f]{16}$/.test(id)) throw invalid(`\`${name}\` must be the value from a page, got ${JSON.stringify(id)}`);
+  return id;
+}
+
+/** As in Leat, the order of items, types and tags is a part of the key. */
+function stateKey(name: string, query: Query): string {
+  return JSON.stringify([name, query.map(({ types = [], tags = [] }) => [types, tags])]);
+}
+
+function positionOrNull(position: number): number | null {
+  return position < 0 ? null : position;
+}
+
+function countsOf(names: string[]): Record<string, number> {
+  const counts = new Map<string, number>();
+  for (const name of names) counts.set(name, (counts.get(name) ?? 0) + 1);
+  return Object.fromEntries(counts);
+}

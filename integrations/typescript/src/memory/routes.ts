@@ -1,0 +1,164 @@
+// The routes of Leat that the client uses, on streams in memory.
+
+import type { Query } from "../types.js";
+import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, required } from "./checks.js";
+import { Links } from "./links.js";
+import { Log } from "./log.js";
+import type { Read } from "./log.js";
+import { Subscription } from "./subscription.js";
+
+const READ_PARAMETERS = ["basin", "link", "query", "after", "before", "history", "backwards", "limit", "wait", "max_age_ms", "state"];
+
+type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
+
+/** `path` has the decoded segments after `/v1/`. */
+export type Call = { method: string; path: string[]; parameters: URLSearchParams; body: unknown; nowMs: number; signal: AbortSignal | undefined };
+
+export class Routes {
+  readonly #basins = new Map<string, Basin>();
+  readonly #links = new Links();
+
+  get subscriptions(): Subscription[] {
+    return [...this.#basins.values()].flatMap(({ subscriptions }) => [...subscriptions.values()]);
+  }
+
+  /** Creates a stream and its basin, as far as they are missing. */
+  ensureStream(basin: string, stream: string): void {
+    if (!this.#basins.has(basin)) this.#createBasin(basin);
+    if (!this.#basin(basin).streams.has(stream)) this.#createStream(basin, stream);
+  }
+
+  /** Throws a `Refusal` for any answer that is no success. */
+  async answer(call: Call): Promise<Response> {
+    const { method, path, parameters, body, nowMs } = call;
+    const [collection, name = "", ...rest] = path;
+    const route = `${method} ${[collection, ...(path.length > 1 ? ["*"] : []), ...rest].join("/")}`;
+    const basin = parameters.get("basin") ?? "";
+    if (route === "GET streams/*/events" || route === "POST streams/*/events/query") return this.#read(basin, name, call);
+    if (parameters.has("link")) throw new Refusal(403, "permission_denied", "a link permits only to read events");
+    if (collection === "basins" && rest[0] === "subscriptions" && rest[1]) return this.#subscription(name, rest[1], call);
+    switch (route) {
+      case "POST basins":
+        this.#createBasin(required(fieldsOf(body, { basin: "text", config: "any" }).basin, "basin"));
+        return Response.json({}, { status: 201 });
+      case "POST streams":
+        this.#createStream(basin, required(fieldsOf(body, { stream: "text", config: "any" }).stream, "stream"));
+        return Response.json({}, { status: 201 });
+      case "GET streams/*":
+        this.#log(basin, name);
+        return Response.json({ retention_policy: { infinite: {} } });
+      case "POST streams/*/events": {
+        const { isRepeat, ...positions } = this.#log(basin, name).append(body, nowMs);
+        return Response.json(positions, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
+      }
+      case "PUT streams/*/state":
+        this.#log(basin, name).saveState(body);
+        return new Response(null, { status: 204 });
+      case "POST streams/*/erase":
+        return Response.json(this.#log(basin, name).erase(body));
+      case "POST links":
+        return Response.json(this.#links.issue(body, nowMs), { status: 201 });
+      default:
+        throw lacking(call);
+    }
+  }
+
+  async #read(basin: string, stream: string, { method, parameters, body, nowMs, signal }: Call): Promise<Response> {
+    const query = method === "POST" ? parseQuery(required(fieldsOf(body, { query: "list" }).query, "query")) : queryIn(parameters);
+    const read = parseRead(parameters, query);
+    const link = parameters.get("link");
+    if (link !== null) {
+      read.query = this.#links.permit(link, { basin, stream, query }, nowMs);
+      read.state = undefined;
+    }
+    return Response.json(await this.#log(basin, stream).read(read, signal));
+  }
+
+  #subscription(basin: string, name: string, call: Call): Response {
+    const { subscriptions } = this.#basin(basin);
+    const found = subscriptions.get(name);
+    if (call.method === "DELETE") {
+      subscriptions.delete(name);
+      return new Response(null, { status: 204 });
+    }
+    if (call.method === "PUT") {
+      const created = new Subscription(basin, name, call.body, (stream) => this.#log(basin, stream));
+      if (found && !found.hasSettingsOf(created)) throw taken(`subscription \`${name}\``);
+      subscriptions.set(name, found ?? created);
+      return Response.json((found ?? created).describe(), { status: found ? 200 : 201 });
+    }
+    if (!found) throw new Refusal(404, "subscription_not_found", `subscription \`${name}\` does not exist`);
+    if (call.method === "PATCH") found.change(call.body);
+    else if (call.method !== "GET") throw lacking(call);
+    return Response.json(found.describe());
+  }
+
+  #createBasin(name: string): void {
+    if (!/^[a-z\d][a-z\d-]{6,46}[a-z\d]$/.test(name)) {
+      throw malformed(`a basin name must have 8 to 48 characters of a-z, 0-9 and "-", without "-" at its ends, got ${JSON.stringify(name)}`);
+    }
+    if (this.#basins.has(name)) throw taken(`basin \`${name}\``);
+    this.#basins.set(name, { streams: new Map(), subscriptions: new Map() });
+  }
+
+  #createStream(basin: string, name: string): void {
+    checkName("the name of a stream", name);
+    const { streams } = this.#basin(basin);
+    if (streams.has(name)) throw taken(`stream \`${name}\``);
+    streams.set(name, new Log());
+  }
+
+  #basin(name: string): Basin {
+    const basin = this.#basins.get(name);
+    if (!basin) throw new Refusal(404, "basin_not_found", `basin \`${name}\` does not exist`);
+    return basin;
+  }
+
+  #log(basin: string, name: string): Log {
+    const log = this.#basin(basin).streams.get(name);
+    if (!log) throw new Refusal(404, "stream_not_found", `stream \`${name}\` does not exist`);
+    return log;
+  }
+}
+
+function queryIn(parameters: URLSearchParams): Query {
+  const json = parameters.get("query") ?? "[]";
+  try {
+    return parseQuery(fieldsOf({ query: attempt(() => JSON.parse(json)) ?? json }, { query: "list" }).query);
+  } catch (error) {
+    throw error instanceof Refusal && error.status === 400 ? badParameter(`query parameter \`query\`: ${error.message}`) : error;
+  }
+}
+
+function parseRead(parameters: URLSearchParams, query: Query): Read {
+  for (const name of parameters.keys()) {
+    if (!READ_PARAMETERS.includes(name)) throw badParameter(`a store in memory lacks the query parameter \`${name}\``);
+  }
+  const [after, before, limit, waitSecs] = ["after", "before", "limit", "wait"].map((name) => numberIn(parameters, name));
+  const isBackwards = parameters.get("backwards") === "true";
+  const state = parameters.get("state") ?? undefined;
+  if (limit === 0) throw invalid("query parameter `limit` must be at least 1, got 0");
+  if (state !== undefined && (isBackwards || (after ?? before ?? waitSecs) !== undefined)) {
+    throw invalid("`state` cannot be combined with `after`, `before`, `backwards` or `wait`");
+  }
+  return { query, after, before, limit, waitSecs, isBackwards, state, history: parameters.get("history") || undefined };
+}
+
+function numberIn(parameters: URLSearchParams, name: string): number | undefined {
+  const text = parameters.get(name);
+  if (text === null) return undefined;
+  if (!/^\d+$/.test(text)) throw badParameter(`query parameter \`${name}\` must be a whole number, got \`${text}\``);
+  return Number(text);
+}
+
+function badParameter(message: string): Refusal {
+  return new Refusal(400, "bad_query", message);
+}
+
+function taken(what: string): Refusal {
+  return new Refusal(409, "resource_already_exists", `${what} already exists`);
+}
+
+function lacking({ method, path }: Call): Refusal {
+  return new Refusal(404, "not_supported", `a store in memory has only the routes that the client uses, and lacks ${method} /v1/${path.join("/")}`);
+}

@@ -1,0 +1,71 @@
+// Checks that Leat has signed the request of a webhook.
+
+import { concat, fromBase64, utf8 } from "./bytes.js";
+import type { Connection } from "./connection.js";
+import { LeatError } from "./errors.js";
+import { bodyOf, headerOf } from "./incoming.js";
+import type { WebhookRequest } from "./types.js";
+
+const SIGNATURE_AGE_SECS_MAX = 300;
+/** After this time, a key that Leat has withdrawn is no longer accepted. */
+const KEYS_AGE_MS_MAX = 600_000;
+/** Anybody can send an unknown key id, so the keys are loaded at most this often. */
+const RELOAD_PAUSE_MS = 10_000;
+/** An Ed25519 signature has 64 bytes, which are 86 characters. */
+const HEADER = /^t=(\d{1,15}),kid=([^,]+),ed25519=([\w-]{86})$/;
+
+type PublishedKey = { kid: string; crv: string; x: string };
+
+export class Signatures {
+  readonly #connection: Connection;
+  #keys: PublishedKey[] = [];
+  #loadedAt = -Infinity;
+  /** The last attempt to load the keys, which simultaneous requests share. */
+  #attempt = { startedAt: -Infinity, done: Promise.resolve() };
+
+  constructor(connection: Connection) {
+    this.#connection = connection;
+  }
+
+  /** Returns the body of a request if its signature is right. */
+  async verifiedBody(request: WebhookRequest): Promise<string> {
+    const header = headerOf(request, "webhook-signature");
+    if (header === undefined) throw refusal("The request has no header webhook-signature.");
+    if (header.startsWith("v1,")) throw refusal("The subscription has a secret. Remove it, or check its calls with a library for Standard Webhooks.");
+    const [, seconds, keyId, signature] = HEADER.exec(header) ?? [];
+    if (!seconds || !keyId || !signature) throw refusal("The header webhook-signature does not have the form t=…,kid=…,ed25519=….");
+    if (ageOf(1_000 * Number(seconds)) > 1_000 * SIGNATURE_AGE_SECS_MAX) {
+      throw refusal(`The time of the signature differs from this clock by more than ${SIGNATURE_AGE_SECS_MAX} seconds.`);
+    }
+    const body = await bodyOf(request);
+    const published = await this.#find(keyId);
+    if (!published) throw refusal("The key of the signature is not among those that Leat has published.");
+    const key = await crypto.subtle.importKey("raw", fromBase64(published.x), "Ed25519", false, ["verify"]);
+    const isRight = await crypto.subtle.verify("Ed25519", key, fromBase64(signature), concat([utf8(`${seconds}.`), body]));
+    if (!isRight) throw refusal("The signature does not fit the body. The body must be passed on unchanged.");
+    return new TextDecoder().decode(body);
+  }
+
+  async #find(keyId: string): Promise<PublishedKey | undefined> {
+    const lookUp = () => this.#keys.find(({ kid, crv }) => kid === keyId && crv === "Ed25519");
+    if (lookUp() && ageOf(this.#loadedAt) <= KEYS_AGE_MS_MAX) return lookUp();
+    if (ageOf(this.#attempt.startedAt) > RELOAD_PAUSE_MS) this.#attempt = { startedAt: Date.now(), done: this.#load() };
+    await this.#attempt.done;
+    return lookUp();
+  }
+
+  async #load(): Promise<void> {
+    const { body } = await this.#connection.call<{ keys: PublishedKey[] }>({ path: "stream/__ds/jwks.json", expects: "keys" });
+    this.#keys = body.keys;
+    this.#loadedAt = Date.now();
+  }
+}
+
+/** The distance in both directions, because clocks differ and can be set back. */
+function ageOf(timeMs: number): number {
+  return Math.abs(Date.now() - timeMs);
+}
+
+function refusal(message: string): LeatError {
+  return new LeatError("bad_signature", message);
+}

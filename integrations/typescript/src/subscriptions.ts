@@ -1,0 +1,126 @@
+// Creates, changes and deletes the subscriptions of a stream.
+
+import type { Connection } from "./connection.js";
+import { checkArray, checkOptions, explainOldRelease, hasCode, LeatError } from "./errors.js";
+import { canonicalQuery } from "./models.js";
+import type { Options, Query, SubscribeOptions } from "./types.js";
+
+const OPTIONS = ["url", "queue", "groupByTag", "query", "delayMs", "from", "parkAfter", "batchEvents", "batchBytes", "timeoutMs", "headers", "signal"];
+
+/** A subscription as Leat shows it. */
+type Shown = Record<string, unknown> & { stream?: string | null; format?: string; query?: Query; group_by_tag?: string | null; position: number };
+
+export class Subscriptions {
+  readonly #connection: Connection;
+  readonly #basin: string;
+  readonly #stream: string;
+
+  constructor(connection: Connection, { basin, stream }: Options<"deliver">) {
+    this.#connection = connection;
+    this.#basin = basin;
+    this.#stream = stream;
+  }
+
+  async subscribe(name: string, options: SubscribeOptions): Promise<void> {
+    checkSubscribeOptions(options);
+    const ensure = async () => {
+      const found = await this.#find(name, options.signal);
+      return found ? this.#change(name, found, options) : this.#create(name, options);
+    };
+    // Another process can create or delete the subscription between the two requests.
+    const isRace = (error: unknown) => hasCode(error, "resource_already_exists") || hasCode(error, "subscription_not_found");
+    await this.#connection.retry(ensure, isRace, options.signal);
+  }
+
+  async unsubscribe(name: string, signal: AbortSignal | undefined): Promise<void> {
+    const found = await this.#find(name, signal);
+    if (!found) return;
+    this.#checkIsOwn(name, found);
+    await this.#connection.call({ method: "DELETE", path: this.#pathOf(name), signal });
+  }
+
+  async #find(name: string, signal: AbortSignal | undefined): Promise<Shown | undefined> {
+    try {
+      return (await this.#connection.call<Shown>({ path: this.#pathOf(name), expects: "position", signal })).body;
+    } catch (error) {
+      if (hasCode(error, "subscription_not_found")) return undefined;
+      throw error;
+    }
+  }
+
+  async #create(name: string, options: SubscribeOptions): Promise<void> {
+    const { query, groupByTag, from = "end", signal } = options;
+    const position = from === "start" ? 0 : from === "end" ? undefined : from;
+    const body = JSON.stringify({ format: "events", stream: this.#stream, query, group_by_tag: groupByTag, position, ...settingsOf(options) });
+    await this.#connection.call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal }).catch((error: unknown) => {
+      throw explainOldRelease(error, "format", "send events to a subscription");
+    });
+  }
+
+  /** Sends only differences, because each change costs a write and ends the pause after a failed call. */
+  async #change(name: string, found: Shown, options: SubscribeOptions): Promise<void> {
+    this.#checkIsOwn(name, found);
+    const fixed = fixedDifference(found, options);
+    if (fixed) {
+      const remedy = `Choose a new name, or call unsubscribe and then subscribe with from: ${found.position}, which is its position now.`;
+      throw new LeatError("other_subscription", `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed. ${remedy}`, {
+        position: found.position,
+      });
+    }
+    // A missing delay means none. Other missing settings stay as an operator may have set them.
+    const wanted = Object.entries({ ...settingsOf(options), delay_ms: options.delayMs || null });
+    const changes = wanted.filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
+    if (changes.length === 0) return;
+    const body = JSON.stringify(Object.fromEntries(changes));
+    await this.#connection.call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal: options.signal });
+  }
+
+  /** All streams of a basin share the names of subscriptions. */
+  #checkIsOwn(name: string, { stream }: Shown): void {
+    if (stream === this.#stream) return;
+    const followed = stream ? `the stream ${JSON.stringify(stream)}` : "the feed";
+    throw new LeatError("other_subscription", `The subscription ${JSON.stringify(name)} follows ${followed}, not ${JSON.stringify(this.#stream)}.`);
+  }
+
+  #pathOf(name: string): string {
+    if (typeof name !== "string" || !/^(?!\.)[\w.:-]{1,128}$/.test(name)) {
+      const rule = 'must have 1 to 128 letters, digits, "-", "_", "." or ":", and no dot at its start';
+      throw new TypeError(`The name of a subscription ${rule}, but is ${JSON.stringify(name)}.`);
+    }
+    return `basins/${encodeURIComponent(this.#basin)}/subscriptions/${name}`;
+  }
+}
+
+/** The fields that Leat can change later. */
+function settingsOf({ url, queue, delayMs, parkAfter, batchEvents, batchBytes, timeoutMs, headers }: SubscribeOptions): Record<string, unknown> {
+  const limits = { park_after: parkAfter, batch_events: batchEvents, batch_bytes: batchBytes, timeout_ms: timeoutMs };
+  return { url, queue, delay_ms: delayMs || undefined, headers, ...limits };
+}
+
+/** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
+function fixedDifference(found: Shown, { url, query = [], groupByTag }: SubscribeOptions): string | undefined {
+  if (Boolean(found.url) !== (url !== undefined)) return found.url ? "a url instead of a queue" : "a queue instead of a url";
+  if (found.format !== "events") return 'the format "records"';
+  if (canonicalQuery(found.query ?? []) !== canonicalQuery(query)) return `the query ${JSON.stringify(found.query ?? [])}`;
+  if ((found.group_by_tag ?? undefined) !== groupByTag) return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
+  return undefined;
+}
+
+function checkSubscribeOptions(options: SubscribeOptions): void {
+  checkOptions("subscribe", options, OPTIONS);
+  const { url, queue, query = [], from = "end" } = options;
+  if ((url === undefined) === (queue === undefined)) throw new TypeError("subscribe needs either a url or a queue.");
+  checkArray(query, "query");
+  if (from !== "start" && from !== "end" && !isWholeNumber(from)) {
+    throw new TypeError(`from must be "start", "end" or a position, but is ${JSON.stringify(from)}.`);
+  }
+  // JSON turns NaN into null, which would remove the setting.
+  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) {
+    const value = options[name];
+    if (value !== undefined && !isWholeNumber(value)) throw new TypeError(`${name} must be a whole number of at least 0, but is ${value}.`);
+  }
+}
+
+function isWholeNumber(value: unknown): boolean {
+  return Number.isSafeInteger(value) && (value as number) >= 0;
+}
