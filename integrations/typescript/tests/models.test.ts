@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { capacity, EventStream } from "leat-events";
 import type { Model, NewEvent, Options } from "leat-events";
-import { added, gate, lose, MINE, numbers, range, refuse, setUp, TAG } from "./support.js";
+import { added, gate, lose, MINE, numbers, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
 
 type Sent = { kind: "read" | "append" | "save"; parameters: URLSearchParams; body: string };
@@ -28,7 +28,9 @@ function watch(options: Options, intercept: Intercept = (_, forward) => forward(
     const request: Sent = { kind: init.method === "PUT" ? "save" : isAppend ? "append" : "read", parameters: searchParams, body: String(init.body) };
     sent.push(request);
     const response = await intercept(request, () => fetch(url, { ...init, signal: null }));
-    if (request.kind === "read" && response.ok) received.events += (await response.clone().json()).events.length;
+    // Reads run at the same time, so nothing is awaited within the addition.
+    const page = request.kind === "read" && response.ok ? await response.clone().json() : { events: [] };
+    received.events += page.events.length;
     return response;
   };
   const takeKinds = () => sent.splice(0).map(({ kind }) => kind);
@@ -203,7 +205,7 @@ test("an erasure reaches cached and saved states, and each treatment has its own
   await assert.rejects(delivering.state({ ...sum, name: "unprepared" }), /NaN/);
 });
 
-test("a stream that is created again, or whose events expire, drops the cached state", async () => {
+testOfLeat("a stream that is created again, or whose events expire, drops the cached state", async () => {
   const { stream, call } = await setUp();
   await stream.append(ones(12));
   assert.equal(await stream.state(sum), 12);

@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { capacity, EventStream, LeatError, UnknownOutcomeError } from "leat-events";
 import type { NewEvent } from "leat-events";
-import { accessToken, added, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG, url } from "./support.js";
+import { accessToken, added, lose, loseResponse, memory, MINE, numbers, range, refuse, setUp, TAG, testOfLeat, url } from "./support.js";
 import type { Added, Fault } from "./support.js";
 
 test("a read has the matches of all pages, and continues after a stored cursor", async () => {
@@ -213,7 +213,7 @@ test("an erased event is an error, or is skipped on request, and its command sta
   assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [1, 11]);
 });
 
-test("a lost event and a cursor of another history are errors", async () => {
+testOfLeat("a lost event and a cursor of another history are errors", async () => {
   const { stream, open, call } = await setUp();
   await stream.append(added(1));
   const { cursor } = await stream.read();
@@ -229,7 +229,7 @@ test("a lost event and a cursor of another history are errors", async () => {
   await assert.rejects(stream.append(added(3), { failIfEventsMatch: [], after: cursor }), { code: "other_history" });
 });
 
-test("setUp warns about a stream that forgets, and a read notices what has expired", async (context) => {
+testOfLeat("setUp warns about a stream that forgets, and a read notices what has expired", async (context) => {
   const { mock } = context.mock.method(console, "warn", () => {});
   const { stream, call } = await setUp();
   assert.equal(mock.callCount(), 0);
@@ -243,7 +243,7 @@ test("setUp warns about a stream that forgets, and a read notices what has expir
   await assert.rejects(readWhileKept, { code: "events_gone", message: /"position":0,/ });
 });
 
-test("a read that would miss expired events names the cursor with which it can go on", async () => {
+testOfLeat("a read that would miss expired events names the cursor with which it can go on", async () => {
   const { stream, call } = await setUp();
   await stream.append(added(0));
   const { cursor } = await stream.read();
@@ -257,7 +257,7 @@ test("a read that would miss expired events names the cursor with which it can g
   assert.deepEqual(await stream.last([], { after: next }), { event: undefined, cursor: next });
 });
 
-test("a retention causes one warning, unless the first event makes it infinite", async (context) => {
+testOfLeat("a retention causes one warning, unless the first event makes it infinite", async (context) => {
   const { mock } = context.mock.method(console, "warn", () => {});
   const basin = `test-${randomUUID().slice(0, 8)}`;
   const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json", "s2-basin": basin };
@@ -283,7 +283,7 @@ test("wrong arguments are named, and store nothing", async () => {
   for (const [name, value] of Object.entries({ url: `${url}/v1`, stream: "..", basin: undefined, timeoutMs: 0, erased: true })) {
     assert.throws(() => open({ [name]: value }), new RegExp(name));
   }
-  await assert.rejects(open({ accessToken: "wrong" }).append(added(1)), { status: 401 });
+  if (!memory) await assert.rejects(open({ accessToken: "wrong" }).append(added(1)), { status: 401 });
   await assert.rejects(open({ stream: "typo" }).read(), { code: "stream_not_found" });
   await assert.rejects(stream.append([{ type: "added", data: 1, metadata: { large: "x".repeat(9 << 20) } }]), /1 MiB/);
   await assert.rejects(stream.decide(MINE, () => added(1), { commandId: "" }), /commandId/);

@@ -1,9 +1,13 @@
 // What the tests share: new streams, events, and faults of requests.
+//
+// The same tests run against Leat and, with LEAT_TEST_STORE=memory, against the store in memory.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { test } from "node:test";
 import { EventStream } from "leat-events";
 import type { Batch, Options } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
 
 export type Added = { type: "added"; data: number };
 /** Decides what becomes of a request. */
@@ -11,6 +15,14 @@ export type Fault = (forward: () => Promise<Response>, signal: AbortSignal) => P
 
 export const url = process.env.LEAT_URL ?? assert.fail("Run integrations/test.");
 export const accessToken = process.env.LEAT_TOKEN;
+export const memory = process.env.LEAT_TEST_STORE === "memory" ? new MemoryStore() : undefined;
+if (memory) {
+  const network = fetch;
+  globalThis.fetch = (target, init) => (String(target).startsWith(`${url}/`) ? memory.fetch(String(target), init) : network(target, init));
+}
+/** A test that needs what the store in memory lacks: tokens, retention, deletion, or the placeholders of a repair. */
+export const testOfLeat = memory ? test.skip : test;
+
 export const TAG = "größe:1 +&%";
 export const MINE = [{ tags: [TAG] }];
 
@@ -29,8 +41,9 @@ export async function setUp() {
   const faulty = (faults: Fault[], timeoutMs?: number) =>
     open({ timeoutMs, fetch: (url, { signal, ...init }) => faults.shift()?.(() => fetch(url, init), signal!) ?? fetch(url, init) });
   const call = async (method: string, route: string, body?: object) => {
-    const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json", "s2-basin": options.basin };
-    const response = await fetch(`${url}/v1/streams/${encodeURIComponent(options.stream)}${route}`, { method, headers, body: JSON.stringify(body) });
+    const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
+    const target = `${url}/v1/streams/${encodeURIComponent(options.stream)}${route}?basin=${options.basin}`;
+    const response = await fetch(target, { method, headers, body: JSON.stringify(body) });
     assert.ok(response.ok, await response.text());
   };
   return { stream: open(), options, open, faulty, call };

@@ -1,0 +1,88 @@
+// Erasures, and links that read only a query.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { capacity, EventStream } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
+import { added, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG } from "./support.js";
+import type { Added } from "./support.js";
+
+const PERSON = [{ tags: ["person:7"] }];
+const personal = { type: "added" as const, tags: [TAG, "person:7"], data: 7 };
+const unfinished = (searched: number) => async () => Response.json({ records: 0, copies: 0, searched, is_complete: false }, { status: 202 });
+
+test("a dry run only counts, and an erasure goes on until it is complete", async () => {
+  const { stream, open, faulty } = await setUp();
+  await stream.append([...added(1), personal, personal]);
+  const preview = { events: 2, copies: 0, isComplete: true, types: { added: 2 }, otherTags: { [TAG]: 2 } };
+  assert.deepEqual(await stream.erase(PERSON, { dryRun: true }), preview);
+  assert.equal((await faulty([unfinished(1)]).erase(PERSON, { dryRun: true })).isComplete, false);
+  assert.deepEqual(numbers(await stream.read()), [1, 7, 7]);
+  const slow = faulty([unfinished(1), refuse(503, "unavailable"), unfinished(1), unfinished(2)]);
+  assert.deepEqual(await slow.erase(PERSON), { events: 2, copies: 0, isComplete: true });
+  assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [1]);
+  assert.equal((await stream.erase(PERSON)).events, 0);
+});
+
+test("an erasure that may have begun says so, and a refused one does not", async () => {
+  const { stream, open, faulty } = await setUp();
+  await stream.append([personal]);
+  const denied = refuse(403, "permission_denied");
+  await assert.rejects(faulty([denied]).erase(PERSON), { code: "permission_denied" });
+  const incomplete = { code: "erasure_incomplete", message: /call erase again/ };
+  for (const first of [unfinished(1), loseResponse]) await assert.rejects(faulty([first, denied]).erase(PERSON), incomplete);
+  for (const fetch of [unfinished(1), lose]) await assert.rejects(open({ fetch, timeoutMs: 1 }).erase(PERSON), incomplete);
+});
+
+test("an erasure of everything needs a confirmation, and a misspelt option erases nothing", async () => {
+  const { stream } = await setUp();
+  await stream.append([personal]);
+  for (const query of [[], [{}], [{ tags: [] }]]) await assert.rejects(stream.erase(query), { code: "invalid" });
+  // @ts-expect-error The option is dryRun.
+  await assert.rejects(stream.erase(PERSON, { dry_run: true }), /no option "dry_run"/);
+  // @ts-expect-error The options are an object.
+  await assert.rejects(stream.erase(PERSON, true), /in an object/);
+  // @ts-expect-error The option is a boolean.
+  await assert.rejects(stream.erase(PERSON, { dryRun: "" }), { code: "bad_json" });
+  assert.deepEqual(numbers(await stream.read()), [7]);
+  assert.equal((await stream.erase([], { confirmAll: true })).events, 1);
+});
+
+test("a client with a link reads and follows its query, and nothing else", async () => {
+  const { stream } = await setUp();
+  const other = { type: "added" as const, tags: ["other"], data: -1 };
+  await stream.append([...added(...range(10)), other, personal]);
+  const link = JSON.parse(JSON.stringify(await stream.link(MINE, { expiresIn: 600 })));
+  const browser = new EventStream<Added>(link);
+  const all = await browser.read();
+  assert.deepEqual(numbers(all), [...range(10), 7]);
+  assert.deepEqual(numbers(await browser.read([{ tags: ["person:7", TAG] }])), [7]);
+  assert.equal((await browser.last()).event?.position, 11);
+  assert.equal(await browser.state(capacity({ tags: [TAG] }, 20)), 9);
+  const following = browser.follow([], { after: all.cursor });
+  await stream.append([other, ...added(12)]);
+  assert.deepEqual(numbers((await following.next()).value!), [12]);
+  for (const query of [[{ tags: ["other"] }], [...MINE, { types: ["added" as const] }]]) await assert.rejects(browser.read(query), { status: 403 });
+  await assert.rejects(new EventStream({ ...link, stream: "other" }).read(), { status: 403 });
+  await assert.rejects(browser.append(added(1)), { name: "LeatError" });
+  await assert.rejects(new EventStream({ ...link, link: `${link.link}x` }).read(), { status: 401 });
+  assert.throws(() => new EventStream({ ...link, accessToken: "secret" }), /either a link or/);
+});
+
+test("a link that would read everything is never returned", async () => {
+  const { stream, faulty } = await setUp();
+  for (const query of [[], [...MINE, { tags: [] }]]) await assert.rejects(stream.link(query), /would read all events/);
+  const unknownField = async () => Response.json({ code: "bad_json", message: "body: unknown field `query`" }, { status: 400 });
+  const wholeStream = async () => Response.json({ link: `e30.${btoa('{"basin":"b","stream":"s"}')}.e30` });
+  for (const old of [unknownField, wholeStream]) await assert.rejects(faulty([old]).link(MINE), { code: "not_supported" });
+  await assert.rejects(stream.link(MINE, { expiresIn: 0 }), { code: "invalid" });
+});
+
+test("in memory, a link expires when the time advances", async () => {
+  const store = new MemoryStore();
+  const browser = store.open(await store.open().link(MINE, { expiresIn: 60 }));
+  store.advance(59_000);
+  await browser.read();
+  store.advance(1_000);
+  await assert.rejects(browser.read(), { status: 401 });
+});

@@ -1,0 +1,196 @@
+// Subscriptions, from `subscribe` to the reaction.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { test } from "node:test";
+import type { TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { EventStream } from "leat-events";
+import type { StoredEvent, WebhookHandler } from "leat-events";
+import { added, memory, MINE, refuse, setUp, TAG, testOfLeat } from "./support.js";
+import type { Added } from "./support.js";
+
+const HOUR_MS = 3_600_000;
+
+/** A stream, and a server for the handler that a test chooses later. Until then, it answers that it is unavailable. */
+async function setUpReceiver(context: TestContext) {
+  const parts = await setUp();
+  const failures: string[] = [];
+  context.mock.method(console, "error", (_: string, error: Error) => failures.push(error.message));
+  let current: WebhookHandler | undefined;
+  const server = createServer((request, response) => (current ? current(request, response) : response.writeHead(503).end()));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`;
+  context.after(async () => {
+    for (const name of ["a", "b", "c"]) await parts.stream.unsubscribe(name);
+    server.close().closeAllConnections();
+  });
+  const deliverUntil = async (handler: WebhookHandler, isDone: () => boolean) => {
+    current = handler;
+    if (memory) await memory.deliver(handler).catch((error: Error) => assert.match(error.message, /has answered 500/));
+    else while (!isDone()) await sleep(20);
+    assert.ok(isDone());
+  };
+  return { ...parts, url, failures, deliverUntil };
+}
+
+function collector() {
+  const events: StoredEvent<Added>[] = [];
+  return { events, react: (event: StoredEvent<Added>) => events.push(event), numbers: () => events.map(({ data }) => data) };
+}
+
+test("a reaction gets its matches as a read does, from the end, the start or a position", async (context) => {
+  const { stream, url, deliverUntil } = await setUpReceiver(context);
+  await stream.append(added(0, 1));
+  const [a, b, c] = [collector(), collector(), collector()];
+  await stream.subscribe("a", { url, query: MINE });
+  await stream.subscribe("b", { url, from: "start", batchEvents: 2 });
+  await stream.subscribe("c", { url, query: MINE, from: 1 });
+  await stream.append([{ type: "added", data: 2 }, { type: "added", tags: [TAG], data: 3, metadata: { trace: "ü" } }]);
+  const handler = stream.webhookHandler({ a: a.react, b: b.react, c: c.react });
+  await deliverUntil(handler, () => [a, b, c].every(({ numbers }) => numbers().includes(3)));
+  assert.deepEqual([a.numbers(), c.numbers()], [[3], [1, 3]]);
+  assert.deepEqual(b.events, (await stream.read()).events);
+});
+
+test("a delay holds events back, and subscribing again changes it and the URL, but not the position", async (context) => {
+  const { stream, url, deliverUntil } = await setUpReceiver(context);
+  const [a, b, c] = [collector(), collector(), collector()];
+  await stream.subscribe("a", { url });
+  await stream.subscribe("b", { url: `${url}former`, delayMs: HOUR_MS });
+  await stream.subscribe("c", { url, delayMs: HOUR_MS });
+  await stream.append(added(1));
+  const handler = stream.webhookHandler({ a: a.react, b: b.react, c: c.react });
+  memory?.advance(99);
+  await deliverUntil(handler, () => a.events.length > 0);
+  assert.deepEqual([b.events, c.events], [[], []]);
+  await stream.subscribe("b", { url, delayMs: 100 });
+  await stream.subscribe("c", { url });
+  memory?.advance(1);
+  await deliverUntil(handler, () => b.events.length > 0 && c.events.length > 0);
+  assert.deepEqual([b.numbers(), c.numbers()], [[1], [1]]);
+});
+
+test("subscribing again writes only what differs, also from several processes", async (context) => {
+  const { open, url } = await setUpReceiver(context);
+  const writes: string[] = [];
+  const stream = open({
+    fetch: (target, init) => {
+      if (init.method === "PATCH") writes.push(String(init.body));
+      return fetch(target, init);
+    },
+  });
+  const options = { url, query: [{ tags: ["x", "y"] }, { types: ["added" as const] }], delayMs: 5_000, parkAfter: 3 };
+  await Promise.all([stream.subscribe("a", options), stream.subscribe("a", options)]);
+  await stream.subscribe("a", { url, query: [{ types: ["added"] }, { tags: ["y", "x"], types: [] }], delayMs: 5_000, from: "start" });
+  assert.deepEqual(writes, []);
+  await stream.subscribe("a", { ...options, url: `${url}new`, delayMs: 0 });
+  assert.deepEqual(writes.map((body) => JSON.parse(body)), [{ url: `${url}new`, delay_ms: null }]);
+});
+
+test("another query is refused with the position, from which a new subscription misses nothing", async (context) => {
+  const { stream, open, url, deliverUntil } = await setUpReceiver(context);
+  await stream.append(added(0));
+  await stream.subscribe("a", { url, query: MINE });
+  await stream.append(added(1));
+  await assert.rejects(stream.subscribe("a", { url }), { code: "other_subscription", position: 1, message: /has the query .*from: 1/ });
+  await assert.rejects(stream.subscribe("a", { queue: "jobs", query: MINE }), { code: "other_subscription", message: /a url instead/ });
+  const other = open({ stream: "other" });
+  await assert.rejects(other.subscribe("a", { url, query: MINE }), { code: "other_subscription", message: /follows the stream/ });
+  await assert.rejects(other.unsubscribe("a"), { code: "other_subscription" });
+  await stream.unsubscribe("a");
+  await stream.unsubscribe("a");
+  await stream.subscribe("a", { url, from: 1 });
+  const a = collector();
+  await deliverUntil(stream.webhookHandler({ a: a.react }), () => a.events.length > 0);
+  assert.deepEqual(a.numbers(), [1]);
+});
+
+test("an event whose reaction fails comes again", async (context) => {
+  const { stream, url, failures, deliverUntil } = await setUpReceiver(context);
+  await stream.subscribe("a", { url });
+  await stream.append(added(1));
+  await deliverUntil(stream.webhookHandler({ a: () => Promise.reject(new Error("no mail")) }), () => failures.length > 0);
+  assert.equal(failures[0], "no mail");
+  const a = collector();
+  await deliverUntil(stream.webhookHandler({ a: a.react }), () => a.events.length > 0);
+  assert.deepEqual(a.numbers(), [1]);
+});
+
+test("an event that is too large for a call is read from the stream", async (context) => {
+  const { stream, open, url, deliverUntil } = await setUpReceiver(context);
+  const large = (data: number) => ({ type: "added" as const, tags: [TAG], data, metadata: { scan: "x".repeat(5_000) } });
+  await stream.subscribe("a", { url, batchBytes: 4_096 });
+  await stream.append([large(0), ...added(1), large(2)]);
+  const reads: (string | null)[] = [];
+  const watched = open({
+    fetch: (target, init) => {
+      if (target.includes("/events")) reads.push(new URL(target).searchParams.get("before"));
+      return fetch(target, init);
+    },
+  });
+  const a = collector();
+  await deliverUntil(watched.webhookHandler({ a: a.react }), () => a.events.length === 3);
+  assert.deepEqual([a.events, reads], [(await stream.read()).events, ["1", "3"]]);
+});
+
+test("an erased event fails with the way out, and is skipped or delivered on request", async (context) => {
+  const { stream, options, url, failures, deliverUntil } = await setUpReceiver(context);
+  await stream.append([{ type: "added", tags: ["person:7"], data: 0 }, ...added(1)]);
+  await stream.erase([{ tags: ["person:7"] }]);
+  await stream.subscribe("a", { url, from: "start" });
+  const a = collector();
+  await deliverUntil(stream.webhookHandler({ a: a.react }), () => failures.length > 0);
+  assert.match(failures[0]!, /position 0 was erased.*erased: "skip"/);
+  await deliverUntil(stream.webhookHandler({ a: a.react }, { erased: "skip" }), () => a.events.length > 0);
+  assert.deepEqual(a.numbers(), [1]);
+
+  const delivering = new EventStream<Added, "deliver">({ ...options, erased: "deliver" });
+  const seen: unknown[] = [];
+  const handler = delivering.webhookHandler({ a: () => {}, b: (event) => seen.push(event.erased ? event.tags : event.data + 10) });
+  await stream.subscribe("b", { url, from: "start" });
+  await deliverUntil(handler, () => seen.length === 2);
+  assert.deepEqual(seen, [["person:7"], 11]);
+});
+
+testOfLeat("lost and expired events stop a receiver until it accepts that", async (context) => {
+  const { stream, call, url, failures, deliverUntil } = await setUpReceiver(context);
+  await stream.subscribe("a", { url });
+  await stream.append(added(0, 1));
+  await call("PATCH", "", { retention_policy: { age: 1 } });
+  while (await stream.read().then(() => true, () => false)) await sleep(200);
+  await call("PATCH", "", { retention_policy: { infinite: {} } });
+  await call("POST", "/records", { records: [{ headers: [["leat-lost", "true"]] }] });
+  await stream.append(added(3));
+  const a = collector();
+  const gaps = new Set<string>();
+  const onExpired = (gap: object) => gaps.add(JSON.stringify(gap));
+  const hasFailed = (cause: RegExp) => () => failures.some((message) => cause.test(message));
+  await deliverUntil(stream.webhookHandler({ a: a.react }), hasFailed(/2 events up to position 1 .*onExpired/));
+  await deliverUntil(stream.webhookHandler({ a: a.react }, { onExpired }), hasFailed(/position 2 was lost.*lost: "skip"/));
+  await deliverUntil(stream.webhookHandler({ a: a.react }, { onExpired, lost: "skip" }), () => a.events.length > 0);
+  assert.deepEqual([a.numbers(), [...gaps]], [[3], ['{"subscription":"a","position":1,"count":2}']]);
+});
+
+test("wrong options and an earlier release are named", async (context) => {
+  const { stream, faulty, url } = await setUpReceiver(context);
+  const wrong: [object, RegExp][] = [
+    [{}, /either a url or a queue/],
+    [{ url, queue: "jobs" }, /either a url or a queue/],
+    [{ url, delay_ms: 5 }, /no option "delay_ms"/],
+    [{ url, delayMs: NaN }, /delayMs must be/],
+    [{ url, from: "beginning" }, /from must be/],
+    [{ url, query: { types: ["added"] } }, /query must be an array/],
+  ];
+  for (const [options, message] of wrong) await assert.rejects(stream.subscribe("a", options as { url: string }), { name: "TypeError", message });
+  for (const name of ["", "..", "a/b"]) await assert.rejects(stream.unsubscribe(name), /name of a subscription/);
+  for (const options of [{ from: 1 }, { batchEvents: 0 }, { url: "mailer" }]) {
+    await assert.rejects(stream.subscribe("a", { url, ...options }), { code: "invalid", status: 422 });
+  }
+  const unknownField = async () => Response.json({ code: "bad_json", message: "`format`: unknown field `format`" }, { status: 400 });
+  await assert.rejects(faulty([refuse(404, "subscription_not_found"), unknownField]).subscribe("a", { url }), { code: "not_supported" });
+  const ofRecords = async () => Response.json({ stream: "a/ü ?", url, position: 7 });
+  await assert.rejects(faulty([ofRecords]).subscribe("a", { url }), { code: "other_subscription", message: /"records".*from: 7/ });
+});
