@@ -16,16 +16,16 @@ export async function createLink(connection: Connection, client: Options<"delive
     .call<{ link: string; expires_at: string }>({ path: "links", body, expects: "link", signal: options.signal })
     .catch((error: unknown) => Promise.reject(explainOldRelease(error, "query", "limit a link to a query")));
   const { link, expires_at } = answer.body;
-  if (!isLimited(link)) throw new LeatError("not_supported", "Leat has signed a link that is not limited to the query, so it would read all events.");
+  if (!queryOfLink(link)) throw new LeatError("not_supported", "Leat has signed a link that is not limited to the query, so it would read all events.");
   return { url, basin, stream, link, expiresAt: expires_at };
 }
 
-/** Whether the claims of a link have a query. Releases that cannot enforce it refuse such claims. */
-function isLimited(link: string): boolean {
+/** The query in the claims of a link, if it has one. Releases that cannot enforce it refuse such claims. */
+export function queryOfLink(link: string): Query | undefined {
   try {
-    const claims = JSON.parse(new TextDecoder().decode(fromBase64(link.split(".")[1] ?? "")));
-    return claims.events.query.length > 0;
+    const { query } = JSON.parse(new TextDecoder().decode(fromBase64(link.split(".")[1] ?? ""))).events;
+    return Array.isArray(query) && !matchesEverything(query) ? query : undefined;
   } catch {
-    return false;
+    return undefined;
   }
 }

@@ -3,6 +3,7 @@
 import { isAbort } from "./connection.js";
 import type { Connection, Request } from "./connection.js";
 import { LeatError } from "./errors.js";
+import { queryOfLink } from "./links.js";
 import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, ReadOptions, StoredEvent } from "./types.js";
 
 export const START: Cursor = { position: null, history: null };
@@ -43,12 +44,15 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
+  /** Stands for an empty query, because a server without a root token ignores links, and would send all events. */
+  readonly #queryOfLink: Query;
 
   constructor(connection: Connection, options: Options<"deliver">, path: string) {
     this.#connection = connection;
     this.#options = options;
     this.#path = path;
     this.#name = JSON.stringify(options.stream);
+    this.#queryOfLink = queryOfLink(options.link ?? "") ?? [];
   }
 
   /** Returns all matches after a cursor. */
@@ -123,13 +127,12 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
-  #request(query: Query, { position, history }: Cursor, { signal, waitSecs, maxAgeMs, state, before, backwards, limit }: PageOptions): Request {
+  #request(given: Query, { position, history }: Cursor, { signal, waitSecs, maxAgeMs, state, before, backwards, limit }: PageOptions): Request {
     const range = { after: position, history, before, backwards: backwards && "true", limit };
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state };
     const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal };
+    const query = given?.length === 0 ? this.#queryOfLink : given;
     const json = JSON.stringify(query);
-    // A request without a query gets all events that a link or token permits.
-    if (json === "[]") return { ...request, path: `${this.#path}/events`, parameters };
     if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
     }

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { capacity, EventStream } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
-import { added, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG } from "./support.js";
+import { added, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
 
 const PERSON = [{ tags: ["person:7"] }];
@@ -67,6 +67,25 @@ test("a client with a link reads and follows its query, and nothing else", async
   await assert.rejects(browser.append(added(1)), { name: "LeatError" });
   await assert.rejects(new EventStream({ ...link, link: `${link.link}x` }).read(), { status: 401 });
   assert.throws(() => new EventStream({ ...link, accessToken: "secret" }), /either a link or/);
+});
+
+test("a client with a link asks for its query, because a server without a root token ignores links", async () => {
+  const store = new MemoryStore();
+  const stream = store.open<Added>();
+  await stream.append([...added(1), personal]);
+  const ignoreLink = (url: string, init: RequestInit) => store.fetch(url.replace(/&link=[^&]*/, ""), init);
+  const browser = new EventStream<Added>({ ...(await stream.link(PERSON)), fetch: ignoreLink });
+  assert.deepEqual(numbers(await browser.read()), [7]);
+});
+
+testOfLeat("a token for a query reads its events without naming the query", async () => {
+  const { stream, open, options } = await setUp();
+  await stream.append([...added(1), personal]);
+  const scope = { basins: { exact: options.basin }, streams: { exact: options.stream }, read_events: PERSON };
+  const headers = { authorization: `Bearer ${options.accessToken}`, "content-type": "application/json" };
+  const issued = await fetch(`${options.url}/v1/access-tokens`, { method: "POST", headers, body: JSON.stringify({ id: options.basin, scope }) });
+  const { access_token: accessToken } = await issued.json();
+  assert.deepEqual(numbers(await open({ accessToken }).read()), [7]);
 });
 
 test("a link that would read everything is never returned", async () => {

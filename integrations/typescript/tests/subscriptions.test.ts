@@ -8,7 +8,7 @@ import { test } from "node:test";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { EventStream } from "leat-events";
-import type { StoredEvent, WebhookHandler } from "leat-events";
+import type { LeatError, StoredEvent, WebhookHandler } from "leat-events";
 import { added, memory, MINE, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
 
@@ -155,15 +155,15 @@ test("an erased event fails with the way out, and is skipped or delivered on req
   assert.deepEqual(seen, [["person:7"], 11]);
 });
 
-testOfLeat("lost and expired events stop a receiver until it accepts that", async (context) => {
+testOfLeat("lost and trimmed events stop a receiver until it accepts that", async (context) => {
   const { stream, call, url, failures, deliverUntil } = await setUpReceiver(context);
-  await stream.subscribe("a", { url });
+  await stream.subscribe("a", { url, delayMs: HOUR_MS });
   await stream.append(added(0, 1));
-  await call("PATCH", "", { retention_policy: { age: 1 } });
-  while (await stream.read().then(() => true, () => false)) await sleep(200);
-  await call("PATCH", "", { retention_policy: { infinite: {} } });
   await call("POST", "/records", { records: [{ headers: [["leat-lost", "true"]] }] });
   await stream.append(added(3));
+  await call("POST", "/records", { records: [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x02" }] });
+  while (await stream.read().catch(({ code }: LeatError) => code !== "events_gone")) await sleep(200);
+  await stream.subscribe("a", { url });
   const a = collector();
   const gaps = new Set<string>();
   const onExpired = (gap: object) => gaps.add(JSON.stringify(gap));
