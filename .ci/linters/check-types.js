@@ -1,6 +1,8 @@
 // Checks the types of the given files. Unlike `tsc`, it reports nothing about the files that they import, which may be exempt.
 import ts from "typescript"
 
+const client = `${import.meta.dirname}/../../integrations/typescript/src`
+
 // TypeScript needs annotations. In JavaScript, only what can be inferred is checked.
 for (const strict of [true, false]) {
   const files = process.argv.slice(2).filter((file) => /\.[cm]?tsx?$/.test(file) === strict)
@@ -13,6 +15,8 @@ for (const strict of [true, false]) {
     module: ts.ModuleKind.Preserve,
     moduleDetection: ts.ModuleDetectionKind.Force,
     types: ["node"],
+    // The shop imports the client by the name of its package.
+    paths: { "leat-events": [`${client}/index.ts`], "leat-events/memory": [`${client}/memory/index.ts`] },
     typeRoots: [`${import.meta.dirname}/node_modules/@types`],
   }
   const host = ts.createCompilerHost(options)

@@ -37,6 +37,6 @@ fn the_typescript_client_works_with_a_server() {
 }
 
 #[test]
-fn the_example_of_the_typescript_client_works_with_a_server() {
-    test("courses", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+fn the_shop_works_with_a_server() {
+    test("shop", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }

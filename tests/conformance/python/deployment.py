@@ -4,6 +4,7 @@ For a feature that sends new requests to AWS, add a step that uses it before "no
 finds denied requests that no client notices. For a new permission, add a line to NEEDED.
 """
 
+import io
 import json
 import os
 import re
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
+import zipfile
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -36,7 +38,9 @@ RELEASED = sorted((ROOT / "tests/compatibility/templates").glob("*.yaml"))
 # Large enough for an object of its own.
 LARGE = "x" * 50_000
 # Queues that subscriptions may use.
-QUEUES = {name: f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("jobs", "jobs.fifo")}
+QUEUES = {name: f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("jobs", "jobs.fifo", "deadlines", "shop")}
+# Longer than the time for which the delivery function waits for further events, so that it needs a reminder.
+DELAY_MS = 8_000
 
 running = ExitStack()
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -97,12 +101,6 @@ class Leat(Stack):
 def deploy() -> None:
     leat.deploy(load(), EVERYTHING | {"SubscriptionQueues": ",".join(QUEUES.values())})
     assert "401" in failure_of(send, "GET", f"{leat.url}/v1/basins", None, {})
-
-
-@step("the example for courses keeps its rules, projects and reacts")
-def courses() -> None:
-    variables = os.environ | {"LEAT_TEST_URL": leat.url, "LEAT_TEST_TOKEN": leat.token()}
-    subprocess.run([ROOT / "integrations/test", "courses"], env=variables, check=True)
 
 
 @step("the example places, pays and ships an order")
@@ -179,6 +177,56 @@ def queues() -> None:
     # These are no duplicates for the queue.
     leat.call("PATCH", f"{path}/fifo", {"position": 14})
     assert [event["position"] for event in receive(fifo, 1)] == [14]
+
+
+@step("a delayed event is sent no earlier than its time, without a further append or a sweep")
+def delay() -> None:
+    def sweeps() -> int:
+        return sum('"sweep finished"' in line for line in leat.log())
+
+    queue = aws.client("sqs").create_queue(QueueName="deadlines")["QueueUrl"]
+    stream, path = leat.append("first"), "/basins/test-basin/subscriptions/deadlines"
+    leat.call("PUT", path, {"stream": stream, "queue": "deadlines", "format": "events", "delay_ms": DELAY_MS})
+    wait_for("an empty queue", is_queue_empty)
+    sweeps_before = sweeps()
+    leat.call("POST", f"/streams/{stream}/events", {"events": [{"type": "ordered", "tags": ["order:1"], "data": {"cents": 900}}]})
+    [event] = receive(queue, 1)
+    assert [event[field] for field in ("position", "type", "tags", "data")] == [1, "ordered", ["order:1"], {"cents": 900}], event
+    # Both times are from the clock of this machine, and a slow machine only adds to their distance.
+    assert int(event["SentTimestamp"]) >= event["timestamp"] + DELAY_MS, event
+    assert sweeps() == sweeps_before
+    # No reminder is left when no event waits.
+    wait_for("an empty queue", is_queue_empty)
+
+
+def deploy_reactions_of_shop() -> None:
+    """Deploys a function with the queue `shop` as its trigger, as the README of the shop describes."""
+    esbuild = Path(os.environ["LEAT_EXAMPLE"]) / "node_modules/.bin/esbuild"
+    bundle = subprocess.check_output([esbuild, "lambda.ts", "--bundle", "--platform=node"], cwd=ROOT / "examples/shop")
+    package = io.BytesIO()
+    with zipfile.ZipFile(package, "w") as archive:
+        archive.writestr("index.js", bundle)
+    trust = {"Statement": [{"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}]}
+    role = aws.client("iam").create_role(RoleName="shop", AssumeRolePolicyDocument=json.dumps(trust))["Role"]["Arn"]
+    aws.client("sqs").create_queue(QueueName="shop")
+    aws.client("lambda").create_function(
+        FunctionName="shop",
+        Runtime="nodejs20.x",
+        Handler="index.handler",
+        Role=role,
+        Timeout=30,
+        Code={"ZipFile": package.getvalue()},
+        Environment={"Variables": {"LEAT_URL": leat.url, "LEAT_TOKEN": leat.token()}},
+    )
+    aws.client("lambda").create_event_source_mapping(FunctionName="shop", EventSourceArn=QUEUES["shop"])
+
+
+# Its first deadline leaves a reminder for 15 minutes, so no later step can wait for an empty queue.
+@step("the shop keeps its rules, and a function at a queue mails its tickets and cancels its unpaid orders")
+def shop() -> None:
+    deploy_reactions_of_shop()
+    variables = os.environ | {"LEAT_TEST_URL": leat.url, "LEAT_TEST_TOKEN": leat.token(), "LEAT_TEST_QUEUE": "shop"}
+    subprocess.run([ROOT / "integrations/test", "shop"], env=variables, check=True)
 
 
 @step("events are appended on a condition, and found through the index")

@@ -1,0 +1,16 @@
+// What the list pages of the shop show.
+
+import type { Model } from "leat-events";
+import { priceOf } from "./events.ts";
+import type { Price, Shop, ShopEvent } from "./events.ts";
+
+export const programme: Model<{ show: string; price: Price }[], ShopEvent> = {
+  name: "programme-2",
+  query: [{ types: ["scheduled"] }],
+  initial: [],
+  apply: (shows, { type, data }) => (type === "scheduled" ? [...shows, { show: data.show, price: priceOf(data) }] : shows),
+};
+
+export function ordersOf(shop: Shop, customer: string, before?: number): ReturnType<Shop["readBackwards"]> {
+  return shop.readBackwards([{ types: ["ordered"], tags: [`customer:${customer}`] }], { limit: 20, before });
+}

@@ -1,0 +1,99 @@
+// The unit tests of the shop. They need no server.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { MemoryStore } from "leat-events/memory";
+import { forget, order, pay, register, schedule } from "./commands.ts";
+import type { ShopEvent } from "./events.ts";
+import { ordersOf, programme } from "./lists.ts";
+import { seatsOf } from "./models.ts";
+import { followOrder, linkTo } from "./page.ts";
+import { reactions, subscribe } from "./reactions.ts";
+
+const KEY = "a key for tests";
+const PRICE = { cents: 2_500, currency: "EUR" };
+const TICKET = { order: "o1", show: "jazz", customer: "c1" };
+
+async function openShop(seats: number) {
+  const store = new MemoryStore();
+  const shop = store.open<ShopEvent>({ erased: "skip" });
+  const mails: string[] = [];
+  const handler = shop.webhookHandler(reactions(shop, ({ to }) => mails.push(to)));
+  await subscribe(shop, { url: "https://shop.example/" });
+  await schedule(shop, "jazz", seats, PRICE);
+  await register(shop, "c1", "c1@example.com", KEY);
+  return { store, shop, handler, mails };
+}
+
+test("an unpaid order is cancelled after 15 minutes", async () => {
+  const { store, shop, handler } = await openShop(1);
+  await order(shop, TICKET);
+  store.advance(15 * 60_000);
+  await store.deliver(handler);
+  await assert.rejects(pay(shop, "o1"), /is cancelled/);
+  assert.equal((await shop.state(seatsOf("jazz"))).free, 1);
+});
+
+test("an order that is paid in time gets one mail, and keeps its seat", async () => {
+  const { store, shop, handler, mails } = await openShop(1);
+  await order(shop, TICKET);
+  store.advance(15 * 60_000 - 1);
+  await store.deliver(handler);
+  await Promise.all([pay(shop, "o1"), pay(shop, "o1")]);
+  store.advance(1);
+  await store.deliver(handler);
+  assert.deepEqual(mails, ["c1@example.com"]);
+  assert.equal((await shop.state(seatsOf("jazz"))).free, 0);
+});
+
+test("50 buyers at once get exactly the 20 seats", async () => {
+  const { shop } = await openShop(20);
+  const buy = async (customer: string) => {
+    await register(shop, customer, `${customer}@example.com`, KEY);
+    await order(shop, { order: customer, show: "jazz", customer });
+  };
+  const outcomes = await Promise.allSettled(Array.from({ length: 50 }, (_, number) => buy(`buyer${number}`)));
+  const refusals = outcomes.flatMap((outcome) => (outcome.status === "rejected" ? outcome.reason.message : []));
+  assert.deepEqual(refusals, Array(30).fill("jazz is sold out"));
+});
+
+test("a customer gets two tickets, and a repeated order counts once", async () => {
+  const { shop } = await openShop(9);
+  for (const id of ["o1", "o1", "o2"]) await order(shop, { ...TICKET, order: id });
+  await assert.rejects(order(shop, { ...TICKET, order: "o3" }), /2 tickets already/);
+  const { events } = await ordersOf(shop, "c1");
+  assert.equal(events.length, 2);
+  assert.deepEqual((await ordersOf(shop, "c1", events[0].position)).events, [events[1]]);
+});
+
+test("a forgotten customer frees the address, gets no mail, and keeps the seat", async () => {
+  const { store, shop, handler, mails } = await openShop(1);
+  await assert.rejects(register(shop, "c2", " C1@example.com", KEY), /registered already/);
+  await order(shop, TICKET);
+  await pay(shop, "o1");
+  await forget(shop, "c1");
+  await store.deliver(handler);
+  await register(shop, "c2", "c1@example.com", KEY);
+  assert.deepEqual(mails, []);
+  await assert.rejects(order(shop, { ...TICKET, order: "o2", customer: "c2" }), /sold out/);
+});
+
+test("a show in the first schema has a price in euros", async () => {
+  const { shop } = await openShop(1);
+  await shop.append([{ type: "scheduled", tags: ["show:folk"], data: { show: "folk", seats: 1, cents: 900 } }]);
+  const price = { cents: 900, currency: "EUR" };
+  assert.deepEqual(await shop.state(seatsOf("folk")), { free: 1, price });
+  assert.deepEqual((await shop.state(programme)).at(-1), { show: "folk", price });
+});
+
+test("the page of an order sees only that order", async () => {
+  const { store, shop, handler } = await openShop(2);
+  const seen: string[] = [];
+  const link = { ...(await linkTo(shop, "o1")), fetch: store.fetch };
+  const page = followOrder(link, (status) => seen.push(status));
+  for (const id of ["o1", "o2"]) await order(shop, { ...TICKET, order: id });
+  await pay(shop, "o1");
+  await store.deliver(handler);
+  await page;
+  assert.deepEqual(seen, ["ordered", "paid", "mailed"]);
+});
