@@ -93,8 +93,9 @@ test("a wrong, old or foreign request is refused with its cause", async (context
   await refuses({ ...call, headers: { ...call.headers, "content-length": "9000000" } }, 413, /8 MiB/);
   await refuses({ ...call, body: new ReadableStream({ pull: (endless) => endless.enqueue(new Uint8Array(1 << 20)) }) }, 413, /8 MiB/);
   const now = Date.now();
+  const clock = context.mock.method(Date, "now");
   for (const offsetMs of [-900_000, 302_000]) {
-    context.mock.method(Date, "now", () => now + offsetMs);
+    clock.mock.mockImplementation(() => now + offsetMs);
     await refuses(call, 401, /300 seconds/);
   }
 });
