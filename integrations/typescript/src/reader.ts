@@ -3,6 +3,7 @@
 import { isAbort } from "./connection.js";
 import type { Connection, Request } from "./connection.js";
 import { LeatError } from "./errors.js";
+import { queryOfLink } from "./links.js";
 import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, ReadOptions, StoredEvent } from "./types.js";
 
 export const START: Cursor = { position: null, history: null };
@@ -43,12 +44,15 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
+  /** Stands for an empty query, because a server without a root token ignores links, and would send all events. */
+  readonly #queryOfLink: Query;
 
   constructor(connection: Connection, options: Options<"deliver">, path: string) {
     this.#connection = connection;
     this.#options = options;
     this.#path = path;
     this.#name = JSON.stringify(options.stream);
+    this.#queryOfLink = queryOfLink(options.link ?? "") ?? [];
   }
 
   /** Returns all matches after a cursor. */
@@ -78,6 +82,13 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const page = await this.#fetchPage(query, cursor, options);
     this.#checkContinues(page, cursor);
     return page;
+  }
+
+  /** Returns the event at a position, also if it is erased or lost. */
+  async at(position: number): Promise<Found<E> | undefined> {
+    const cursor = { position: position > 0 ? position - 1 : null, history: null };
+    const page = await this.page([], cursor, { before: position + 1 });
+    return page.events[0];
   }
 
   /** Returns the newest matches that the user accepts, the newest first. */
@@ -116,12 +127,13 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
-  #request(query: Query, { position, history }: Cursor, { signal, waitSecs, maxAgeMs, state, before, backwards, limit }: PageOptions): Request {
+  #request(given: Query, { position, history }: Cursor, { signal, waitSecs, maxAgeMs, state, before, backwards, limit }: PageOptions): Request {
     const range = { after: position, history, before, backwards: backwards && "true", limit };
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state };
     const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal };
+    const query = given?.length === 0 ? this.#queryOfLink : given;
     const json = JSON.stringify(query);
-    if (encodeURIComponent(json + (state ?? "")).length <= URL_QUERY_BYTES_MAX) {
+    if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
     }
     return { ...request, path: `${this.#path}/events/query`, parameters, body: JSON.stringify({ query }) };
