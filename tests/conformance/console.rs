@@ -53,6 +53,21 @@ fn the_console_searches_and_downloads_records() {
 }
 
 #[test]
+fn the_console_queries_and_appends_events() {
+    let (mut script, _closed) = script("queries.mjs");
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let packages = tools::node_packages("integrations/typescript");
+    let integrations = concat!(env!("CARGO_MANIFEST_DIR"), "/integrations");
+    let python = tools::python_script("s2_sessions");
+    script
+        .env("LEAT_FOLDER", folder.path())
+        .env("LEAT_INTEGRATIONS", integrations)
+        .env("LEAT_TSC", packages.join("node_modules/.bin/tsc"))
+        .env("LEAT_PYTHON", python.get_program());
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 15);
+}
+
+#[test]
 fn the_console_shows_feeds() {
     let (mut script, _closed) = script("feed.mjs");
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -64,7 +79,7 @@ fn the_console_shows_feeds() {
 #[test]
 fn the_console_shows_and_moves_subscriptions() {
     let (script, _closed) = script("subscriptions.mjs");
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 8);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 9);
 }
 
 #[test]

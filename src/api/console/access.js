@@ -3,6 +3,7 @@
 import { base, call, hasToken } from "./api.js"
 import { refused } from "./containers.js"
 import { badge, button, check, confirmName, copy, dialog, empty, field, h, select, since, time, toast, visible } from "./dom.js"
+import { formatQuery, parseQuery, queryInput } from "./query.js"
 
 const DAY_MS = 86_400_000
 const GROUPS = [
@@ -66,7 +67,7 @@ function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }
     {},
     h("td", {}, visible(id)),
     h("td", {}, `${names(scope.basins, "basins")} / ${names(scope.streams, "streams")}`, isPrefixed && badge("own names", "", "The prefix is added to the names of streams and removed in answers.")),
-    h("td", {}, groups, (scope.ops ?? []).map((name) => badge(name)), scope.erase && badge("erase", "accent")),
+    h("td", {}, groups, scope.read_events && h("div", { class: "limit" }, "Read events: ", h("code", {}, formatQuery(scope.read_events))), (scope.ops ?? []).map((name) => badge(name)), scope.erase && badge("erase", "accent")),
     h("td", { class: "soft" }, expires ? since(expires) : "never"),
     h("td", {}, button("Revoke", revoke, "danger quiet", { "aria-label": `Revoke ${id}` })),
   )
@@ -92,11 +93,19 @@ function issue(done) {
   const permissions = GROUPS.map(([group, name, read, write], index) =>
     h("tr", {}, h("th", { scope: "row" }, name), h("td", {}, check(read, { name: `${group}-read`, checked: index === 0 })), h("td", {}, check(write, { name: `${group}-write` }))),
   )
+  const readsAll = permissions[0].querySelector("input")
+  // With the right to read all records, the query would limit nothing.
+  const oninput = () => {
+    readsAll.disabled = query.value.trim() !== ""
+    if (readsAll.disabled) readsAll.checked = false
+  }
+  const query = queryInput({ oninput })
   const content = [
     field("Id", id, "A name for the client, for example “web”"),
     scope("basins", "Basins and buckets", "basins"),
     scope("streams", "Streams", "streams"),
     h("table", { class: "permissions" }, h("caption", {}, "The client may"), h("tbody", {}, permissions)),
+    field("Read only these events", query, "Optional. The client may then read the events of this query, and no other records."),
     check("The client may erase records for good", { name: "erase" }),
     check("Hide the prefix: the client uses names without it", { name: "hide" }),
     field("Expires", expiry),
@@ -116,6 +125,7 @@ function issue(done) {
           // With the right to manage tokens comes that for which tokens.
           access_tokens: data.has("account-read") || data.has("account-write") ? { prefix: "" } : undefined,
           op_groups: Object.fromEntries(groups),
+          read_events: readsAll.disabled ? parseQuery(query.value) : undefined,
           erase: data.has("erase") || undefined,
         },
       }
@@ -146,13 +156,15 @@ function links() {
         const data = new FormData(form)
         const [basin, name] = [data.get("basin"), data.get("name")]
         try {
-          const json = { basin, [data.get("kind")]: name, expires_in: 3_600 * Number(data.get("hours")) }
+          const text = data.get("query").trim()
+          const query = text === "" ? undefined : parseQuery(text)
+          if (query && (data.get("api") !== "s2" || data.get("kind") !== "stream")) throw new Error("A link with a query is for one stream of a basin.")
+          const json = { basin, [data.get("kind")]: name, query, expires_in: 3_600 * Number(data.get("hours")) }
           const { link, expires_at: expires } = await call("POST", "v1/links", { json })
-          const stream = data.get("kind") === "stream" ? name : `${name}…`
-          const url =
-            data.get("api") === "s2"
-              ? `${base.href}v1/streams/${encodeURIComponent(stream)}/records?${new URLSearchParams({ basin, seq_num: 0, link })}`
-              : `${base.href}v1/stream/${basin}/${encodeURIComponent(stream)}?${new URLSearchParams({ offset: -1, live: "sse", link })}`
+          const stream = encodeURIComponent(data.get("kind") === "stream" ? name : `${name}…`)
+          let url = `${base.href}v1/streams/${stream}/records?${new URLSearchParams({ basin, seq_num: 0, link })}`
+          if (query) url = `${base.href}v1/streams/${stream}/events?${new URLSearchParams({ basin, link })}`
+          if (data.get("api") === "durable") url = `${base.href}v1/stream/${basin}/${stream}?${new URLSearchParams({ offset: -1, live: "sse", link })}`
           showSecret("The link", `Use this address with EventSource in a web page. It only permits to read, until ${time(expires)}.`, url)
         } catch (error) {
           problem.textContent = error.message
@@ -164,6 +176,7 @@ function links() {
     field("Name", input("basin", true)),
     field("For", kind),
     field("Stream", input("name", false)),
+    field("Only these events", queryInput({ placeholder: "All, or order:42" })),
     field("Valid for", hours),
     h("button", {}, "Sign a link"),
   )

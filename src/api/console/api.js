@@ -1,5 +1,7 @@
 // Sends requests to the server that this page comes from.
 
+import { fieldsOf, partsOf } from "./json.js"
+
 /** Address of the server. It may lie below a path of a gateway. */
 export const base = new URL(".", location.href.replace(/[?#].*$/, ""))
 
@@ -19,7 +21,9 @@ export function setToken(text) {
 export class Failure extends Error {
   constructor(status, message, body = {}, headers = new Headers()) {
     super(message)
-    Object.assign(this, { status, body, headers })
+    this.status = status
+    this.body = body
+    this.headers = headers
   }
 }
 
@@ -38,7 +42,7 @@ function parse(text) {
 async function send(method, path, { query = {}, headers = {}, json, body, signal } = {}) {
   const url = new URL(path, base)
   for (const [name, value] of Object.entries(query)) {
-    if (value !== undefined && value !== "") url.searchParams.set(name, value)
+    if (value !== undefined && value !== null && value !== "") url.searchParams.set(name, value)
   }
   const all = { ...headers }
   if (token !== null) all.authorization = `Bearer ${token}`
@@ -88,6 +92,9 @@ export async function call(method, path, options) {
 /** Sends a request and yields the text of its answer. */
 export const text = async (path) => (await send("GET", path)).text()
 
+/** A random text, with which a repeated request takes effect only once. */
+export const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("")
+
 /** Sends a request and yields the headers of its answer. */
 export const head = async (method, path, options) => (await send(method, path, options)).headers
 
@@ -130,37 +137,72 @@ export async function read(stream, query, options) {
   }
 }
 
-/** Reads one page of events. Its numbers stay as they were written; `JSON.stringify` gives their text. */
-export async function readEvents(stream, query, { signal, filter }) {
-  const path = `${own(stream)}/events${filter ? `?${new URLSearchParams(filter)}` : ""}`
-  const response = await send("GET", path, { query, signal, headers: inBasin(stream) })
-  return JSON.parse(await response.text(), (_key, value, context) => (typeof value === "number" && context ? JSON.rawJSON(context.source) : value))
+/** Reads one page of events, each as the text of its JSON. The query is in the body, because it may be too long for a URL. */
+export async function readEvents({ stream, signal, filter = undefined }, query, range) {
+  const path = `${own(stream)}/events/query${filter ? `?${new URLSearchParams(filter)}` : ""}`
+  const response = await send("POST", path, { query: range, json: { query }, signal, headers: inBasin(stream) })
+  const page = await response.text()
+  return { ...parse(page), events: partsOf(fieldsOf(page).get("events")) }
 }
+
+/** Sends the text of an append of events. Yields the first position, and whether an earlier request has stored them. */
+export async function appendEvents(stream, body) {
+  const response = await send("POST", `${own(stream)}/events`, { body, headers: { ...inBasin(stream), "content-type": "application/json" } })
+  const { first } = parse(await response.text())
+  return { first, isRepeat: response.headers.get("leat-repeat") === "true" }
+}
+
+/** Time for which a read waits for something new. */
+const WAIT_SECS = 20
+/** Time between two such reads, so that a busy stream does not cause a request for each append. */
+const COLLECT_MS = 200
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 
 /** Whether the same request may succeed later. */
 const isTemporary = ({ status }) => status === undefined || status === 0 || status === 408 || status === 429 || status >= 500
 
-/**
- * Yields the batches of a stream from a sequence number on, for ever. It reconnects when a connection ends; `onstate`
- * hears `live` and `reconnecting`, and why.
- */
-export async function* follow(stream, next, { onstate, ...options }) {
+/** Yields the batches of a stream from a sequence number on, for ever. */
+export function follow(stream, next, { onstate, ...options }) {
+  async function* connect() {
+    for await (const batch of isDurable(stream) ? poll(stream, next, options) : events(stream, next, options)) {
+      if (batch.records?.length) next = Number(batch.records.at(-1).seq_num) + 1
+      yield batch
+    }
+  }
+  return reconnecting(connect, options.signal, onstate)
+}
+
+/** Yields the pages of a query after a position, for ever. */
+export function followEvents(source, query, { after, history }, onstate) {
+  async function* connect() {
+    // The first request does not wait, so that a connection that works again shows at once.
+    for (let wait = 0; !source.signal.aborted; wait = WAIT_SECS) {
+      const page = await readEvents(source, query, { after, history, wait })
+      after = page.next
+      history = page.history
+      yield page
+      if (!page.has_more) await pause(COLLECT_MS)
+    }
+  }
+  return reconnecting(connect, source.signal, onstate)
+}
+
+/** Yields the batches of one connection after another. `onstate` hears `live` and `reconnecting`, and why. */
+async function* reconnecting(connect, signal, onstate) {
   let wait = 250
-  while (!options.signal.aborted) {
+  while (!signal.aborted) {
     let why = ""
     let isEmpty = true
     try {
-      for await (const batch of isDurable(stream) ? poll(stream, next, options) : events(stream, next, options)) {
+      for await (const batch of connect()) {
         onstate("live")
         isEmpty = false
         wait = 250
-        if (batch.records?.length) next = Number(batch.records.at(-1).seq_num) + 1
         yield batch
       }
     } catch (error) {
-      if (options.signal.aborted) return
+      if (signal.aborted) return
       if (!isTemporary(error)) throw error
       why = error.message
     }
@@ -194,11 +236,10 @@ async function* events(stream, next, options) {
 /** Reads again and again; each request waits for records. */
 async function* poll(stream, next, options) {
   while (!options.signal.aborted) {
-    const batch = await call("GET", ...reading(stream, { seq_num: next, clamp: true, wait: 20 }, options))
+    const batch = await call("GET", ...reading(stream, { seq_num: next, clamp: true, wait: WAIT_SECS }, options))
     if (batch.records.length) next = Number(batch.records.at(-1).seq_num) + 1
     yield batch
-    // Collects what arrives meanwhile, so that a busy stream does not cause a request for each message.
-    if (batch.records.length) await pause(200)
+    if (batch.records.length) await pause(COLLECT_MS)
   }
 }
 

@@ -20,10 +20,6 @@ async function route(hash) {
   if (kind === "store") return (await import("./store.js")).store()
   if (kind === "access") return (await import("./access.js")).access()
   if ((kind === "basins" || kind === "buckets") && name) {
-    if (kind === "basins" && query.get("tag") && (view === "feed" || (view === "streams" && of))) {
-      const stream = { kind, container: name, name: view === "feed" ? (query.get("name") ?? "$all") : of }
-      return (await import("./history.js")).historyPage(stream, query, view)
-    }
     if (view === "feed") return (await import("./feed.js")).feedPage(kind, name, query)
     if (view === "subscriptions") return (await import("./subscriptions.js")).subscriptionsPage(kind, name, query)
     if (view !== "streams" || !of) return container(kind, name, query)

@@ -1,25 +1,84 @@
 // Forms that append to a stream, trim it and fence it.
 
-import { Failure, call, head, inBasin, isDurable, own, withKey } from "./api.js"
-import { button, check, count, dialog, field, h } from "./dom.js"
+import { Failure, appendEvents, call, head, inBasin, isDurable, own, randomId, withKey } from "./api.js"
+import { button, check, count, dialog, field, h, select } from "./dom.js"
+import { parseJson, parseNames } from "./query.js"
 import { encode } from "./record.js"
-import { showAppend } from "./snippets.js"
+import { eventsBody, showAppend, showEventAppend } from "./snippets.js"
 
-const plain = { autocomplete: "off", spellcheck: "false" }
+const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" }
 
 /** Range of the new records, for a message. */
 const range = (start, end) => (end - start === 1 ? `record ${start}` : `records ${start} to ${end - 1}`)
 
-/** Opens the form for new records. `done` gets what was appended. */
-export const appendTo = (stream, found, key, done) =>
-  isDurable(stream) ? appendMessages(stream, found, done) : appendRecords(stream, found, key, done)
+/** Whether a failed request may have taken effect. */
+const isIndefinite = ({ status }) => status === 0 || status === 408 || status >= 500
+
+/** Opens the dialog for appends. It begins with the form of the `kind` `event` or `record`. `done` gets a message. */
+export function appendTo(stream, { found, key, kind }, done) {
+  if (isDurable(stream)) return appendMessages(stream, found, done)
+  const forms = { event: eventForm(stream, found), record: recordForm(stream, found, key) }
+  // The server cannot see the types and tags of an encrypted stream, and refuses its events.
+  const isEncrypted = Boolean(key || found?.cipher)
+  const place = h("div", { class: "fields" })
+  const show = () => place.replaceChildren(...forms[choice.value].content.filter(Boolean))
+  const kinds = [["event", "An event with a type and tags"], ["record", "Plain records"]]
+  const choice = select(kinds, { value: isEncrypted ? "record" : kind, "aria-label": "What to append", onchange: show })
+  show()
+  const copyAs = () => {
+    const form = box.querySelector("form")
+    if (!form.reportValidity()) return
+    try {
+      forms[choice.value].copyAs(new FormData(form))
+    } catch {
+      // The same check fails again before anything is sent, and the dialog shows its message.
+      form.requestSubmit()
+    }
+  }
+  async function submit(data) {
+    const { send, repeatAdvice } = forms[choice.value]
+    try {
+      done(await send(data))
+    } catch (error) {
+      if (!isIndefinite(error)) throw error
+      throw new Error(`It is unknown whether this was stored. ${repeatAdvice} The cause: ${error.message}`, { cause: error })
+    }
+  }
+  const box = dialog("Append", [!isEncrypted && choice, place], { label: "Append", extra: button("Copy as…", copyAs), submit })
+  place.querySelector("input, textarea").focus()
+}
+
+function eventForm(stream, found) {
+  // The data stays a text, so that no number is rounded.
+  const input = (form) => {
+    const data = form.get("data").trim()
+    if (data !== "") parseJson(data, "The data")
+    return { type: form.get("type").trim(), tags: parseNames(form.get("tags")), id: form.get("id"), data }
+  }
+  const expires = found?.config.retention_policy.age !== undefined
+  return {
+    content: [
+      field("Type", h("input", { name: "type", required: true, placeholder: "paid", ...plain })),
+      field("Tags", h("input", { name: "tags", placeholder: "order:42 customer:7", ...plain }), "A tag with spaces or commas needs double quotes."),
+      field("Data as JSON", h("textarea", { name: "data", rows: 5, placeholder: '{"cents": 900}', class: "code", ...plain })),
+      field("Id", h("input", { name: "id", required: true, value: randomId(), ...plain }), "An event with this id is stored only once, however often you send it."),
+      expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen its retention."),
+    ],
+    repeatAdvice: "Press “Append” again: with the same id, the event is stored only once.",
+    copyAs: (form) => showEventAppend(stream, input(form)),
+    async send(form) {
+      const { first, isRepeat } = await appendEvents(stream, eventsBody(input(form)))
+      return isRepeat ? `This was already stored as event ${first}` : `Appended event ${first}`
+    },
+  }
+}
 
 const bodies = (data) => (data.has("lines") ? data.get("body").split("\n").filter((line) => line !== "") : [data.get("body")])
 
 const body = () => h("textarea", { name: "body", rows: 6, spellcheck: "false", class: "code" })
 const lines = () => check("Each line is a record of its own", { name: "lines" })
 
-function appendRecords(stream, found, key, done) {
+function recordForm(stream, found, key) {
   const input = (data) => {
     const headers = data.get("headers").split("\n").filter((line) => line.trim() !== "").map((line) => {
       const at = line.indexOf(":")
@@ -47,22 +106,16 @@ function appendRecords(stream, found, key, done) {
       field("Only if the fencing token is", h("input", { name: "fence", maxlength: 36, value: found?.fencing_token ?? "", ...plain })),
     ),
   ]
-  const copyAs = () => {
-    try {
-      showAppend(stream, input(new FormData(box.querySelector("form"))), Boolean(found?.cipher))
-    } catch {
-      box.querySelector("form").requestSubmit()
-    }
-  }
-  const box = dialog("Append", content, {
-    label: "Append",
-    extra: button("Copy as…", copyAs),
-    async submit(data) {
+  return {
+    content,
+    repeatAdvice: "Look at the stream before you send it again.",
+    copyAs: (data) => showAppend(stream, input(data), Boolean(found?.cipher)),
+    async send(data) {
       const headers = { ...inBasin(stream), ...withKey(key) }
       const { start, end } = await call("POST", `${own(stream)}/records`, { json: input(data), headers })
-      done(range(start.seq_num, end.seq_num))
+      return `Appended ${range(start.seq_num, end.seq_num)}`
     },
-  })
+  }
 }
 
 /** The messages of one request are stored together. Only JSON streams can take several at once. */
@@ -87,7 +140,7 @@ function appendMessages(stream, found, done) {
         headers["if-match"] = state.get("etag")
       }
       const answer = await head("POST", own(stream), { headers, body: data.has("lines") ? `[${texts.join(",")}]` : texts[0] })
-      done(`up to message ${parseInt(answer.get("stream-next-offset"), 16) - 1}`)
+      done(`Appended up to message ${parseInt(answer.get("stream-next-offset"), 16) - 1}`)
     },
   })
 }

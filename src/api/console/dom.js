@@ -129,7 +129,7 @@ export function confirmName(title, warning, name, submit, label = "Delete") {
 
 /** A box for what cannot be shown, or is not there yet. */
 export const empty = (title, text, ...actions) =>
-  h("div", { class: "empty" }, h("h3", {}, title), text && h("p", {}, text), h("div", { class: "actions" }, actions))
+  h("div", { class: "empty" }, h("h2", {}, title), text && h("p", {}, text), h("div", { class: "actions" }, actions))
 
 /** A label for a state. */
 export const badge = (text, kind = "", title) => h("span", { class: `badge ${kind}`, title }, text)

@@ -1,11 +1,17 @@
-// Saves records as JSON Lines, in the format of `leat export`.
+// Saves JSON Lines: records in the format of `leat export`, or the events of a query.
 
-import { call, details, isDurable } from "./api.js"
+import { call, details, isDurable, readEvents } from "./api.js"
 import { bytes, check, dialog, field, h, plural, toast } from "./dom.js"
+import { fieldsOf } from "./json.js"
+import { parseQuery } from "./query.js"
 import { endOf, scan } from "./scan.js"
 import { containing } from "./search.js"
 
-/** @import { Decoded, Source, Stream } from "./scan.js" */
+/**
+ * @import { Decoded, Source, Stream } from "./scan.js"
+ * @typedef {{ from: number, last: number }} Range
+ * @typedef {AsyncGenerator<{ position: number, text: string }>} Lines
+ */
 
 /** The browser holds the file in memory. */
 const FILE_BYTES_MAX = 256 * 2 ** 20
@@ -40,55 +46,103 @@ function line({ seqNum, timestamp, headers, data }, stream, content_type) {
 }
 
 /**
- * Yields the lines of a range, or fails if they are incomplete or too many.
+ * Yields the records of a range that contain a text, or fails if they are incomplete.
  * @param {Source} source
- * @param {{ from: number, last: number, text: string }} choice
+ * @param {Range} range
+ * @param {string} text
+ * @returns {Lines}
  */
-async function* lines(source, { from, last, text }) {
+async function* recordLines(source, { from, last }, text) {
   const { stream, signal } = source
   const end = Math.min(last + 1, await endOf(source))
   const contentType = isDurable(stream) ? (await call("GET", details(stream), { signal })).durable.content_type : undefined
   const matches = containing(text)
   let next
-  let size = 0
   for await (const record of scan(source, from, end)) {
     if (next !== undefined && record.seqNum !== next) break
     next = record.seqNum + 1
     if (text !== "" && !matches(record)) continue
-    const written = line(record, stream.name, contentType)
-    size += written.length
-    if (size > FILE_BYTES_MAX) throw new Error(`This is more than ${bytes(FILE_BYTES_MAX)}. End before number ${record.seqNum}, or use “leat export”.`)
-    yield written
+    yield { position: record.seqNum, text: line(record, stream.name, contentType) }
   }
   if (next !== undefined && next < end) throw new Error(`Record ${next} was removed during the download. Nothing was saved.`)
 }
 
 /**
- * Asks for a range and saves it. `text` is that of the search on screen, or empty.
- * @param {Stream} stream
- * @param {{ key?: string, text: string }} shown
+ * Yields the events of a range that match a query, the oldest first, or fails if they are incomplete.
+ * @param {Source} source
+ * @param {Range} range
+ * @param {import("./query.js").Item[]} query
+ * @returns {Lines}
  */
-export function download(stream, { key, text }) {
+async function* eventLines(source, { from, last }, query) {
+  // The download ends where the stream ends now, however fast it grows.
+  const { head, oldest, history } = await readEvents(source, query, { backwards: true, limit: 1 })
+  if (head === null || from > head) return
+  const before = Math.min(last, head) + 1
+  let after = from > oldest ? from - 1 : undefined
+  for (let hasMore = from < before; hasMore; ) {
+    const page = await readEvents(source, query, { after, before, history })
+    for (const event of page.events) {
+      // Data can have line breaks between its values.
+      yield { position: Number(fieldsOf(event).get("position")), text: `${event.replace(/[\r\n]/g, " ")}\n` }
+    }
+    after = page.next
+    hasMore = page.has_more
+  }
+}
+
+/**
+ * Asks for a range and saves its lines.
+ * @param {Stream} stream
+ * @param {{ noun: string, about: string, extra?: HTMLElement }} texts
+ * @param {(range: Range, signal: AbortSignal, data: FormData) => Lines} lines
+ */
+function save(stream, { noun, about, extra }, lines) {
   const running = new AbortController()
-  const progress = h("p", { class: "soft" }, `The file has the format of “leat export”.${key ? " It is not encrypted." : ""}`)
+  const progress = h("p", { class: "soft" }, about)
   const content = [
     field("From sequence number", h("input", { type: "number", min: 0, name: "from", placeholder: "first" })),
     field("Up to and including", h("input", { type: "number", min: 0, name: "last", placeholder: "last" })),
-    text !== "" && check(`Only records that contain “${text}”`, { name: "matching", checked: true }),
+    extra,
     progress,
   ]
   /** @param {FormData} data */
   const submit = async (data) => {
-    const choice = { from: Number(data.get("from")), last: Number(data.get("last") || Infinity), text: data.has("matching") ? text : "" }
+    const range = { from: Number(data.get("from")), last: Number(data.get("last") || Infinity) }
     const all = []
-    for await (const written of lines({ stream, key, signal: running.signal }, choice)) {
-      if (all.push(written) % 100 === 0) progress.textContent = `${plural(all.length, "record")} read`
+    let size = 0
+    for await (const { position, text } of lines(range, running.signal, data)) {
+      size += text.length
+      if (size > FILE_BYTES_MAX) throw new Error(`This is more than ${bytes(FILE_BYTES_MAX)}. End before number ${position}, or use “leat export”.`)
+      all.push(text)
+      if (all.length % 100 === 0) progress.textContent = `${plural(all.length, noun)} read`
     }
-    if (all.length === 0) throw new Error("There are no such records.")
+    if (all.length === 0) throw new Error(`There are no such ${noun}s.`)
     const href = URL.createObjectURL(new Blob(all, { type: "application/jsonl" }))
     h("a", { href, download: `${stream.name}.jsonl` }).click()
     setTimeout(() => URL.revokeObjectURL(href), 60_000)
-    toast(`Downloaded ${plural(all.length, "record")}`)
+    toast(`Downloaded ${plural(all.length, noun)}`)
   }
   dialog("Download as JSON Lines", content, { label: "Download", submit }).addEventListener("close", () => running.abort())
+}
+
+/**
+ * Saves records. `text` is that of the search on screen, or empty.
+ * @param {Stream} stream
+ * @param {{ key?: string, text: string }} shown
+ */
+export function download(stream, { key, text }) {
+  const about = `The file has the format of “leat export”.${key ? " It is not encrypted." : ""}`
+  const extra = text === "" ? undefined : check(`Only records that contain “${text}”`, { name: "matching", checked: true })
+  save(stream, { noun: "record", about, extra }, (range, signal, data) => recordLines({ stream, key, signal }, range, data.has("matching") ? text : ""))
+}
+
+/**
+ * Saves the events that match the text of a query.
+ * @param {Omit<Source, "signal">} source
+ * @param {string} text
+ */
+export function downloadEvents(source, text) {
+  const about = "The file has all events that match the query, the oldest first, as the route “/events” gives them."
+  save(source.stream, { noun: "event", about }, (range, signal) => eventLines({ ...source, signal }, range, parseQuery(text)))
 }

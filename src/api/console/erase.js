@@ -2,6 +2,7 @@
 
 import { call, inBasin, own } from "./api.js"
 import { confirmName, count, dialog, field, h, plural, select, toast, visible } from "./dom.js"
+import { QUERY_HINT, parseQuery, queryInput } from "./query.js"
 
 /** @import { Stream } from "./scan.js" */
 
@@ -12,22 +13,21 @@ const amount = ({ records, copies }) => `${plural(records, "record")} and ${coun
  * Asks which records of a stream are to be erased.
  * @param {Stream} stream
  * @param {() => void} done
- * @param {string} tag The tag that the dialog proposes.
+ * @param {string} query The query that the dialog proposes, or an empty text.
  */
-export function eraseRecords(stream, done, tag = "") {
-  const plain = { autocomplete: "off", spellcheck: "false" }
-  const type = field("Only of the type", h("input", { name: "type", ...plain }), "Leave it empty to erase all types")
-  const onchange = () => (type.hidden = kind.value !== "tag")
-  const kind = select([["tag", "by a tag"], ["positions", "by sequence numbers"]], { name: "kind", onchange })
-  const text = h("input", { name: "text", value: tag, required: true, ...plain })
-  // An input drops line breaks, and the tag without them would be that of another entity.
-  const proposed = text.value
-  const content = [field("Select records", kind), field("Tag or numbers", text, "For example “customer:7”, or “3, 41, 42”"), type]
+export function eraseRecords(stream, done, query) {
+  const fields = {
+    query: field("Query", queryInput({ value: query, required: true, placeholder: "customer:7" }), QUERY_HINT),
+    positions: field("Numbers", h("input", { name: "positions", required: true, autocomplete: "off" }), "For example “3, 41, 42”"),
+  }
+  const place = h("div", {}, fields.query)
+  const onchange = () => place.replaceChildren(fields[kind.value])
+  const kind = select([["query", "by tag and type"], ["positions", "by sequence numbers"]], { onchange })
+  const content = [field("Select records", kind), place]
   /** @param {FormData} data */
   const submit = (data) => {
-    const value = text.value === proposed ? tag : text.value
-    const types = data.get("type") === "" ? [] : [data.get("type")]
-    if (data.get("kind") === "tag") return previewErasure(stream, { query: [{ types, tags: [value] }] }, done)
+    const value = String(data.get(kind.value))
+    if (kind.value === "query") return previewErasure(stream, { query: parseQuery(value) }, done)
     if (!/^[\s,]*\d[\d\s,]*$/.test(value)) throw new Error("Enter whole numbers, with commas or spaces between them.")
     return previewErasure(stream, { positions: value.match(/\d+/g).map(Number) }, done)
   }

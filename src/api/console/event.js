@@ -1,12 +1,13 @@
 // Decodes an event of a feed, and shows it as a row with a link to its stream.
 
-import { link, linkTo } from "./containers.js"
+import { linkTo } from "./containers.js"
 import { h, visible } from "./dom.js"
 import { command, decode, row, textOf } from "./record.js"
 
 /**
  * @import { Decoded, Stream } from "./scan.js"
  * @import { HeaderColumn } from "./column.js"
+ * @typedef {{ column: HeaderColumn, format: string, linkToTerm: (key: string, name: string) => string }} RowOptions
  * @typedef {{ type: string, stream: string, at: number, next: number, timestamp: number | bigint, headers: Decoded["headers"], data: Decoded["data"] }} FeedEvent
  */
 
@@ -64,20 +65,32 @@ function summary({ type, at, next, data }) {
 
 /**
  * @param {Decoded} record
- * @param {{ feed: Stream, prefix?: string, column: HeaderColumn, ontoggle: () => void }} list
+ * @param {Stream} feed
+ * @param {RowOptions} options
  * @returns {HTMLElement}
  */
-export function eventRow(record, { feed, prefix, column, ontoggle }) {
+export function eventRow(record, feed, options) {
   if (isPlaceholder(record)) {
     const lost = { ...record, headers: [], command: { name: "lost", text: "This event was damaged, and a repair could not save it" } }
-    return row(lost, { format: "auto", ontoggle, column: column.add(lost) })
+    return row(lost, { format: "auto", column: options.column.add(lost) })
   }
   const event = record.headers.length > 0 ? fromHeaders(record) : fromMessage(record)
+  return changeRow(record, event, feed, options)
+}
+
+/**
+ * The row of a record of a feed, whose content is the decoded `event`.
+ * @param {Decoded} record
+ * @param {FeedEvent} event
+ * @param {Stream} feed
+ * @param {RowOptions} options
+ * @returns {HTMLElement}
+ */
+export function changeRow(record, event, feed, { column, format, linkToTerm }) {
   const { type, stream, at, timestamp, headers, data } = event
   // The timestamp of the record only says when the event was collected.
-  const content = { ...record, timestamp, headers, data, text: textOf(data), command: summary(event) }
-  const linkToTag = (tag) => `${link(feed.kind, feed.container, "feed")}?${new URLSearchParams({ name: feed.name, ...(prefix ? { prefix } : {}), tag })}`
-  const item = row(content, { format: "auto", ontoggle, linkToTag, column: column.add(content) })
+  const content = { ...record, timestamp, headers, data, text: textOf(data), command: summary(event) ?? record.command }
+  const item = row(content, { format, linkToTerm, column: column.add(content) })
   const place = ["created", "closed", "deleted"].includes(type) ? "" : `?from=seq&at=${at}`
   item.prepend(h("a", { href: linkTo({ ...feed, name: stream }) + place, title: stream }, visible(stream)))
   return item

@@ -1,15 +1,20 @@
-// The events of a feed that match one filter: the newest first, and new ones as they arrive.
+// A list of events: the newest first, earlier ones on demand, and new ones as they arrive.
 
-import { call, details, follow, read } from "./api.js"
 import { refused } from "./containers.js"
-import { button, count, empty, h } from "./dom.js"
-import { eventRow, isEvent } from "./event.js"
-import { open } from "./record.js"
-import { endOf, findEarlier } from "./scan.js"
+import { button, count, h } from "./dom.js"
 
 /**
- * @import { Decoded, Source } from "./scan.js"
- * @import { HeaderColumn } from "./column.js"
+ * @typedef {(state: "live" | "reconnecting", why?: string) => unknown} OnState
+ *
+ * @typedef {object} Reader Where the events of a list come from.
+ * @property {{ signal: AbortSignal }} source
+ * @property {() => Promise<void>} begin Finds the position that divides the earlier events from the later ones.
+ * @property {() => AsyncGenerator<HTMLElement[]>} earlier Yields the next rows, the newest first, until it reaches a limit.
+ * @property {boolean} hasEarlier
+ * @property {(position: string) => void} continueBefore Hears that the list has dropped the rows before a position.
+ * @property {(onstate: OnState) => AsyncGenerator<unknown[]>} later Yields new events, the oldest first.
+ * @property {(event: any) => HTMLElement} row Shows one of the new events.
+ * @property {() => HTMLElement} nothing Says why the list is empty.
  */
 
 const SHOWN_MAX = 200
@@ -18,86 +23,65 @@ const FLUSH_MS = 200
 
 /** A list that runs until the signal of its source ends it. It never has a gap. */
 export class EventList {
-  /** @type {Parameters<typeof open>[0][]} The newest events that are not shown yet. */
+  /** @type {unknown[]} The newest events that are not shown yet. */
   waiting = []
   /** Number of all events that are not shown yet. */
   arrived = 0
-  /** The positions before the list that may have more events. */
-  earlier = { first: 0, end: 0 }
   /** @type {{ state: "" | "live" | "reconnecting", why?: string }} */
   connection = { state: "" }
   isPaused = false
   isLoading = true
+  hasFailed = false
 
-  /**
-   * @param {Source} source
-   * @param {HeaderColumn} column
-   */
-  constructor(source, column) {
-    this.source = source
-    /** @param {Decoded} record */
-    this.row = (record) => eventRow(record, { feed: source.stream, prefix: source.filter?.prefix, column, ontoggle: () => this.update() })
+  /** @param {Reader} reader */
+  constructor(reader) {
+    this.reader = reader
     this.pause = button("Pause", () => (this.isPaused = !this.isPaused), "", { "data-pause": true, title: "Key: p" })
     this.status = h("span", { class: "live", role: "status" })
     this.problem = h("div")
-    this.none = empty("No recent events", "New ones that match the filter appear here as they happen.")
-    this.list = h("ol", { class: "records events", "aria-label": "Events" })
+    // It stands beside the button that has caused it, which may be far below the top of the list.
+    this.loadProblem = h("div")
+    this.none = h("div")
+    this.list = h("ol", { class: "records", "aria-label": "Events", onclick: () => this.update() })
     const more = () => {
       // New events would push out the old ones.
       this.isPaused = true
       this.loadEarlier()
     }
     this.more = button("Load earlier events", more, "wide")
-    this.element = h("div", {}, this.problem, this.none, this.list, this.more)
+    this.element = h("div", {}, this.problem, this.none, this.list, this.loadProblem, this.more)
     this.update()
     const timer = setInterval(() => this.flush(), FLUSH_MS)
-    source.signal.addEventListener("abort", () => clearInterval(timer))
+    reader.source.signal.addEventListener("abort", () => clearInterval(timer))
     this.run().catch((error) => {
       this.connection = { state: "" }
       this.isLoading = false
+      this.hasFailed = true
       this.problem.replaceChildren(refused(error))
     })
   }
 
   async run() {
-    const { stream, filter, signal } = this.source
-    const end = await this.end()
-    // Nothing before the first record of a read matches, whether that is an event or only tells a position.
-    const { records } = await read(stream, { seq_num: 0, count: 1 }, { filter, signal })
-    const first = Number(records[0]?.seq_num ?? end)
-    this.earlier = { first, end: first < end ? end : 0 }
+    await this.reader.begin()
     await this.loadEarlier()
-    /** @type {(state: "live" | "reconnecting", why?: string) => unknown} */
+    /** @type {OnState} */
     const onstate = (state, why) => (this.connection = { state, why })
     onstate("live")
-    for await (const { records = [] } of follow(stream, end, { filter, signal, onstate })) {
-      // Most events are not decoded until they are shown.
-      const events = records.filter((record) => record.headers?.length !== 1 || isEvent(open(record)))
+    for await (const events of this.reader.later(onstate)) {
       this.arrived += events.length
       this.waiting = [...this.waiting, ...events].slice(-SHOWN_MAX)
     }
   }
 
-  /** The end of the feed or, while it cannot collect, that of its stored events. */
-  end() {
-    const { stream, signal } = this.source
-    return endOf(this.source).catch(async (error) => {
-      const stored = error.status >= 500 && (await call("GET", details(stream), { signal }).catch(() => null))
-      if (!stored) throw error
-      return Number(stored.tail.seq_num)
-    })
-  }
-
   async loadEarlier() {
     this.isLoading = true
+    this.loadProblem.replaceChildren()
     this.update()
     try {
-      for await (const { found, rest } of findEarlier(this.source, this.earlier, isEvent)) {
-        this.list.append(...found.map(this.row))
-        this.earlier.end = rest
-      }
+      for await (const rows of this.reader.earlier()) this.list.append(...rows)
+      this.none.replaceChildren(this.list.hasChildNodes() ? "" : this.reader.nothing())
     } catch (error) {
-      this.problem.replaceChildren(refused(error))
+      this.loadProblem.replaceChildren(refused(error))
     }
     this.isLoading = false
   }
@@ -109,9 +93,9 @@ export class EventList {
   flush() {
     if (this.arrived > 0 && !this.isLoading && !this.isHeld()) {
       const isCut = this.list.childElementCount + this.arrived > SHOWN_MAX
-      this.list.prepend(...this.waiting.map(open).map(this.row).reverse())
+      this.list.prepend(...this.waiting.map((event) => this.reader.row(event)).reverse())
       while (this.list.childElementCount > SHOWN_MAX) this.list.lastChild.remove()
-      if (isCut) this.earlier.end = Number(this.list.lastChild.dataset.seq)
+      if (isCut) this.reader.continueBefore(this.list.lastChild.dataset.seq)
       this.waiting = []
       this.arrived = 0
     }
@@ -126,6 +110,9 @@ export class EventList {
     this.status.dataset.state = this.isHeld() ? "paused" : state
     this.pause.textContent = this.isPaused ? "Resume" : "Pause"
     this.none.hidden = this.isLoading || this.list.hasChildNodes() || this.problem.hasChildNodes()
-    this.more.hidden = this.isLoading || this.earlier.end === 0
+    this.more.hidden = this.isLoading || this.hasFailed || !this.reader.hasEarlier
+    this.pause.hidden = this.hasFailed
+    // The events of a feed have a column for their streams.
+    this.list.classList.toggle("events", this.list.querySelector(":scope > li > a") !== null)
   }
 }

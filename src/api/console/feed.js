@@ -1,12 +1,17 @@
 // Page of the feed of a basin or bucket: its settings, and its events with a filter.
 
 import { call, defaultRetention, details } from "./api.js"
+import { Changes } from "./changes.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, reload, views } from "./containers.js"
 import { button, check, confirmName, dialog, empty, field, h, kept, select, visible } from "./dom.js"
+import { downloadEvents } from "./download.js"
 import { TYPES } from "./event.js"
 import { EventList } from "./events.js"
 import { retentionFields, retentionPolicy } from "./forms.js"
+import { Matches, PAGE_SIZE } from "./matches.js"
+import { queryIn, querySearch } from "./query.js"
+import { showQuery } from "./snippets.js"
 
 /**
  * @import { Stream } from "./scan.js"
@@ -88,16 +93,23 @@ function watch(feed, query) {
   const label = "Prefix of the streams"
   const prefix = h("input", { type: "search", placeholder: label, "aria-label": label, value: query.get("prefix"), "data-search": true, oninput: () => prefix.value || apply() })
   const chosen = query.get("types") ?? ""
-  const choices = [...new Set(["", ...TYPES, chosen])].map((type) => [type, type || "All types"])
-  const types = select(choices, { value: chosen, "aria-label": "Type of the events", onchange: apply })
+  const choices = [...new Set(["", ...TYPES, chosen])].map((type) => [type, type || "All changes"])
+  const types = select(choices, { value: chosen, "aria-label": "Kind of change", onchange: apply })
+  const wanted = querySearch(feed.kind === "basins" ? queryIn(query) : "", apply)
   const column = new HeaderColumn(feed, apply)
-  const [controls, place] = [h("span", { class: "bar" }), h("div")]
+  const [controls, actions, place] = [h("span", { class: "bar" }), h("span", { class: "bar" }), h("div")]
+
+  /** @param {Record<string, string>} selection */
+  function addressWith(selection) {
+    const all = { name: query.get("name"), prefix: prefix.value, types: types.value, ...selection }
+    const address = new URLSearchParams(Object.entries(all).filter(([, value]) => value))
+    return `${link(feed.kind, feed.container, "feed")}${address.size ? `?${address}` : ""}`
+  }
 
   /** @param {Event} [event] */
   function apply(event) {
     event?.preventDefault()
-    const address = new URLSearchParams([["name", query.get("name")], ["prefix", prefix.value], ["types", types.value]].filter(([, value]) => value))
-    history.replaceState(history.state, "", `${link(feed.kind, feed.container, "feed")}${address.size ? `?${address}` : ""}`)
+    history.replaceState(history.state, "", addressWith({ query: wanted.value.trim() }))
     show()
   }
 
@@ -106,19 +118,28 @@ function watch(feed, query) {
     running = new AbortController()
     // Even an empty prefix is sent: a token that adds its own needs it.
     const filter = { prefix: prefix.value, ...(types.value ? { types: types.value } : {}) }
-    const events = new EventList({ stream: feed, filter, signal: running.signal }, column)
+    const source = { stream: feed, filter, signal: running.signal }
+    /** @type {(key: string, name: string) => string} */
+    const linkToTerm = (key, name) => addressWith({ [key]: name })
+    const view = { column, format: "auto", linkToTerm }
+    const text = wanted.value.trim()
+    const events = new EventList(text ? new Matches(source, text, view) : new Changes(source, view))
     controls.replaceChildren(events.pause, events.status)
+    actions.replaceChildren(button("Download…", () => downloadEvents(source, text)), button("Copy as…", () => showQuery(source, text, PAGE_SIZE)))
+    actions.hidden = text === ""
     place.replaceChildren(events.element)
   }
 
   show()
-  const bar = h("form", { class: "bar tools", onsubmit: apply }, prefix, h("button", {}, "Filter"), types, controls, h("span", { class: "grow" }), column.element)
+  const fields = [feed.kind === "basins" && wanted, prefix, types, h("button", {}, "Filter")]
+  const finder = h("form", { class: "bar finder", role: "search", onsubmit: apply }, fields, h("span", { class: "grow" }), actions)
+  const bar = h("div", { class: "bar tools" }, controls, h("span", { class: "grow" }), column.element)
   const problems = watchProblems(feed)
   const stop = () => {
     running.abort()
     problems.stop()
   }
-  return { element: h("div", {}, problems.element, h("section", { class: "card" }, bar, place)), stop }
+  return { element: h("div", {}, problems.element, finder, h("section", { class: "card" }, bar, place)), stop }
 }
 
 /**
@@ -126,7 +147,7 @@ function watch(feed, query) {
  * @param {Stream} feed
  */
 function watchProblems(feed) {
-  const element = h("div", { role: "alert" })
+  const element = h("div", { class: "notices", role: "alert" })
   const load = async () => {
     // A token for a prefix may not see the details, and the list of events reports all other errors.
     const found = await call("GET", details(feed)).catch(() => null)

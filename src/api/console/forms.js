@@ -1,19 +1,19 @@
 // Forms that create and configure basins, buckets and streams.
 
-import { call, defaultRetention, inBasin, own } from "./api.js"
+import { call, defaultRetention, inBasin, own, randomId } from "./api.js"
 import { check, dialog, field, h, kept, select, toast } from "./dom.js"
 
 const UNITS = [["1", "seconds"], ["60", "minutes"], ["3600", "hours"], ["86400", "days"]]
 
 /** A length of time: a number and its unit. The form data has the seconds under `name`, and nothing if it is empty. */
-function span(name, secs, label, hint) {
-  const unit = UNITS.findLast(([length]) => secs && secs % Number(length) === 0)?.[0] ?? "86400"
+export function span(name, secs, label, hint, usualUnit = "86400") {
+  const unit = UNITS.findLast(([length]) => secs && secs % Number(length) === 0)?.[0] ?? usualUnit
   const number = h("input", { type: "number", min: 0, name, value: secs ? secs / Number(unit) : "", "aria-label": label })
   const units = select(UNITS, { name: `${name}-unit`, value: unit, "aria-label": `Unit of ${label}` })
   return h("div", { class: "field" }, h("span", {}, label), h("div", { class: "pair" }, number, units), hint && h("small", {}, hint))
 }
 
-const seconds = (data, name) =>
+export const seconds = (data, name) =>
   data.get(name) === "" ? undefined : Number(data.get(name)) * Number(data.get(`${name}-unit`))
 
 const CHOICES = {
@@ -84,7 +84,7 @@ function streamConfig(data, use) {
 const NAME = { autocomplete: "off", spellcheck: "false", required: true, name: "name" }
 
 /** A random token, with which a repeated request creates nothing twice. */
-const once = () => ({ "s2-request-token": Array.from(crypto.getRandomValues(new Uint8Array(16)), (b) => b.toString(16).padStart(2, "0")).join("") })
+const once = () => ({ "s2-request-token": randomId() })
 
 export function createBasin(done) {
   const name = h("input", { ...NAME, minlength: 8, maxlength: 48, pattern: "[a-z0-9][a-z0-9\\-]*[a-z0-9]" })

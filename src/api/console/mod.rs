@@ -37,11 +37,12 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 24] = files! {
+static OTHERS: [File; 27] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
     "append.js" "text/javascript; charset=utf-8",
+    "changes.js" "text/javascript; charset=utf-8",
     "column.js" "text/javascript; charset=utf-8",
     "console.css" "text/css; charset=utf-8",
     "containers.js" "text/javascript; charset=utf-8",
@@ -52,9 +53,11 @@ static OTHERS: [File; 24] = files! {
     "events.js" "text/javascript; charset=utf-8",
     "feed.js" "text/javascript; charset=utf-8",
     "forms.js" "text/javascript; charset=utf-8",
-    "history.js" "text/javascript; charset=utf-8",
     "icon.svg" "image/svg+xml",
+    "json.js" "text/javascript; charset=utf-8",
+    "matches.js" "text/javascript; charset=utf-8",
     "plot.js" "text/javascript; charset=utf-8",
+    "query.js" "text/javascript; charset=utf-8",
     "record.js" "text/javascript; charset=utf-8",
     "scan.js" "text/javascript; charset=utf-8",
     "search.js" "text/javascript; charset=utf-8",

@@ -17,7 +17,7 @@ const strict = new TextDecoder("utf-8", { fatal: true })
 const lenient = new TextDecoder()
 
 export const decode = (base64) => Uint8Array.from(atob(base64 ?? ""), (char) => char.charCodeAt(0))
-export const encode = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)))
+export const encode = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""))
 
 /** The text of some bytes, or `null` if they are none. */
 export function textOf(data) {
@@ -97,39 +97,46 @@ const terms = (headers, wanted) =>
     .map(([, value]) => textOf(value))
     .filter(Boolean)
 
-/** The tags of a record. They stand beside its line, because a button cannot contain links. */
-function tagList(headers, linkToTag) {
+/** Whether a record is an event, which has a type. */
+export const hasType = ({ headers }) => terms(headers, "type").length > 0
+
+/** A type or tag, which leads to the events that have it, if the stream has queries. */
+const term = (key, name, linkToTerm) => h(linkToTerm ? "a" : "span", { class: key, href: linkToTerm?.(key, name), title: name }, visible(name))
+
+function tagList(headers, linkToTerm) {
   const tags = [...new Set(terms(headers, "tag"))]
-  const one = (tag) => h(linkToTag ? "a" : "span", { class: "tag", href: linkToTag?.(tag), title: tag }, visible(tag))
+  const one = (tag) => term("tag", tag, linkToTerm)
   return tags.length > 0 && h("div", { class: "tags" }, tags.slice(0, TAGS_MAX).map(one), tags.length > TAGS_MAX && badge(`+${tags.length - TAGS_MAX}`))
 }
 
 /**
- * A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body; `linkToTag` gives the address
- * of the history of a tag.
+ * A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body; `linkToTerm` gives the address
+ * of the events with a `tag` or `type`.
  */
-export function row(record, { format, ontoggle, column = undefined, linkToTag = undefined }) {
+export function row(record, { format, ontoggle = undefined, column = undefined, linkToTerm = undefined }) {
   const { seqNum, timestamp, command, headers, data } = record
   const [type] = column?.dataset?.name === "type" ? [] : terms(headers, "type")
+  // A click anywhere in the line opens the record. Only its start is a button, because a button cannot contain links.
+  const opener = h("button", { type: "button", "aria-expanded": "false" }, h("span", { class: "seq" }, String(seqNum)), h("span", { class: "time" }, timeOf(timestamp)))
   const line = h(
-    "button",
-    { type: "button", class: "line", "aria-expanded": "false" },
-    h("span", { class: "seq" }, String(seqNum)),
-    h("span", { class: "time" }, timeOf(timestamp)),
-    type && h("span", { class: "type", title: type }, visible(type)),
+    "div",
+    { class: "line" },
+    opener,
+    type && term("type", type, linkToTerm),
     column,
     command
       ? h("span", { class: "body" }, badge(command.name, "accent"), command.text)
       : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length > 0 ? preview(record, format) : terms(headers, "leat-erased").includes("true") ? "erased" : "empty"),
     headers.length > 0 && !command && badge(headers.length === 1 ? "1 header" : `${headers.length} headers`),
   )
-  const item = h("li", { "data-seq": seqNum }, line, tagList(headers, linkToTag))
-  line.addEventListener("click", () => {
-    const isOpen = line.getAttribute("aria-expanded") === "true"
-    line.setAttribute("aria-expanded", String(!isOpen))
+  const item = h("li", { "data-seq": seqNum }, line, tagList(headers, linkToTerm))
+  line.addEventListener("click", ({ target }) => {
+    if (target.closest("a")) return
+    const isOpen = opener.getAttribute("aria-expanded") === "true"
+    opener.setAttribute("aria-expanded", String(!isOpen))
     if (isOpen) item.lastChild.remove()
     else item.append(content(record, format))
-    ontoggle(!isOpen)
+    ontoggle?.(!isOpen)
   })
   return item
 }

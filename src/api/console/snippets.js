@@ -1,7 +1,9 @@
 // Programs that do what is on screen: for curl, TypeScript and Python.
 
 import { base, call, hasToken, inBasin, isDurable, own } from "./api.js"
-import { button, copy, dialog, h } from "./dom.js"
+import { button, copy, dialog, h, toast } from "./dom.js"
+import { parseQuery } from "./query.js"
+import { encode } from "./record.js"
 
 const LANGUAGES = [["curl", "curl"], ["typescript", "TypeScript"], ["python", "Python"]]
 
@@ -167,6 +169,89 @@ ${tokenOf.python()}
 with stream(${json(url)}, offset=${json(offset)}, live=False, headers=headers) as read:
     print(read.read_text())
 `,
+  })
+}
+
+/** Programs with the clients for events. In their lines, the client is called `stream`. */
+const withEventClient = {
+  typescript: ({ container, name }, options, lines) => {
+    const token = hasToken() ? ["accessToken: process.env.LEAT_TOKEN"] : []
+    const all = [`url: ${json(address)}`, ...token, `basin: ${json(container)}`, `stream: ${json(name)}`, ...options]
+    return `import { EventStream } from "leat-events";
+
+const stream = new EventStream({
+${all.map((option) => `  ${option},`).join("\n")}
+});
+${lines}
+`
+  },
+  python: ({ container, name }, options, lines) => {
+    const token = hasToken() ? [`token=os.environ["LEAT_TOKEN"]`] : []
+    const modules = [lines.includes("json.loads(") && "import json\n", hasToken() && "import os\n"].filter(Boolean).join("")
+    return `${modules && `${modules}\n`}from leat_events import ${lines.includes("Event(") ? "Event, " : ""}EventStream
+
+stream = EventStream(${[json(address), json(container), json(name), ...token, ...options].join(", ")})
+${lines}
+`
+  },
+}
+
+/** The newest events that match the text of a query. */
+export function showQuery({ stream, filter = {} }, text, limit) {
+  const title = "Read these events"
+  let query
+  try {
+    query = parseQuery(text)
+  } catch (error) {
+    return toast(error.message, "bad")
+  }
+  const range = { ...filter, backwards: true, limit }
+  const headers = { ...inBasin(stream), "content-type": "application/json" }
+  const request = curl(`${own(stream)}/events/query`, { headers, query: range, body: json({ query }) })
+  // The clients cannot select the streams of a feed.
+  if (filter.prefix || filter.types || query.some((item) => item?.stream)) {
+    const plain = fetching(`${own(stream)}/events`, { query: { basin: stream.container, ...range, query: json(query) }, print: "events" })
+    return show(title, { ...plain, curl: request })
+  }
+  return show(title, {
+    curl: request,
+    typescript: withEventClient.typescript(stream, [`erased: "deliver"`], `const query = ${json(query)};
+const { events } = await stream.readBackwards(query, { limit: ${limit} });
+for (const event of events) console.log(JSON.stringify(event));`),
+    python: withEventClient.python(stream, [`erased="deliver"`], `query = ${json(query)}
+for event in stream.read(query, backwards=True, limit=${limit}).events:
+    print(event)`),
+  })
+}
+
+/** The body of a request that appends an event. Its `data` is a text of JSON, or empty. */
+export function eventsBody({ type, tags, id, data }) {
+  return `{"events":[{"type":${json(type)},"tags":${json(tags)},"id":${json(id)}${data && `,"data":${data}`}}]}`
+}
+
+/** JSON that a program could change if it were a value there: it rounds numbers, takes a field for the prototype, or `null` for no data. */
+const FRAGILE = /[\d.]{16}|\d[eE][+-]?\d{3}|__proto__|^null$/
+
+/** An append of an event. */
+export function showEventAppend(stream, event) {
+  const { type, tags, id, data } = event
+  const fields = [`type: ${json(type)}`, `tags: ${json(tags)}`, `id: ${json(id)}`]
+  const given = [json(type), json(tags), `id=${json(id)}`]
+  if (FRAGILE.test(data)) {
+    fields.push(`data_base64: ${json(encode(data))}`)
+    given.push(`data=${json(data)}.encode()`)
+  } else if (data !== "") {
+    fields.push(`data: ${data}`)
+    given.push(`data=json.loads(${json(data)})`)
+  }
+  return show("Append this event", {
+    curl: curl(`${own(stream)}/events`, { headers: { ...inBasin(stream), "content-type": "application/json" }, body: eventsBody(event) }),
+    typescript: withEventClient.typescript(stream, [], `const { first } = await stream.append([{
+${fields.map((field) => `  ${field},`).join("\n")}
+}]);
+console.log(first);`),
+    python: withEventClient.python(stream, [], `event = Event(${given.join(", ")})
+print(stream.append([event]).first)`),
   })
 }
 

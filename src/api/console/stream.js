@@ -1,16 +1,19 @@
-// Page of a stream: its newest records, then new ones as they arrive, or those from a position on.
+// Page of a stream: its newest records, then new ones as they arrive, or those of a position, search or query.
 
-import { Failure, call, details, follow, head, inBasin, isDurable, own, read } from "./api.js"
+import { call, details, follow, head, isDurable, own, read } from "./api.js"
 import { appendTo, fence, trim } from "./append.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, refused, removeStream, states } from "./containers.js"
-import { badge, button, bytes, count, dialog, duration, empty, field, h, select, since, time, toast, usd, visible } from "./dom.js"
-import { download } from "./download.js"
+import { button, bytes, count, dialog, duration, empty, field, h, select, since, toast, usd, visible } from "./dom.js"
+import { download, downloadEvents } from "./download.js"
 import { eraseRecords } from "./erase.js"
+import { EventList } from "./events.js"
 import { configureStream } from "./forms.js"
-import { FORMATS, open, row } from "./record.js"
+import { Matches } from "./matches.js"
+import { queryIn, querySearch } from "./query.js"
+import { FORMATS, hasType, open, row } from "./record.js"
 import { search } from "./search.js"
-import { showRead } from "./snippets.js"
+import { showQuery, showRead } from "./snippets.js"
 
 /** Records that are loaded at once, and the most that are shown while new ones arrive. */
 const PAGE_SIZE = 100
@@ -34,11 +37,18 @@ class StreamPage {
     this.page = new AbortController()
     this.key = undefined
     this.format = sessionStorage.getItem("leat-format") ?? "auto"
-    this.position = position(query)
-    this.wanted = query.get("find") ?? ""
+    this.adopt(query)
+    this.hasEvents = false
     this.column = new HeaderColumn(target, () => this.show())
     this.samples = []
     this.build()
+  }
+
+  /** Takes from an address what the page shows: the events of a query, the records with a text, or those at a position. */
+  adopt(address) {
+    this.query = isDurable(this.target) ? "" : queryIn(address)
+    this.wanted = this.query ? "" : (address.get("find") ?? "")
+    this.position = position(this.query ? new URLSearchParams() : address)
   }
 
   build() {
@@ -48,6 +58,7 @@ class StreamPage {
     this.facts = h("dl", { class: "facts" })
     this.list = h("ol", { class: "records", "aria-label": "Records" })
     this.status = h("span", { class: "live", role: "status" })
+    this.controls = h("span", { class: "bar" })
     this.note = h("div")
     this.pause = button("Pause", () => this.togglePause(), "", { "data-pause": true, title: "Key: p" })
     this.earlier = button("Load earlier records", () => this.loadEarlier(), "wide")
@@ -64,33 +75,41 @@ class StreamPage {
       "form",
       { class: "bar tools", onsubmit: (event) => (event.preventDefault(), this.jump()) },
       h("span", { class: "pair" }, from, this.at),
-      this.pause,
-      this.status,
+      this.controls,
       h("span", { class: "grow" }),
       this.column.element,
       format,
       button("Key…", () => this.askKey(), "", { "data-key": true, hidden: true }),
     )
     const label = "Search bodies and headers"
-    this.text = h("input", { type: "search", placeholder: label, "aria-label": label, value: this.wanted, "data-search": true, oninput: () => this.text.value || this.find() })
+    this.text = h("input", { type: "search", placeholder: label, "aria-label": label, value: this.wanted, "data-search": true, oninput: () => this.wanted && !this.text.value && this.find("find", "") })
+    this.queryText = querySearch(this.query, () => this.query && this.find("query", ""))
+    const searchForm = (name, input, action) => {
+      const onsubmit = (event) => {
+        event.preventDefault()
+        this.find(name, name === "query" ? input.value.trim() : input.value)
+      }
+      return h("form", { class: "pair", role: "search", "aria-label": action, onsubmit }, input, h("button", {}, action))
+    }
+    this.queryForm = searchForm("query", this.queryText, "Query")
     const finder = h(
-      "form",
-      { class: "bar", role: "search", onsubmit: (event) => (event.preventDefault(), this.find()) },
-      this.text,
-      h("button", {}, "Search"),
+      "div",
+      { class: "bar finder" },
+      !durable && this.queryForm,
+      searchForm("find", this.text, "Search"),
       h("span", { class: "grow" }),
-      button("Download…", () => download(target, { key: this.key, text: this.wanted })),
+      button("Download…", () => this.download()),
       button("Copy as…", () => this.copyAs()),
     )
     this.results = h("div")
     this.related = h("div", { class: "related" })
     const actions = [
-      button("Append", () => appendTo(target, this.found, this.key, (seqNum) => this.appended(seqNum)), "main"),
+      button("Append", () => this.append(), "main"),
       !durable && button("Trim", () => trim(target, this.found, this.key, () => this.refresh())),
       !durable && button("Fence", () => fence(target, this.found, this.key, () => this.refresh())),
       !durable && button("Configure", () => this.found && configureStream(target, this.found.config, () => this.refresh())),
       durable && button("Close", () => this.close(), "", { "data-close": true }),
-      !durable && button("Erase…", () => eraseRecords(target, () => this.jump()), "danger quiet"),
+      !durable && button("Erase…", () => eraseRecords(target, () => this.show(), this.query), "danger quiet"),
       button("Delete", () => removeStream(target), "danger quiet"),
     ]
     this.element = h(
@@ -151,6 +170,8 @@ class StreamPage {
     this.states.replaceChildren(...states(found))
     if (durable) this.relate(durable)
     this.element.querySelector("[data-key]").hidden = !found.cipher
+    // An encrypted stream hides its types and tags from the server.
+    this.queryForm.hidden = Boolean(found.cipher) && !this.query
     const close = this.element.querySelector("[data-close]")
     if (close) close.disabled = durable.closed
   }
@@ -232,17 +253,19 @@ class StreamPage {
     this.go(address)
   }
 
-  /** Shows the records that contain the text in the search field, or the newest ones if it is empty. */
-  find() {
-    if (!this.text.value && !this.wanted) return
+  /** Shows the result of a `query` or of a text to `find`, or the newest records if the field is empty. */
+  find(name, text) {
+    if (!text && !this.wanted && !this.query) return
     this.from.value = "newest"
     this.at.replaceChildren()
-    this.go(new URLSearchParams(this.text.value ? { find: this.text.value } : {}))
+    this.go(new URLSearchParams(text ? { [name]: text } : {}))
   }
 
   go(address) {
-    this.position = position(address)
-    this.wanted = this.text.value = address.get("find") ?? ""
+    this.adopt(address)
+    this.text.value = this.wanted
+    this.queryText.value = this.query
+    this.describe()
     history.replaceState(history.state, "", `${linkTo(this.target)}${address.size ? `?${address}` : ""}`)
     this.show()
   }
@@ -259,19 +282,21 @@ class StreamPage {
     this.reading?.abort()
     this.reading = new AbortController()
     const { signal } = this.reading
-    this.isLive = this.position.from === "newest" && !this.wanted
+    this.isLive = this.position.from === "newest" && !this.wanted && !this.query
     this.isPaused = false
     this.opened = 0
     this.waiting = []
     this.pause.hidden = !this.isLive
     this.state("")
     this.list.classList.toggle("reversed", this.isLive)
-    this.note.hidden = Boolean(this.wanted)
+    const isSearch = Boolean(this.wanted || this.query)
+    this.note.hidden = isSearch
+    this.controls.replaceChildren(this.pause, this.status)
     this.results.replaceChildren()
-    if (this.wanted) {
+    if (isSearch) {
       this.list.replaceChildren()
       this.earlier.hidden = this.more.hidden = true
-      return this.results.append(search({ stream: this.target, key: this.key, signal }, this.wanted, (record) => this.row(record)))
+      return this.query ? this.showMatches(signal) : this.showFound(signal)
     }
     try {
       const batch = await read(this.target, { ...this.startQuery(), count: PAGE_SIZE, clamp: true }, { key: this.key, signal })
@@ -285,6 +310,21 @@ class StreamPage {
     } catch (error) {
       if (!signal.aborted) this.fail(error)
     }
+  }
+
+  showFound(signal) {
+    this.results.append(search({ stream: this.target, key: this.key, signal }, this.wanted, (record) => this.row(record)))
+  }
+
+  showMatches(signal) {
+    const view = { column: this.column, format: this.format, linkToTerm: (key, name) => this.linkToTerm(key, name) }
+    const events = new EventList(new Matches({ stream: this.target, signal }, this.query, view))
+    this.controls.replaceChildren(events.pause, events.status)
+    this.results.append(events.element)
+  }
+
+  linkToTerm(key, name) {
+    return `${linkTo(this.target)}?${new URLSearchParams({ [key]: name })}`
   }
 
   fail(error) {
@@ -308,8 +348,9 @@ class StreamPage {
       this.update()
     }
     // An encrypted stream has no queries.
-    const linkToTag = this.key ? undefined : (tag) => `${linkTo(this.target)}?${new URLSearchParams({ tag })}`
-    return row(record, { format: this.format, ontoggle, linkToTag, column: !isDurable(this.target) && this.column.add(record) })
+    const linkToTerm = this.key ? undefined : (key, name) => this.linkToTerm(key, name)
+    this.hasEvents ||= hasType(record)
+    return row(record, { format: this.format, ontoggle, linkToTerm, column: !isDurable(this.target) && this.column.add(record) })
   }
 
   /** First and last record on screen. */
@@ -463,13 +504,24 @@ class StreamPage {
     key.focus()
   }
 
+  download() {
+    if (this.query) downloadEvents({ stream: this.target }, this.query)
+    else download(this.target, { key: this.key, text: this.wanted })
+  }
+
   copyAs() {
+    if (this.query) return showQuery({ stream: this.target }, this.query, PAGE_SIZE)
     const from = this.position.from === "newest" ? { tail_offset: PAGE_SIZE } : this.startQuery()
     showRead(this.target, from, PAGE_SIZE, Boolean(this.found?.cipher))
   }
 
-  appended(seqNum) {
-    toast(`Appended ${seqNum}`)
+  append() {
+    const kind = this.hasEvents || this.query ? "event" : "record"
+    appendTo(this.target, { found: this.found, key: this.key, kind }, (message) => this.appended(message))
+  }
+
+  appended(message) {
+    toast(message)
     this.refresh()
     if (!this.isLive) this.update()
   }

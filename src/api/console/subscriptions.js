@@ -3,6 +3,7 @@
 import { call } from "./api.js"
 import { KINDS, crumbs, link, refused, reload, views } from "./containers.js"
 import { badge, button, check, confirmName, count, dialog, duration, empty, field, h, plural, select, since, time, toast } from "./dom.js"
+import { seconds, span } from "./forms.js"
 
 /**
  * @typedef {object} Subscription
@@ -13,6 +14,8 @@ import { badge, button, check, confirmName, count, dialog, duration, empty, fiel
  * @property {string} [queue]
  * @property {string} [stream]
  * @property {object[]} [query]
+ * @property {"records" | "events"} [format]
+ * @property {number | null} [delay_ms]
  * @property {number} [parked_events]
  * @property {number | null} [failing_position]
  * @property {{ first: number, last: number, events: number, answer: string } | null} [failed_batch]
@@ -97,18 +100,23 @@ function create(path) {
     field("Receiver", input("receiver", { required: true }), "The URL, or the name of a queue that the operator has allowed."),
     field("Stream", input("stream", { placeholder: "All streams, through the feed" })),
     field("Types of events", input("types", { placeholder: "All, or a list such as paid, shipped" })),
+    field("Format", select([["", "Records, with headers and a body"], ["events", "Events, with a type, tags and data"]], { name: "format" }), "It cannot be changed later."),
+    span("delay", undefined, "Delay", "Optional, and only for one stream. Each event is sent this long after its arrival.", "60"),
     field("Authorization header", input("authorization", { type: "password", autocomplete: "new-password" }), "Optional. It is never shown again."),
     field("Park an event after", input("park_after", { type: "number", min: 1 }), "Failed attempts. Without it, a bad event blocks the later ones."),
     check("Begin with the oldest event", { name: "oldest" }),
   ]
   /** @param {FormData} data */
   async function submit(data) {
-    const { name, kind, receiver, stream, types, authorization, park_after, oldest } = Object.fromEntries([...data].map(([key, value]) => [key, String(value)]))
+    const { name, kind, receiver, stream, types, format, authorization, park_after, oldest } = Object.fromEntries([...data].map(([key, value]) => [key, String(value)]))
     const wanted = types.split(",").map((type) => type.trim()).filter(Boolean)
+    const delay = seconds(data, "delay")
     const json = {
       [kind]: receiver.trim(),
       stream: stream || undefined,
       query: wanted.length > 0 ? [{ types: wanted }] : undefined,
+      format: format || undefined,
+      delay_ms: delay ? delay * 1_000 : undefined,
       headers: authorization ? { authorization } : undefined,
       park_after: park_after ? Number(park_after) : undefined,
       position: oldest ? 0 : undefined,
@@ -119,9 +127,20 @@ function create(path) {
   dialog("New subscription", fields, { label: "Create", submit })
 }
 
-/** @param {{ headers?: string[][], body?: string }} record */
-function content({ headers = [], body = "" }) {
-  const parts = [headers.map((pair) => pair.join(": ")).join("\n"), body.length > BODY_MAX ? `${body.slice(0, BODY_MAX)}…` : body]
+/** @param {string} text */
+const shortened = (text) => (text.length > BODY_MAX ? `${text.slice(0, BODY_MAX)}…` : text)
+
+/** @type {(name: string, value: unknown) => unknown} Large numbers are BigInts, which `JSON.stringify` refuses. */
+const withLargeNumbers = (_name, value) => (typeof value === "bigint" ? JSON["rawJSON"](String(value)) : value)
+
+/**
+ * Shows an event in either format.
+ * @param {{ headers?: string[][], body?: string, tags?: string[] }} event
+ */
+function content(event) {
+  if (event.tags) return h("pre", { tabindex: 0 }, shortened(JSON.stringify(event, withLargeNumbers, 2)))
+  const { headers = [], body = "" } = event
+  const parts = [headers.map((pair) => pair.join(": ")).join("\n"), shortened(body)]
   return h("pre", { tabindex: 0 }, parts.filter(Boolean).join("\n\n") || "No content")
 }
 
@@ -175,6 +194,8 @@ class Card {
       ["Position", count(shown.position)],
       [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
+      shown.delay_ms > 0 && ["Delay", shown.delay_ms % 1_000 === 0 ? duration(shown.delay_ms / 1_000) : `${count(shown.delay_ms)} ms`],
+      shown.format && ["Format", shown.format],
       failing !== null && ["Failing event", count(failing)],
       batch && failing === null && ["Failed batch", batch.events === 1 ? count(batch.first) : `${count(batch.first)} to ${count(batch.last)}`],
       shown.parked_events > 0 && ["Parked", count(shown.parked_events)],
@@ -214,12 +235,13 @@ class Card {
 
   /** @param {number} [after] */
   async showParked(after) {
-    /** @type {{ parked: { event: { position: number, type: string, stream?: string, body?: string }, parked_at: string, reason: string | null }[], has_more: boolean }} */
+    /** @type {{ parked: { event: { position: number, type: string | null, stream?: string, body?: string }, parked_at: string, reason: string | null }[], has_more: boolean }} */
     const { parked, has_more } = await call("GET", `${this.path}/parked`, { query: { start_after: after, limit: PAGE_SIZE } })
     /** @param {object} json */
     const change = (json) => this.change(json).then(() => box.close())
     const items = parked.flatMap(({ event, parked_at, reason }) => {
-      const { position, type, stream } = event
+      const { position, stream } = event
+      const type = event.type ?? "No type"
       const discard = () => dialog(`Discard event ${position}`, h("p", {}, "The receiver will not get this event."), { label: "Discard", kind: "danger", submit: () => change({ discard: [position] }) })
       const actions = [button("Resend", () => change({ resend: [position] }).catch(report)), button("Discard…", discard, "danger quiet")]
       const about = h("p", { class: "soft" }, stream ? `${type} of ${stream}` : type, ", ", since(parked_at), reason && `: ${reason}`)

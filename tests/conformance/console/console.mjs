@@ -5,17 +5,15 @@
 // "replace the server", the test does so and then writes a line to stdin.
 
 import assert from "node:assert/strict"
-import { execFile } from "node:child_process"
 import { createRequire } from "node:module"
-import { copyFile, readdir, writeFile } from "node:fs/promises"
+import { copyFile, readdir } from "node:fs/promises"
 import http from "node:http"
 import { createInterface } from "node:readline"
-import { promisify } from "node:util"
+import { runPrograms } from "./programs.mjs"
 import { client, launch, load, many } from "./shared.mjs"
 import { finish, step, until, watchdog } from "./steps.mjs"
 
 const { LEAT_URL: url, LEAT_CLOSED_URL: closed, LEAT_CLOSED_TOKEN: root } = process.env
-const run = promisify(execFile)
 const axe = createRequire(import.meta.url).resolve("axe-core/axe.min.js")
 const STREAMS = Number(process.env.N ?? 10_000)
 const WAIT_MS = 20_000
@@ -53,23 +51,6 @@ const shows = (what, isSo) => until(what, isSo, WAIT_MS)
 const closeDialog = () => page.keyboard.press("Escape")
 
 const { LEAT_PYTHON: python, LEAT_PYTHON_DS: pythonDs } = process.env
-
-/** Runs the programs in the topmost dialog and closes it. Yields what they print. */
-async function runPrograms(python) {
-  const shown = dialog.last()
-  const texts = {}
-  for (const language of ["curl", "TypeScript", "Python"]) {
-    await shown.getByRole("tab", { name: language }).click()
-    texts[language] = await shown.locator("pre").textContent()
-  }
-  // Node 20 does not remove types; the programs have none.
-  await writeFile("program.mjs", texts.TypeScript)
-  const calls = [["bash", "-c", texts.curl], ["node", "program.mjs"], [python, "-c", texts.Python]]
-  const printed = []
-  for (const [program, ...given] of calls) printed.push((await run(program, given)).stdout)
-  await closeDialog()
-  return printed
-}
 
 /** The page has no known obstacle for people who use assistive technology. */
 async function isAccessible(name) {
@@ -260,10 +241,10 @@ await step("a stream can be configured, fenced and trimmed", async () => {
 await step("the programs for curl, TypeScript and Python work", async () => {
   await go("#/basins/shop-orders/streams/long?from=seq&at=590")
   await press("Copy as…")
-  for (const text of await runPrograms(python)) assert.match(text, /r590[\s\S]*r599/)
+  for (const text of await runPrograms(page, python)) assert.match(text, /r590[\s\S]*r599/)
   await go("#/basins/shop-orders")
   await press("Copy as…")
-  for (const text of await runPrograms(python)) assert.match(text, /order-42/)
+  for (const text of await runPrograms(page, python)) assert.match(text, /order-42/)
   await ask("POST", "/v1/streams", { stream: "it's" }, basin)
   await go("#/basins/shop-orders/streams/it's")
   await press("Append")
@@ -271,14 +252,14 @@ await step("the programs for curl, TypeScript and Python work", async () => {
   await dialog.getByText("Headers").click()
   await fill("One per line", "by: hand")
   await press("Copy as…", dialog)
-  await runPrograms(python)
+  await runPrograms(page, python)
   const { records } = await ask("GET", "/v1/streams/it's/records?seq_num=0", undefined, basin)
   assert.deepEqual(records.map(({ body, headers }) => [body, headers]), Array(3).fill([`it's "quoted" \\ größer`, [["by", "hand"]]]))
   await ask("PUT", "/v1/stream/documents/notes")
   await ask("POST", "/v1/stream/documents/notes", [{ note: 1 }])
   await go("#/buckets/documents/streams/notes")
   await press("Copy as…")
-  for (const text of await runPrograms(pythonDs)) assert.match(text, /"note":\s*1/)
+  for (const text of await runPrograms(page, pythonDs)) assert.match(text, /"note":\s*1/)
 })
 
 await step("an encrypted stream is written and read with its key", async () => {
@@ -302,7 +283,7 @@ await step("an encrypted stream is written and read with its key", async () => {
   await press("Copy as…")
   assert.ok(!(await dialog.locator("pre").textContent()).includes(key), "programs do not contain the key")
   process.env.LEAT_KEY = key
-  for (const text of await runPrograms(python)) assert.match(text, /a secret/)
+  for (const text of await runPrograms(page, python)) assert.match(text, /a secret/)
   await page.reload()
   await seen("This stream is encrypted")
 })

@@ -15,7 +15,7 @@ const ODD = "order <b>?&/2"
 const append = (stream, records, send = ask) => send("POST", `/v1/streams/${encodeURIComponent(stream)}/records`, { records }, IN_BASIN)
 
 async function filter(prefix) {
-  await page.getByRole("searchbox").fill(prefix)
+  await page.getByLabel("Prefix of the streams").fill(prefix)
   await press("Filter")
 }
 
@@ -44,7 +44,7 @@ await step("events arrive live, whatever the headers of a record say", async () 
 
 await step("a filter applies to old and new events, and has an address", async () => {
   await filter("order <")
-  await page.getByLabel("Type of the events").selectOption("record")
+  await page.getByLabel("Kind of change").selectOption("record")
   await page.reload()
   await shows(".body", ["paid", "placed"])
   await append("user-2", [{ body: "joined" }])

@@ -42,9 +42,11 @@ await step("the first page shows basins and buckets", async () => {
   await page.getByRole("link", { name: "rooms" }).waitFor()
 })
 
-await step("records appear as they arrive", async () => {
+await step("records, and the matches of a query, appear as they arrive", async () => {
   await ask("POST", "/v1/streams", { stream: "s" }, inBasin)
   await follows("#/basins/from-afar/streams/s", (seq) => ask("POST", "/v1/streams/s/records", { records: [{ body: `${seq}` }] }, inBasin))
+  await ask("POST", "/v1/streams", { stream: "e" }, inBasin)
+  await follows("#/basins/from-afar/streams/e?tag=a&tag=b", () => ask("POST", "/v1/streams/e/events", { events: [{ type: "t", tags: ["a", "b"] }] }, inBasin))
 })
 
 await step("messages appear as they arrive", async () => {

@@ -4,14 +4,14 @@ import assert from "node:assert/strict"
 import { execFileSync } from "node:child_process"
 import { readFile } from "node:fs/promises"
 import { client } from "./shared.mjs"
-import { step, until } from "./steps.mjs"
+import { step } from "./steps.mjs"
 import { checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_PROGRAM: program, LEAT_FOLDER: folder } = process.env
 const ask = client(url)
 const leat = (words, input) => execFileSync(program, [...words, "--store", `file://${folder}`], { input, encoding: "utf8", stdio: "pipe" })
 const store = (stream, lines) => leat(["import", "shop-orders", stream], lines.map((line) => JSON.stringify(line)).join("\n"))
-const searchField = page.getByRole("searchbox")
+const searchField = page.getByLabel("Search bodies and headers")
 
 async function find(text) {
   await searchField.fill(text)
@@ -101,53 +101,25 @@ await step("rows show types and tags, and a tag leads to the history of its enti
     { type: "subscribed", tags: ["course:c1", STUDENT], data: { seat: 3 } },
   ])
   await append("fees", [{ type: "paid", tags: [STUDENT], data: {} }])
-  await append("rooms", Array.from({ length: 130 }, () => ({ type: "booked", tags: ["room:1"], data: {} })))
   await go("#/basins/my-school/streams/courses")
   await shows(".type", ["subscribed", "planned", "<i>registered</i>"])
   await shows(".tag", ["course:c1", STUDENT, "course:c1", STUDENT])
   await checkLayout()
   await follow(STUDENT)
-  await shows("h1", [STUDENT])
+  await shows(".seq", [2, 0])
   await page.reload()
-  await shows(".seq", [0, 2])
-  await shows(".body", ["{}", '{"seat":3}'])
+  await shows(".body", ['{"seat":3}', "{}"])
   await checkLayout()
-  await follow("Back to all records")
-  await shows(".seq", [2, 1, 0])
-  await go("#/basins/my-school/streams/rooms?tag=room:1")
-  await press("Load more events")
-  await shows(".seq", Array.from({ length: 130 }, (_, index) => index))
-
-  // The second page must neither skip expired events nor come from another stream.
-  const school = { "s2-basin": "my-school" }
-  const expire = async () => {
-    await ask("PATCH", "/v1/streams/rooms", { retention_policy: { age: 1 } }, school)
-    await until("the events expire", async () => (await ask("GET", "/v1/streams/rooms/events", undefined, school)).events.length === 0, 60_000)
-  }
-  const bookings = Array.from({ length: 130 }, () => ({ type: "booked", tags: ["room:1"] }))
-  const replace = () => ask("DELETE", "/v1/streams/rooms", undefined, school).then(() => append("rooms", bookings))
-  for (const [change, reason, count] of [[replace, "was deleted, restored or recovered", "100 events so far"], [expire, "expired or were trimmed", "0 events"]]) {
-    await page.reload()
-    await seen("100 events so far")
-    await change()
-    await press("Load more events")
-    await seen(reason)
-    await checkLayout()
-    await press("Start again")
-    await shows(".tools [role=status]", [`${count}, the oldest first`])
-  }
 })
 
 await step("a tag in a feed leads to its events in all streams", async () => {
   await go("#/basins/my-school/feed?prefix=fees")
   await follow(STUDENT)
-  await shows("h1", [STUDENT])
+  await shows(".events li > a", ["fees"])
   await shows(".type", ["paid"])
   await go(`#/basins/my-school/feed?${new URLSearchParams({ tag: STUDENT })}`)
-  await shows(".events li > a", ["courses", "courses", "fees"])
+  await shows(".events li > a", ["fees", "courses", "courses"])
   await checkLayout()
-  await follow("Back to the feed")
-  await shows("h1", ["my-school"])
 })
 
 await step("records are erased by type, tag and number, after a preview", async () => {
@@ -176,22 +148,22 @@ await step("records are erased by type, tag and number, after a preview", async 
   await press("Cancel", dialog)
 
   await press("Erase…")
-  await dialog.getByLabel("Only of the type").fill("<i>registered</i>")
+  await dialog.getByLabel(/^Query/).fill(`${JSON.stringify(STUDENT)} type=<i>registered</i>`)
   await press("Preview", dialog)
   await confirm("This erases 1 record and 1 copy for good.")
-  await shows(".body", ["erased", '{"seat":3}'])
+  await shows(".body", ['{"seat":3}', "erased"])
   await press("Erase…")
   await press("Preview", dialog)
   await confirm("This erases 1 record and 1 copy for good.")
   await shows(".body", ["erased", "erased"])
-  await follow("Back to all records")
+  await page.getByLabel("Query by tag and type").fill("")
   await shows(".body", ["erased", "{}", "erased"])
   await press("Erase…")
   await dialog.getByLabel("Select records").selectOption("positions")
-  await dialog.getByLabel("Tag or numbers").fill("0-1")
+  await dialog.getByLabel(/^Numbers/).fill("0-1")
   await press("Preview", dialog)
   await shows("dialog .problem", ["Enter whole numbers, with commas or spaces between them."])
-  await dialog.getByLabel("Tag or numbers").fill("0, 1")
+  await dialog.getByLabel(/^Numbers/).fill("0, 1")
   await press("Preview", dialog)
   await confirm("This erases 1 record and 1 copy for good.")
   await shows(".body", ["erased", "erased", "erased"])

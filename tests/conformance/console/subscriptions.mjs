@@ -16,7 +16,7 @@ const accepted = []
 const refused = new Set(["refused", "first bad", "second bad"])
 let authorization
 const receiver = createServer(async (request, response) => {
-  const bodies = (await json(request)).events.map(({ body }) => body)
+  const bodies = (await json(request)).events.map(({ body, data }) => body ?? data.text)
   authorization = request.headers.authorization
   if (bodies.some((body) => refused.has(body))) return response.writeHead(500).end("<b>no such order</b>")
   accepted.push(...bodies)
@@ -114,6 +114,29 @@ await step("a parked event is listed with its reason, and can be sent again", as
   await press("Resend", dialog)
   await showWhen((shown) => shown.parked_events === 0)
   assert.deepEqual(accepted, ["paid", "good", "first bad"])
+})
+
+await step("a subscription can send events, and have a delay", async () => {
+  await ask("DELETE", MAILER)
+  refused.add("refused")
+  const body = '{"events":[{"type":"placed","tags":["order:3"],"data":{"text":"refused","cents":12345678901234567890}}]}'
+  await fetch(`${process.env.LEAT_URL}/v1/streams/order-3/events`, { method: "POST", body, headers: { "s2-basin": "shop-orders", "content-type": "application/json" } })
+  await press("New subscription")
+  await dialog.getByLabel(/^Name/).fill("mailer")
+  await dialog.getByLabel(/^Receiver/).fill(`http://127.0.0.1:${receiver.address().port}/`)
+  await dialog.getByLabel(/^Stream/).fill("order-3")
+  await dialog.getByLabel(/^Format/).selectOption("events")
+  await dialog.getByLabel("Delay", { exact: true }).fill("2")
+  await dialog.getByLabel("Unit of Delay").selectOption("seconds")
+  await dialog.getByLabel("Begin with the oldest event").check()
+  await checkLayout()
+  await press("Create", dialog)
+  await shows(`${fact("Delay")}, ${fact("Format")}`, ["2 seconds", "events"])
+  await showWhen((shown) => shown.failing_position === 0)
+  await press("Park…")
+  await press("Park", dialog)
+  await press("Parked events")
+  await dialog.getByText(/"order:3".*"cents": 12345678901234567890/s).waitFor()
 })
 
 await step("the subscriptions of a bucket have pages", async () => {

@@ -1,0 +1,26 @@
+// Runs the programs that "Copy as…" shows.
+
+import { execFile } from "node:child_process"
+import { writeFile } from "node:fs/promises"
+import { join } from "node:path"
+import { promisify } from "node:util"
+
+export const run = promisify(execFile)
+
+/** Runs the programs in the topmost dialog and closes it. Yields what they print. `folder` has the packages for Node. */
+export async function runPrograms(page, python, folder = ".") {
+  const shown = page.getByRole("dialog").last()
+  const texts = {}
+  for (const language of ["curl", "TypeScript", "Python"]) {
+    await shown.getByRole("tab", { name: language }).click()
+    texts[language] = await shown.locator("pre").textContent()
+  }
+  // Node 20 does not remove types; the programs have none.
+  const script = join(folder, "program.mjs")
+  await writeFile(script, texts.TypeScript)
+  const calls = [["bash", "-c", texts.curl], ["node", script], [python, "-B", "-c", texts.Python]]
+  const printed = []
+  for (const [program, ...given] of calls) printed.push((await run(program, given)).stdout)
+  await page.keyboard.press("Escape")
+  return printed
+}
