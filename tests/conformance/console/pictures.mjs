@@ -18,6 +18,14 @@ const order = (id, step) => ({
   headers: [["type", EVENTS[step]], ...(step % 2 ? [["trace", "4bf92f3577b34da6"]] : [])],
 })
 
+/** The events of several orders, which are at different steps at the same time. */
+const history = (first) =>
+  Array.from({ length: 60 }, (_, index) => {
+    const step = index % 5
+    const id = first + Math.floor(index / 5) - step
+    return { type: EVENTS[step], tags: [`order:${id}`, `customer:${5 + (id % 4)}`], data: { city: CITIES[id % 6], cents: 900 + 150 * (id % 7) } }
+  })
+
 async function fill() {
   for (const basin of ["agent-sessions", "shop-inventory", "shop-orders", "telemetry-eu"]) await ask("POST", "/v1/basins", { basin })
   const inShop = { "s2-basin": "shop-orders" }
@@ -28,7 +36,7 @@ async function fill() {
   const fence = { records: [{ headers: [["", "fence"]], body: "warehouse-2" }] }
   await ask("POST", "/v1/streams/order-1043/records", fence, inShop)
   await ask("POST", "/v1/streams", { stream: "all-orders" }, inShop)
-  for (let step = 0; step < 60; step++) await ask("POST", "/v1/streams/all-orders/records", { records: [order(1041 + (step % 15), step % 5)] }, inShop)
+  for (const event of history(1045)) await ask("POST", "/v1/streams/all-orders/events", { events: [event] }, inShop)
   for (const room of ["lobby", "support", "team-blue"]) await ask("PUT", `/v1/stream/chat-rooms/${room}`)
   await ask("PUT", "/ds/documents")
 }
@@ -51,18 +59,10 @@ await step("the pictures are taken", async () => {
   await fill()
   await picture("streams", "#/basins/shop-orders")
   await ask("PUT", "/v1/basins/shop-orders/feed", { history: true, retention_policy: { infinite: {} } })
-  const showTypes = (page) => page.getByLabel("Header column").selectOption("type")
-  await picture("feed", "#/basins/shop-orders/feed?prefix=order-", { height: 630, prepare: showTypes })
-  let next = 0
-  const more = load((records) => ask("POST", "/v1/streams/all-orders/records", { records: records.map(() => order(1041 + (next % 15), next++ % 5)) }, { "s2-basin": "shop-orders" }), 8)
-  const open = async (page) => {
-    await showTypes(page)
-    await page.waitForTimeout(6_000)
-    await page.locator(".records li:nth-child(3) .line").dispatchEvent("click")
-  }
-  await picture("stream", "#/basins/shop-orders/streams/all-orders", { prepare: open })
-  await picture("phone", "#/basins/shop-orders/streams/all-orders", { width: 390, height: 900 })
-  await more()
+  await picture("feed", "#/basins/shop-orders/feed?prefix=order-", { height: 690 })
+  const open = (page) => page.locator(".records li:nth-child(3) .line").dispatchEvent("click")
+  await picture("stream", "#/basins/shop-orders/streams/all-orders?tag=customer:7", { height: 900, prepare: open })
+  await picture("phone", "#/basins/shop-orders/streams/all-orders?tag=order:1050", { width: 390, height: 1_000 })
   const append = (records) => ask("POST", "/v1/streams/order-1041/records", { records }, { "s2-basin": "shop-orders" })
   const stop = load(append, 400)
   await picture("store", "#/store", { colorScheme: "dark", height: 800, prepare: (page) => page.waitForTimeout(40_000) })
