@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use base64::{DecodeError, Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -38,6 +38,13 @@ pub(crate) fn any_value<'de, D: Deserializer<'de>>(
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
+/// Decodes base64, which may be wrapped: PostgreSQL, MIME and the command `base64` break its lines.
+pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, DecodeError> {
+    STANDARD
+        .decode(text)
+        .or_else(|_wrapped| STANDARD.decode(text.replace(['\r', '\n'], "")))
+}
+
 /// The body of an event that has these values as `data` and `data_base64`.
 pub(crate) fn event_data<'a>(
     data: Option<&'a RawValue>,
@@ -47,8 +54,7 @@ pub(crate) fn event_data<'a>(
         (Some(data), Some(_)) if data.get() != "null" => Err(Invalid(
             "give either `data` or `data_base64`, not both".to_owned(),
         )),
-        (_, Some(text)) => STANDARD
-            .decode(text)
+        (_, Some(text)) => decode_base64(text)
             .map(Cow::Owned)
             .map_err(|why| Invalid(format!("`data_base64` is not base64: {why}"))),
         (Some(data), None) if json_depth(data) > JSON_DEPTH_MAX => Err(Invalid(format!(

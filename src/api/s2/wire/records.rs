@@ -4,15 +4,14 @@
 
 use std::borrow::Cow;
 
-use base64::engine::general_purpose::STANDARD;
-use base64::{Engine, display::Base64Display};
+use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::wire::object::{Strict, parse};
 use crate::api::s2::wire::{Format, capped::Capped};
-use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record};
+use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record, text::decode_base64};
 
 /// Body of an append.
 #[derive(Debug, Deserialize)]
@@ -46,7 +45,7 @@ impl Text<'_> {
         match (format, self.0) {
             (Format::Raw, Cow::Borrowed(text)) => Ok(json.slice_ref(text.as_bytes())),
             (Format::Raw, Cow::Owned(text)) => Ok(Bytes::from(text)),
-            (Format::Base64, text) => STANDARD.decode(text.as_bytes()).map(Bytes::from),
+            (Format::Base64, text) => decode_base64(&text).map(Bytes::from),
         }
     }
 }
