@@ -1,14 +1,14 @@
 //! Imports from other stores: the order across streams, events, and values as other tools write them.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use serde_json::{Value, json};
 
+use crate::stderr;
 use crate::support::client::Client;
 use crate::transfer::Folder;
-use crate::{stderr, stdout};
 
-fn lines(values: impl IntoIterator<Item = Value>) -> String {
+pub(crate) fn lines(values: impl IntoIterator<Item = Value>) -> String {
     values
         .into_iter()
         .map(|value| format!("{value}\n"))
@@ -28,7 +28,7 @@ fn numbers(all: impl Iterator<Item = usize>) -> Value {
     all.map(|n| n.to_string()).collect()
 }
 
-async fn events(client: &Client, stream: &str, query: &str) -> Vec<Value> {
+pub(crate) async fn events(client: &Client, stream: &str, query: &str) -> Vec<Value> {
     let page = client
         .get(&format!("/streams/{stream}/events?{query}"))
         .send()
@@ -331,6 +331,26 @@ fn what_looks_like_a_mistake_is_reported_and_errors_name_their_field() {
             "found 1 event whose `data` is a string",
         ),
         (
+            "h",
+            r#"{"type":"t","data":"\\x7b7d"}"#,
+            r"found 1 record with a text such as `\x7b7d`",
+        ),
+        (
+            "i",
+            r#"{"body":"\\x00ff"}"#,
+            "found 1 record with a text such as",
+        ),
+        (
+            "j",
+            r#"{"type":"t","metadata":{"k":"\\x00"}}"#,
+            "found 1 record with a text such as",
+        ),
+        (
+            "k",
+            r#"{"type":"t","data":"two\\nlines"}"#,
+            "found 1 record whose backslashes may be doubled",
+        ),
+        (
             "e --stream-tag=",
             &twice("a"),
             "renumbered 1 record whose `seq_num` repeats",
@@ -360,6 +380,16 @@ fn what_looks_like_a_mistake_is_reported_and_errors_name_their_field() {
         (
             r#"{"body":"","timestamp":"2026-03-01 09:30:00 UTC +01"}"#,
             "`timestamp` is",
+        ),
+        (r#"{"body":"say \\"no\\""}"#, "doubled, as by COPY"),
+        (r#""{""body"":1}""#, "as in CSV"),
+        (
+            r#"{"type":"t","position":1,"commands_before":2}"#,
+            "`commands_before` needs a `position`",
+        ),
+        (
+            r#"{"position":0,"timestamp":0,"type":"t","tags":[],"metadata":{"tag":"a"}}"#,
+            "`metadata` cannot have the name",
         ),
         (r#"{"body":"","seq_num":1.5}"#, "`seq_num` is 1.5"),
         (
@@ -424,50 +454,165 @@ fn the_program_says_what_it_is_and_which_command_reads() {
 }
 
 #[test]
-#[ignore = "needs `pg_virtualenv` of Debian's package postgresql"]
-fn the_documented_query_exports_a_table_of_postgresql() {
-    let blocks = include_str!("../../docs/migrate.md").split("```");
-    let query = blocks
-        .filter_map(|block| block.strip_prefix("sh\n"))
-        .find(|block| block.contains("psql"))
-        .unwrap();
-    let table = r#"psql -v ON_ERROR_STOP=1 <<'END'
-        CREATE TABLE mt_events (seq_id bigint, id uuid, stream_id varchar, version bigint, data json, type varchar, timestamp timestamptz);
-        INSERT INTO mt_events VALUES
-            (9, gen_random_uuid(), 'order', 2, E'{"n":\n9007199254740993}', 'paid', '2026-03-01 09:30:02+00'),
-            (1, gen_random_uuid(), 'order', 1, '{"text": "é\\ \"\n"}', 'placed', '2026-03-01 09:30:00.123456+00'),
-            (2, gen_random_uuid(), 'payment', 1, '{}', 'received', '2026-03-01 09:30:01+00');"#;
+fn backslashes_that_are_meant_cause_no_warning() {
     let folder = Folder::new();
-    let mut cluster = Command::new("pg_virtualenv");
-    cluster
-        .args(["-t", "sh", "-ec", &format!("{table}\nEND\n{query}")])
-        .env("PGTZ", "Asia/Kolkata");
-    let output = cluster.current_dir(&folder.0).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}{}",
-        stdout(&output),
-        stderr(&output)
-    );
-    for (basin, flags, numbers) in [
-        ("many-streams", "", [0, 0, 1]),
-        ("one-stream", " events --stream-tag stream:", [0, 1, 2]),
+    for (stream, texts) in [
+        ("path", [r"C:\Users", ""]),
+        ("mixed", [r"C:\new", "two\nlines"]),
     ] {
-        assert!(
-            !folder
-                .ok(&format!("import {basin}{flags} --input events.jsonl"), "")
-                .contains("warning")
-        );
-        let column = |field| folder.column(&format!("export {basin} --ordered"), field);
-        assert_eq!(
-            column("body"),
-            json!([
-                r#"{"text": "é\\ \"\n"}"#,
-                "{}",
-                r#"{"n": 9007199254740993}"#
-            ])
-        );
-        assert_eq!(column("seq_num"), json!(numbers));
-        assert_eq!(column("timestamp")[0], 1_772_357_400_123_u64);
+        let input = lines(texts.map(|text| json!({"type": "t", "data": text})));
+        let summary = folder.ok(&format!("import demo-basin {stream}"), &input);
+        assert!(!summary.contains("warning"), "{summary}");
     }
+    folder.ok("import odd-basin s", r#"{"type":"t","data":"\\x7b"}"#);
+    folder.ok("import odd-basin t", r#"{"type":"t","data":"C:\\new"}"#);
+    for (basin, flags) in [("record-basin", ""), ("event-basin", " --events")] {
+        let exported = folder.ok(&format!("export odd-basin{flags}"), "");
+        let summary = folder.ok(&format!("import {basin}"), &exported);
+        assert!(!summary.contains("warning"), "{summary}");
+    }
+}
+
+#[tokio::test]
+async fn wrapped_base64_is_read_by_imports_and_by_both_kinds_of_appends() {
+    let folder = Folder::new();
+    let wrapped = "eyJu\nIjox\r\nfQ==\n";
+    let event = json!({"type": "t", "data_base64": wrapped});
+    let record = json!({"body": wrapped, "body_encoding": "base64"});
+    folder.ok("import demo-basin s", &lines([event.clone(), record]));
+    let server = folder.serve();
+    let client = Client::on(&server, "demo-basin");
+    let append = client.post("/streams/s/events");
+    append
+        .json(&json!({"events": [event]}))
+        .send()
+        .await
+        .is(200);
+    client
+        .post("/streams/s/records")
+        .header("s2-format", "base64")
+        .json(&json!({"records": [{"headers": [[wrapped, wrapped]], "body": wrapped}]}))
+        .send()
+        .await
+        .is(200);
+    assert_eq!(
+        folder.column("export demo-basin", "body"),
+        json!(vec![r#"{"n":1}"#; 4])
+    );
+}
+
+#[test]
+fn an_export_of_records_gets_an_index_if_they_are_events() {
+    let folder = Folder::new();
+    for (stream, name, is_indexed) in [("a", "type", true), ("b", "tag", true), ("c", "k", false)] {
+        let input = lines(vec![json!({"headers": [[name, "v"]], "body": ""}); 1_000]);
+        let summary = folder.ok(&format!("import demo-basin {stream}"), &input);
+        assert_eq!(summary.contains("event index"), is_indexed, "{summary}");
+    }
+}
+
+/// 2020-01-01.
+const START_MS: u64 = 1_577_836_800_000;
+const DAY_MS: u64 = 86_400_000;
+/// A day in the year 2249.
+const FAR_DAY: u64 = 84_000;
+
+fn on_day(day: u64) -> u64 {
+    START_MS + day * DAY_MS
+}
+
+fn events_on_days(days: &[u64]) -> String {
+    lines(
+        days.iter()
+            .map(|day| json!({"stream": "s", "type": "t", "timestamp": on_day(*day)})),
+    )
+}
+
+#[tokio::test]
+async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stored() {
+    let folder = Folder::new();
+    let in_future = "line 2: stream `s`: `timestamp` lies in the future (2249-";
+    let raised =
+        "line 3: stream `s`: `timestamp` (2020-01-02T00:00:00Z) would be raised to that of line 2";
+    let record = |day| json!({"stream": "s", "body": "1", "timestamp": on_day(day)});
+    let undated = json!({"stream": "s", "body": "1"});
+    let dumped =
+        |position, date| json!({"position": position, "timestamp": date, "type": "t", "tags": []});
+    let like_a_read = [
+        dumped(0, "2020-01-01T00:00Z"),
+        dumped(1, "2249-01-01T00:00Z"),
+    ];
+    for (scope, input, why) in [
+        (
+            "s --stream-tag=",
+            events_on_days(&[0, FAR_DAY, 1]),
+            in_future,
+        ),
+        (
+            "s --stream-tag=",
+            lines([0, FAR_DAY].map(record)),
+            in_future,
+        ),
+        ("s", events_on_days(&[0, FAR_DAY]), in_future),
+        ("s", lines(like_a_read), in_future),
+        ("s", lines([0, FAR_DAY, 1].map(record)), raised),
+        ("s", events_on_days(&[0, 9, 1]), raised),
+        ("s", lines([record(0), undated, record(1)]), raised),
+        ("--bucket", lines([0, 9, 1].map(record)), raised),
+    ] {
+        let summary = folder.fails(&format!("import demo-basin {scope}"), &input, why);
+        assert!(summary.contains("Imported 0 records"), "{summary}");
+    }
+    folder.ok("import demo-basin", &events_on_days(&[0, 9]));
+    folder.fails(
+        "import demo-basin --start-at 2",
+        &events_on_days(&[1]),
+        "raised to that of the last stored record (2020-01-10",
+    );
+    folder.fails(
+        "import demo-basin",
+        &events_on_days(&[0, 9, FAR_DAY]),
+        "use --adjust-times",
+    );
+
+    let server = folder.serve();
+    let client = Client::on(&server, "demo-basin");
+    let config = client.get("/streams/s").send().await.is(200).json();
+    assert_ne!(config["timestamping"]["uncapped"], true);
+    let uncapped = json!({"timestamping": {"uncapped": true}});
+    client.stream_with("planned", uncapped).await;
+    folder.ok("import demo-basin planned", &events_on_days(&[FAR_DAY]));
+    assert_eq!(
+        folder.column("export demo-basin planned", "timestamp"),
+        json!([on_day(FAR_DAY)])
+    );
+}
+
+#[test]
+fn adjusted_timestamps_stay_in_a_header_and_the_others_are_kept() {
+    let folder = Folder::new();
+    let import = "import demo-basin all --stream-tag=";
+    let adjusting = format!("{import} --adjust-times");
+    let days = [FAR_DAY, 1, FAR_DAY, 5, 2, 6];
+    folder.ok(&adjusting, &events_on_days(&days[..3]));
+    let summary = folder.ok(&adjusting, &events_on_days(&days));
+    assert!(
+        summary.contains("Imported 3 records") && summary.contains("Adjusted 1 timestamp"),
+        "{summary}"
+    );
+    let export = "export demo-basin all --events";
+    assert_eq!(
+        folder.column(export, "timestamp"),
+        json!([1, 1, 1, 5, 5, 6].map(on_day))
+    );
+    let given = |day| json!({"original-timestamp": on_day(day).to_string()});
+    assert_eq!(
+        folder.column(export, "metadata"),
+        json!([given(FAR_DAY), null, given(FAR_DAY), null, given(2), null])
+    );
+    let repeated = folder.ok(import, &events_on_days(&days));
+    assert!(
+        repeated.ends_with("Skipped 6 records that the store already has.\n"),
+        "{repeated}"
+    );
 }

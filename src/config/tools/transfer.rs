@@ -9,6 +9,7 @@ use std::{
 use clap::{Args, ValueEnum};
 
 use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
+use crate::types::event::History;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
 use crate::types::query::{Query, QueryItem};
 use crate::types::{encryption::EncryptionKey, error::Invalid, text::without_bom};
@@ -24,8 +25,11 @@ Examples:
   Print the bodies of one stream:
     leat export demo-basin order-42 | jq -r .body
 
+  Write the events that follow those of an earlier export:
+    leat export demo-basin events --events --after 999 --output new.jsonl
+
   Print the events of one order, then new ones as they arrive:
-    leat export demo-basin events --tag order:42 --follow";
+    leat export demo-basin events --events --tag order:42 --follow";
 
 pub(super) const IMPORT_EXAMPLES: &str = "\
 Examples:
@@ -62,6 +66,14 @@ struct ScopeArgs {
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     scope: ScopeArgs,
+
+    /// Write events in the form of the route /events, instead of records
+    #[arg(long)]
+    events: bool,
+
+    /// Begin after this position of one stream or feed; with a colon and its history, fail if the stream was restored or created again
+    #[arg(long, value_name = "POSITION[:HISTORY]", requires = "stream", value_parser = parse_cursor)]
+    after: Option<Cursor>,
 
     /// Only streams whose names begin with this text
     #[arg(long, value_name = "TEXT", conflicts_with = "stream")]
@@ -113,6 +125,10 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "UNIT", hide_possible_values = true)]
     time_unit: Option<TimeUnit>,
 
+    /// Change timestamps that are out of order or in the future, and keep the given ones in the header original-timestamp
+    #[arg(long)]
+    adjust_times: bool,
+
     /// Write many streams at once; a feed then does not have the order of the lines
     #[arg(long)]
     unordered: bool,
@@ -130,6 +146,13 @@ enum TimeUnit {
     Ns = 1,
 }
 
+/// The place in a stream after which an export continues.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cursor {
+    pub(crate) position: u64,
+    pub(crate) history: Option<History>,
+}
+
 /// Streams to read or write.
 #[derive(Debug)]
 pub(crate) struct Scope {
@@ -144,6 +167,10 @@ pub(crate) struct ExportConfig {
     pub(crate) prefix: Option<StreamNamePart>,
     /// `None` for all records, including commands.
     pub(crate) query: Option<Query>,
+    /// Whether the lines are events instead of records.
+    pub(crate) writes_events: bool,
+    /// If there is one, the scope names a stream.
+    pub(crate) after: Option<Cursor>,
     /// Whether the export waits for new records. Its scope then names a stream.
     pub(crate) follow: bool,
     /// Whether lines are sorted by arrival instead of by stream.
@@ -161,6 +188,8 @@ pub(crate) struct ImportConfig {
     /// Prefix of the tag that names the former stream of a line.
     pub(crate) stream_tag: Option<String>,
     pub(crate) time_unit_ns: Option<u64>,
+    /// Whether timestamps that a stream cannot have are changed instead of refused.
+    pub(crate) adjusts_times: bool,
     /// Whether lines of different streams may overtake each other.
     pub(crate) is_unordered: bool,
 }
@@ -202,6 +231,9 @@ impl ExportArgs {
         if query.is_some() && self.scope.bucket {
             checker.problem("--tag and --type do not work with --bucket, because messages of Durable Streams have no headers".to_owned());
         }
+        if self.events && self.scope.bucket {
+            checker.problem("--events does not work with --bucket, because messages of Durable Streams have no type or tags".to_owned());
+        }
         if query.is_some() && self.scope.key_file.is_some() {
             checker.problem(
                 "--tag and --type do not work with --key-file, because encryption hides headers from queries"
@@ -218,6 +250,8 @@ impl ExportArgs {
             scope: self.scope.check(checker),
             prefix,
             query,
+            writes_events: self.events,
+            after: self.after,
             follow: self.follow,
             is_ordered: self.ordered,
             output: file(self.output),
@@ -245,10 +279,24 @@ impl ImportArgs {
             start_at: self.start_at.or(self.stream_tag.is_some().then_some(0)),
             stream_tag: self.stream_tag,
             time_unit_ns: self.time_unit.map(|unit| unit as u64),
+            adjusts_times: self.adjust_times,
             is_unordered: self.unordered,
         };
         (Tool::Import(config), self.common)
     }
+}
+
+fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
+    let mut parts = text.trim().splitn(2, ':');
+    let position = parts.next().and_then(|digits| digits.parse().ok());
+    let position = position.ok_or_else(|| {
+        Invalid(
+            "a position is a whole number from 0 on; to begin at the start, leave out --after"
+                .to_owned(),
+        )
+    })?;
+    let history = parts.next().map(str::parse).transpose()?;
+    Ok(Cursor { position, history })
 }
 
 fn file(path: PathBuf) -> Option<PathBuf> {

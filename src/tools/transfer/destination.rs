@@ -10,15 +10,13 @@ use crate::service::{EmptyStream, Service, durable};
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
 use crate::tools::transfer::input::Entry;
 use crate::tools::transfer::summary::{Note, Summary};
+use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
 use crate::tools::transfer::{BoxError, Failure, explain};
 use crate::tools::walk::Container;
-use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
+use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer, Timestamping};
 use crate::types::{
     durable::ContentType, encryption::Cipher, error::describe, name::ContainerName,
 };
-
-/// A timestamp that is less far ahead comes from an inexact clock.
-pub(super) const FUTURE_MS_MIN: u64 = 60_000;
 
 /// Loads the basin or bucket, and creates it if it is missing.
 pub(super) async fn open_container(
@@ -128,12 +126,15 @@ impl Destination<'_> {
             Container::Basin(basin) => {
                 empty.config = basin.config.default_stream_config.merge(config);
                 empty.cipher = basin.config.stream_cipher;
-                if empty.config.timestamping_uncapped.is_none() {
+                if empty.config.timestamping_uncapped.is_none() && !self.config.adjusts_times {
                     let present = Some(self.now_ms() + FUTURE_MS_MIN);
                     future = entries
                         .iter()
                         .find(|entry| entry.record.timestamp > present);
                     empty.config.timestamping_uncapped = Some(future.is_some());
+                }
+                if future.is_some() {
+                    self.check_before_uncapping(&empty.config, entries)?;
                 }
                 self.check(empty.cipher, None, entries)?;
                 self.service
@@ -165,6 +166,25 @@ impl Destination<'_> {
             summary.note(Note::Uncapped, entry.line);
         }
         Ok(version)
+    }
+
+    /// A wrong date must not leave an `uncapped` stream behind. Only an uncapped stream accepts events in the future, and only there
+    /// do they raise all later timestamps, so the lines must pass as those of both kinds.
+    fn check_before_uncapping(
+        &self,
+        config: &StreamConfigLayer,
+        entries: &[Entry],
+    ) -> Result<(), Failure> {
+        let mode = config.timestamping_mode.unwrap_or_default();
+        for uncapped in [false, true] {
+            let timeline = Timeline {
+                timestamping: Timestamping { mode, uncapped },
+                now_ms: self.now_ms(),
+                last_ms: 0,
+            };
+            timeline.check(entries)?;
+        }
+        Ok(())
     }
 
     /// Checks records for a stream with this cipher and content type.

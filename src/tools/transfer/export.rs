@@ -1,10 +1,10 @@
 //! Exports records, by stream name and sequence number or in the order of their arrival.
 
-use std::{fmt, io::Write, sync::Arc};
+use std::{io::Write, sync::Arc};
 
 use futures::{TryStreamExt, future::ready};
 
-use crate::config::tools::transfer::ExportConfig;
+use crate::config::tools::transfer::{Cursor, ExportConfig};
 use crate::engine::ManifestVersion;
 use crate::service::durable::{self, DurableRef};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
@@ -14,87 +14,38 @@ use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::lost_stream::LostStream;
 use crate::tools::inspect;
 use crate::tools::progress::Progress;
-use crate::tools::transfer::{BoxError, explain, line, printable, sorter::Sorter};
+use crate::tools::transfer::lines::{Failure, Lines, Summary, removed};
+use crate::tools::transfer::{BoxError, sorter::Sorter};
 use crate::tools::walk::{self, Container, Found, FoundStream, Names};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::record::{
-    BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord,
-};
-use crate::types::{display::count, encryption::EncryptionKey, feed::FeedConfig, query::Query};
+use crate::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, SequencedRecord};
+use crate::types::{encryption::EncryptionKey, feed::FeedConfig, query::Query};
 
 /// Streams whose first batch is read ahead.
 const STREAMS_AHEAD: usize = 16;
-/// Incomplete streams that the summary names.
-const PROBLEMS_SHOWN_MAX: usize = 100;
-
-/// What an export has done.
-#[derive(Debug, Default)]
-pub(crate) struct Summary {
-    streams: u64,
-    records: u64,
-    snapshots: u64,
-    /// Listed names that have no manifest and no chunks.
-    absent: u64,
-    /// What has happened to the feed.
-    feed: Option<&'static str>,
-    incomplete: u64,
-    problems: Vec<String>,
-}
-
-impl Summary {
-    pub(crate) fn is_complete(&self) -> bool {
-        self.incomplete == 0
-    }
-
-    fn problem(&mut self, line: &str) {
-        self.incomplete += 1;
-        if self.problems.len() < PROBLEMS_SHOWN_MAX {
-            self.problems.push(printable(line));
-        }
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "Exported {} of {}.",
-            count(self.records, "record"),
-            count(self.streams, "stream")
-        )?;
-        if self.snapshots > 0 {
-            writeln!(
-                f,
-                "Left out {}. `leat backup` copies snapshots, too.",
-                count(self.snapshots, "snapshot")
-            )?;
-        }
-        if self.absent > 0 {
-            let absent = count(self.absent, "listed name");
-            let why = "Either a creation is not complete, or a manifest was lost: `leat inspect --verify` names them.";
-            writeln!(f, "Found no stream for {absent}. {why}")?;
-        }
-        self.feed
-            .iter()
-            .try_for_each(|note| writeln!(f, "{note}"))?;
-        if !self.is_complete() {
-            writeln!(
-                f,
-                "error: the export lacks records of {}:",
-                count(self.incomplete, "stream")
-            )?;
-        }
-        self.problems
-            .iter()
-            .try_for_each(|problem| writeln!(f, "  {problem}"))
-    }
-}
 
 /// An export whose basin or bucket exists.
 pub(crate) struct Export<'a> {
     service: &'a Service,
     config: &'a ExportConfig,
     container: Container,
+}
+
+/// What is read of each stream.
+struct Selection {
+    key: Option<EncryptionKey>,
+    query: Option<Query>,
+    after: Option<Cursor>,
+}
+
+impl Selection {
+    fn of(config: &ExportConfig) -> Self {
+        Self {
+            key: config.scope.key.clone(),
+            query: config.query.clone(),
+            after: config.after,
+        }
+    }
 }
 
 /// What a name in the catalog stands for.
@@ -117,24 +68,6 @@ struct Begun {
 enum Rest {
     All(Box<ReadSession>),
     Matches(RecordSearch),
-}
-
-/// Why records of a stream are missing.
-enum Failure {
-    /// The other streams can be exported.
-    Stream(String),
-    /// The store or the output has failed.
-    Fatal(BoxError),
-}
-
-impl From<service::Error> for Failure {
-    fn from(error: service::Error) -> Self {
-        match error {
-            service::Error::Unavailable { .. } => Self::Fatal(error.into()),
-            service::Error::Storage { .. } => Self::Stream(format!("{error}; run `leat repair`")),
-            _ => Self::Stream(explain(&error)),
-        }
-    }
 }
 
 impl<'a> Export<'a> {
@@ -176,12 +109,7 @@ impl<'a> Export<'a> {
         out: &mut dyn Write,
         progress: Progress,
     ) -> Result<Summary, BoxError> {
-        let ExportConfig {
-            scope,
-            prefix,
-            query,
-            ..
-        } = self.config;
+        let ExportConfig { scope, prefix, .. } = self.config;
         let names = scope
             .stream
             .clone()
@@ -189,11 +117,10 @@ impl<'a> Export<'a> {
             .or(prefix.clone().map(Names::WithPrefix));
         let read_ahead = |found| {
             let service = self.service.clone();
-            let key = scope.key.clone();
-            let query = query.clone();
+            let selection = Selection::of(self.config);
             walk::spawned(async move {
                 Ok(match found {
-                    Found::Stream(found) => Ok(Listed::load(&service, found, key, query).await),
+                    Found::Stream(found) => Ok(Listed::load(&service, found, selection).await),
                     Found::DamagedEntry(key) => Err(key),
                 })
             })
@@ -215,7 +142,7 @@ impl<'a> Export<'a> {
             ready(!is_feed || scope.stream.is_some())
         });
         let mut streams = found.map_ok(read_ahead).try_buffered(STREAMS_AHEAD);
-        let mut summary = Summary::default();
+        let mut summary = Summary::new(self.config);
         let mut sorter = self.config.is_ordered.then(Sorter::new).transpose()?;
         while let Some(found) = streams.try_next().await? {
             let Listed {
@@ -234,20 +161,16 @@ impl<'a> Export<'a> {
             };
             let written = match begun {
                 Ok(Some(begun)) => {
-                    let sorter = sorter.as_mut();
-                    let summary = &mut summary;
-                    begun
-                        .write(
-                            self,
-                            &mut Lines {
-                                name: &name,
-                                out,
-                                sorter,
-                                summary,
-                                progress: &progress,
-                            },
-                        )
-                        .await
+                    let mut lines = Lines {
+                        config: self.config,
+                        name: &name,
+                        out,
+                        sorter: sorter.as_mut(),
+                        summary: &mut summary,
+                        progress: &progress,
+                        commands: 0,
+                    };
+                    begun.write(self, &mut lines).await
                 }
                 nothing => nothing.map(drop),
             };
@@ -263,7 +186,8 @@ impl<'a> Export<'a> {
         drop(streams);
         sorter.map(|sorter| sorter.write_sorted(out)).transpose()?;
         out.flush()?;
-        Ok(Summary { feed, ..summary })
+        summary.feed = feed;
+        Ok(summary)
     }
 
     /// Former feeds and parked events are streams. In one order with the others, they would repeat their records, too.
@@ -286,8 +210,10 @@ impl<'a> Export<'a> {
         progress: Progress,
         stop: impl Future,
     ) -> Result<Summary, BoxError> {
-        let mut summary = Summary::default();
+        let mut summary = Summary::new(self.config);
         let mut lines = Lines {
+            config: self.config,
+            commands: 0,
             name,
             out,
             sorter: None,
@@ -310,19 +236,11 @@ impl<'a> Export<'a> {
 
     /// Ends without an error only at the end of a Durable Stream that is closed.
     async fn write_all_and_new(&self, lines: &mut Lines<'_>) -> Result<(), Failure> {
-        let ExportConfig { scope, query, .. } = self.config;
         let identity = self.container.identity(lines.name);
         let deleted = || Failure::Stream("it was deleted or restored during the export".to_owned());
         let version = walk::load_stream(self.service.engine(), &identity).await;
         let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
-        let begun = begin(
-            self.service,
-            &identity,
-            version,
-            scope.key.clone(),
-            query.clone(),
-        )
-        .await?;
+        let begun = begin(self.service, &identity, version, Selection::of(self.config)).await?;
         let begun = begun.ok_or_else(deleted)?;
         let history = begun.version.doc.header.history();
         let mut next = begun.version.doc.log.next_seq_num;
@@ -340,7 +258,7 @@ impl<'a> Export<'a> {
             if manifest.header.history() != history {
                 return Err(deleted());
             }
-            let (first, mut records) = match event {
+            let (first, records) = match event {
                 ReadEvent::Batch(batch) => (
                     batch.records.first().map_or(next, |record| record.seq_num),
                     batch.records,
@@ -351,14 +269,7 @@ impl<'a> Export<'a> {
                 return Err(removed(next));
             }
             next += records.len() as u64;
-            if let Some(query) = query {
-                let source = manifest.source();
-                records.retain(|record| {
-                    Header::terms(&record.headers, source)
-                        .is_some_and(|terms| query.matches(&terms))
-                });
-            }
-            lines.write(manifest, &mut records, &[])?;
+            lines.write(manifest, records, &[])?;
             let is_closed = manifest
                 .log
                 .durable
@@ -424,12 +335,7 @@ fn is_usable(service: &Service, version: &ManifestVersion) -> bool {
 }
 
 impl Listed {
-    async fn load(
-        service: &Service,
-        found: FoundStream,
-        key: Option<EncryptionKey>,
-        query: Option<Query>,
-    ) -> Self {
+    async fn load(service: &Service, found: FoundStream, selection: Selection) -> Self {
         let FoundStream {
             identity,
             entries,
@@ -443,7 +349,7 @@ impl Listed {
             let current = version.as_ref().map(|version| &version.doc);
             let found = LostStream::find_among(store, &identity, &entries, current).await;
             lost = found.map_err(service::Error::from)?;
-            begin(service, &identity, version, key, query).await
+            begin(service, &identity, version, selection).await
         }
         .await;
         Self {
@@ -460,8 +366,7 @@ async fn begin(
     service: &Service,
     identity: &Identity,
     version: Option<Arc<ManifestVersion>>,
-    key: Option<EncryptionKey>,
-    query: Option<Query>,
+    Selection { key, query, after }: Selection,
 ) -> Result<Option<Begun>, Failure> {
     let Some(version) = version.filter(|version| is_usable(service, version)) else {
         return Ok(None);
@@ -472,18 +377,27 @@ async fn begin(
             let why = "it is encrypted, which hides its types and tags: export it without --tag and --type";
             return Err(Failure::Stream(why.to_owned()));
         }
-        Some(query) => {
+        Some(query) if after.is_none() => {
             let mut search = RecordSearch::new(stream, version.clone(), query);
             (search.next_batch().await?, Rest::Matches(search))
         }
-        None => {
+        _ => {
+            let from = after.map_or(Ok(0), |after| first_after(after, &version.doc))?;
             let mut session = Box::new(service::read_version(
                 stream,
                 version.clone(),
-                0,
+                from,
                 key.as_ref(),
             )?);
             let records = session.first_batch().await?.records;
+            let end = version.doc.log.next_seq_num;
+            let first = records.first().map_or(end, |first| first.seq_num);
+            if after.is_some() && first > from {
+                let last = first - 1;
+                return Err(Failure::Stream(format!(
+                    "the records from position {from} to {last} were trimmed or have expired: to go on without them, use --after {last}"
+                )));
+            }
             // Streams that wait for their turn must not use up the memory budget of the current one.
             let held = session.take_held();
             drop(held);
@@ -497,6 +411,22 @@ async fn begin(
     }))
 }
 
+/// The position that follows a cursor, if the cursor fits this version of the stream.
+fn first_after(after: Cursor, manifest: &Manifest) -> Result<u64, Failure> {
+    let Cursor { position, history } = after;
+    if history.is_some_and(|history| history != manifest.header.history()) {
+        let why = "it has another history than --after names, because it was created again, restored or recovered: export it from the start";
+        return Err(Failure::Stream(why.to_owned()));
+    }
+    let end = manifest.log.next_seq_num;
+    if position >= end {
+        return Err(Failure::Stream(format!(
+            "--after is {position}, but the next record of the stream gets position {end}: use a position of an export of this stream"
+        )));
+    }
+    Ok(position + 1)
+}
+
 impl Begun {
     async fn write(mut self, export: &Export<'_>, lines: &mut Lines<'_>) -> Result<(), Failure> {
         let log = &self.version.doc.log;
@@ -506,6 +436,9 @@ impl Begun {
                 .as_ref()
                 .is_some_and(|durable| durable.snapshot_ref.is_some()),
         );
+        if let Some(after) = export.config.after {
+            lines.reach(&self.version.doc, after.position);
+        }
         let mut gap = None;
         while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
             let mut times = Vec::new();
@@ -519,7 +452,7 @@ impl Begun {
                 ))
                 .await?;
             }
-            lines.write(&self.version.doc, &mut self.records, &times)?;
+            lines.write(&self.version.doc, self.records, &times)?;
             match &mut self.rest {
                 Rest::Matches(search) => self.records = search.next_batch().await?,
                 Rest::All(session) => {
@@ -537,56 +470,10 @@ impl Begun {
         }
         if let Rest::Matches(search) = &self.rest {
             gap = search.gap;
+            if let Some(last) = log.next_seq_num.checked_sub(1) {
+                lines.reach(&self.version.doc, last);
+            }
         }
         gap.map_or(Ok(()), |at| Err(removed(at)))
-    }
-}
-
-fn removed(at: u64) -> Failure {
-    Failure::Stream(format!(
-        "records from `seq_num` {at} on were trimmed or expired during the export"
-    ))
-}
-
-/// Writes and counts the lines of one stream.
-struct Lines<'a> {
-    name: &'a StreamName,
-    out: &'a mut dyn Write,
-    /// If there is one, it gets the lines instead of `out`.
-    sorter: Option<&'a mut Sorter>,
-    summary: &'a mut Summary,
-    progress: &'a Progress,
-}
-
-impl Lines<'_> {
-    /// Only a sorter needs the arrival times.
-    fn write(
-        &mut self,
-        Manifest { log, hash, .. }: &Manifest,
-        records: &mut [SequencedRecord],
-        times: &[u64],
-    ) -> Result<(), Failure> {
-        let content_type = log.durable.as_ref().map(|durable| &durable.content_type);
-        let mut text = Vec::new();
-        for (index, record) in records.iter_mut().enumerate() {
-            line::cancel_lost_trim(record, log.last_trim());
-            let start = text.len();
-            line::write(&mut text, self.name, content_type, record);
-            if let Some(sorter) = &mut self.sorter {
-                let at_ms = *times.get(index).ok_or_else(|| removed(record.seq_num))?;
-                sorter
-                    .add(at_ms, *hash, text.split_at(start).1)
-                    .map_err(|error| Failure::Fatal(error.into()))?;
-            }
-            self.summary.records += 1;
-        }
-        if self.sorter.is_none() {
-            self.out
-                .write_all(&text)
-                .map_err(|error| Failure::Fatal(error.into()))?;
-        }
-        self.progress.add(records.len() as u64);
-        self.progress.add_bytes(text.len() as u64);
-        Ok(())
     }
 }

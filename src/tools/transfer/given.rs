@@ -2,21 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::tools::transfer::dump::{is_bytea, is_quoted_json};
 use crate::tools::transfer::line::Encoding;
 use crate::tools::transfer::summary::Note;
 use crate::tools::transfer::value::{self, Time};
 use crate::types::erasure::ERASED;
 use crate::types::event::NewEvent;
-use crate::types::query::TYPE;
+use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::{Header, Record};
 use crate::types::text::{any_value, event_data, explain_json};
 use crate::types::{durable::ContentType, error::Invalid, name::StreamName};
 
 /// Header of the placeholder for a lost record.
 const LOST: &str = "leat-lost";
+/// Header in which a feed names the stream of a record. A read shows it as `stream`.
+const FEED_STREAM: &str = "leat-stream";
 
 /// An unknown field is an error, because it would be lost.
 #[derive(Deserialize)]
@@ -45,16 +48,23 @@ struct Given<'a> {
     metadata_base64: Option<Vec<(String, String)>>,
     lost: Option<bool>,
     erased: Option<bool>,
+    commands_before: Option<&'a RawValue>,
 }
 
 /// A line of the input.
 pub(super) struct Line {
     pub(super) stream: Option<StreamName>,
+    /// In an event of a feed, the stream that it comes from. The position is that in the feed.
+    pub(super) origin: Option<StreamName>,
     pub(super) seq_num: Option<u64>,
+    /// Number of positions before this one that commands have taken.
+    pub(super) commands_before: u64,
     pub(super) content_type: Option<ContentType>,
     pub(super) record: Record,
     /// Whether it has the fields of an event instead of those of a record.
     pub(super) is_event: bool,
+    /// Whether it has the form that an export writes. Its values are then taken as they are.
+    pub(super) is_exported: bool,
     pub(super) notes: Vec<Note>,
 }
 
@@ -63,17 +73,14 @@ impl Line {
     pub(super) fn parse(json: &[u8], unit_ns: Option<u64>) -> Result<Self, Invalid> {
         let mut given = parse_object(json)?;
         let is_event = given.is_event()?;
+        let is_exported = given.is_exported();
+        let is_from_feed = given.is_from_feed();
+        let mut notes = given.doubts();
         let mut record = if is_event {
             given.event()?
         } else {
             given.record()?
         };
-        let mut notes = Vec::from_iter(
-            given
-                .data
-                .filter(|data| is_quoted_json(data))
-                .map(|_| Note::Quoted),
-        );
         if let Some(raw) = given.timestamp {
             let Time { ms, doubt } = Time::parse(raw, unit_ns)?;
             // The timestamp of a record can be any whole number, and every export must be accepted.
@@ -99,16 +106,28 @@ impl Line {
                 .map(|raw| value::whole_number("position", raw))
                 .transpose()?,
         };
+        let commands_before = given
+            .commands_before
+            .map_or(Ok(0), |raw| value::whole_number("commands_before", raw))?;
+        if commands_before > seq_num.unwrap_or(0) {
+            return Err(Invalid(
+                "`commands_before` needs a `position` that is at least as large".to_owned(),
+            ));
+        }
         let in_field = |field| move |why| Invalid(format!("`{field}`: {why}"));
         let stream = given
             .stream
             .map(|raw| value::name("stream", raw))
             .transpose()?;
-        let stream = stream
+        let mut stream = stream
             .as_deref()
             .map(StreamName::try_from)
             .transpose()
             .map_err(in_field("stream"))?;
+        let origin = stream.take_if(|_| is_from_feed);
+        if let Some(origin) = &origin {
+            record = record.with_header(FEED_STREAM, origin.as_str().to_owned());
+        }
         let content_type = given
             .content_type
             .as_deref()
@@ -117,10 +136,13 @@ impl Line {
         let content_type = content_type.map_err(in_field("content_type"))?;
         Ok(Self {
             stream,
+            origin,
             seq_num,
+            commands_before,
             content_type,
             record,
             is_event,
+            is_exported,
             notes,
         })
     }
@@ -148,6 +170,7 @@ impl Given<'_> {
             ("metadata_base64", self.metadata_base64.is_some()),
             ("lost", self.lost.is_some()),
             ("erased", self.erased.is_some()),
+            ("commands_before", self.commands_before.is_some()),
         ]);
         if let Some((of_record, of_event)) = of_record.zip(of_event) {
             return Err(Invalid(format!(
@@ -156,6 +179,40 @@ impl Given<'_> {
             )));
         }
         Ok(of_event.is_some())
+    }
+
+    fn is_exported(&self) -> bool {
+        let is_read_event =
+            self.position.is_some() && self.event_type.is_some() && self.tags.is_some();
+        let is_written_record = self.headers_encoding.is_some() && self.body_encoding.is_some();
+        let is_number = |raw: &RawValue| raw.get().parse::<u64>().is_ok();
+        self.timestamp.is_some_and(is_number) && (is_read_event || is_written_record)
+    }
+
+    /// In the copy of a feed, the name of the stream is still among the metadata.
+    fn is_from_feed(&self) -> bool {
+        self.metadata.as_ref().is_some_and(|metadata| {
+            metadata.contains_key("leat-type")
+                && metadata.contains_key("leat-incarnation")
+                && !metadata.contains_key(FEED_STREAM)
+        })
+    }
+
+    /// Values that a database may have written in another form than their author expects.
+    fn doubts(&self) -> Vec<Note> {
+        let mut notes = Vec::new();
+        if self.is_exported() {
+            return notes;
+        }
+        if self.data.is_some_and(is_quoted_json) {
+            notes.push(Note::Quoted);
+        }
+        let metadata = self.metadata.iter().flat_map(BTreeMap::values).copied();
+        let values = [self.data, self.body].into_iter().chain(metadata);
+        if values.flatten().any(is_bytea) {
+            notes.push(Note::Bytea);
+        }
+        notes
     }
 
     fn record(&mut self) -> Result<Record, Invalid> {
@@ -178,6 +235,7 @@ impl Given<'_> {
 
     /// Takes an event as it is appended, or as it is read.
     fn event(&mut self) -> Result<Record, Invalid> {
+        let is_exported = self.is_exported();
         let marks = [(LOST, self.lost), (ERASED, self.erased)];
         let marks = || {
             marks
@@ -228,12 +286,38 @@ impl Given<'_> {
             self.metadata_base64.take(),
             Encoding::Base64,
         )?);
-        let mut record = Record::try_from(event)?;
+        let mut record = if is_exported && could_be_read(&event, self.event_type) {
+            unchecked_record(event)
+        } else {
+            Record::try_from(event)?
+        };
         record
             .headers
             .retain(|header| has_type || header.name != TYPE);
         Ok(marks().fold(record, |record, mark| record.with_header(mark, "true")))
     }
+}
+
+/// Whether a read can give this metadata: it shows all tags, and the first type and id, in fields of their own.
+fn could_be_read(event: &NewEvent, given_type: Option<&RawValue>) -> bool {
+    event.metadata.iter().all(|Header { name, .. }| {
+        let is_first_type = name == TYPE && not_null(given_type).is_none();
+        let is_first_id = name == ID && event.id.is_none();
+        !(name.is_empty() || name == TAG || is_first_type || is_first_id)
+    })
+}
+
+/// The record of an event that was read. The S2 API may have appended it with headers that `/events` refuses.
+fn unchecked_record(event: NewEvent) -> Record {
+    let mut record = Record::new(event.data).with_header(TYPE, event.event_type);
+    for tag in event.tags {
+        record = record.with_header(TAG, tag);
+    }
+    if let Some(id) = event.id {
+        record = record.with_header(ID, id);
+    }
+    record.headers.extend(event.metadata);
+    record
 }
 
 fn not_null(raw: Option<&RawValue>) -> Option<&RawValue> {
@@ -258,17 +342,13 @@ fn headers(
         .collect()
 }
 
-/// Whether a value is a string with a JSON object in it, as a database makes of a column of text.
-fn is_quoted_json(raw: &RawValue) -> bool {
-    raw.get().starts_with("\"{")
-        && value::text("data", raw)
-            .is_ok_and(|text| serde_json::from_str::<IgnoredAny>(&text).is_ok())
-}
-
 fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
     let why = match json.trim_ascii() {
         [b'[', ..] => "expected one JSON object per line, got an array; `jq -c '.[]'` converts it",
         [b'{'] => "expected one JSON object per line, got its beginning; `jq -c .` converts it",
+        [b'"', b'{', ..] => {
+            "expected a JSON object, got one in quotation marks, as in CSV; write the lines without them"
+        }
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'P', b'K', 3, 4, ..] => {
             "the input is compressed; unpack it"
         }

@@ -17,24 +17,25 @@ use parking_lot::Mutex;
 use crate::config::tools::transfer::ImportConfig;
 use crate::engine::{ManifestVersion, Stream};
 use crate::service::{Service, durable, s2::StreamRef};
-use crate::storage::format::{manifest::Manifest, placeholder::empty_trim};
 use crate::tools::progress::Progress;
-use crate::tools::transfer::destination::{Destination, FUTURE_MS_MIN, open_container};
-use crate::tools::transfer::input::{Entry, Input, Part};
+use crate::tools::transfer::destination::{Destination, open_container};
+use crate::tools::transfer::input::{Entry, Input, Kind, Part};
+use crate::tools::transfer::repeat::{has_other_time, is_erased, is_same};
 use crate::tools::transfer::summary::{Note, Summary};
+use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
 use crate::tools::transfer::{BoxError, Failure, at_line, explain, printable};
 use crate::tools::walk::Container;
 use crate::types::config::TimestampingMode;
 use crate::types::display::count;
 use crate::types::durable::StateTag;
-use crate::types::erasure::ERASED;
 use crate::types::error::{Invalid, describe};
 use crate::types::limits::{
     BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, CHUNK_BYTES_MAX, DURABLE_APPEND_BYTES_MAX,
     DURABLE_APPEND_RECORDS_MAX,
 };
 use crate::types::name::{BasinName, StreamName};
-use crate::types::record::{AppendInput, Command, Record, SequencedRecord, StreamPosition};
+use crate::types::query::{TAG, TYPE};
+use crate::types::record::{AppendInput, Command, Record, StreamPosition};
 
 /// Streams that are opened or written at the same time.
 const STREAMS_AT_ONCE: usize = 32;
@@ -73,7 +74,7 @@ pub(crate) async fn run(
             to_index: Mutex::default(),
         };
         while !part.is_empty() {
-            Box::pin(import.part(&part)).await?;
+            Box::pin(import.part(part)).await?;
             part = input.next_part()?;
         }
         Box::pin(import.index()).await
@@ -100,19 +101,34 @@ struct Target {
     tail: StreamPosition,
 }
 
+/// A stream that can take the new lines of a part.
+struct Prepared {
+    name: StreamName,
+    /// Number of the first lines that it has already.
+    stored: usize,
+    timeline: Timeline,
+}
+
 impl Import<'_> {
-    async fn part(&self, part: &Part) -> Result<(), Invalid> {
-        let streams: Vec<Run<'_>> = part
-            .iter()
-            .map(|(name, entries)| (name, entries.as_slice()))
-            .collect();
+    async fn part(&self, mut part: Part) -> Result<(), Invalid> {
+        let streams = by_stream(&part);
         if !self.config.is_unordered {
             self.announce(in_line_order(&streams).len());
         }
-        let rest = for_each(streams, STREAMS_AT_ONCE, async |run| {
+        let prepared = for_each(streams, STREAMS_AT_ONCE, async |run| {
             Box::pin(self.prepare(run)).await
         })
         .await?;
+        for stream in prepared {
+            let entries = part.entry(stream.name).or_default();
+            entries.drain(..stream.stored);
+            if self.config.adjusts_times {
+                for line in stream.timeline.adjust(entries) {
+                    self.summary.lock().note(Note::Adjusted, line);
+                }
+            }
+        }
+        let rest = by_stream(&part);
         let (runs, at_once) = if self.config.is_unordered {
             (rest, STREAMS_AT_ONCE)
         } else {
@@ -133,11 +149,10 @@ impl Import<'_> {
         }
     }
 
-    /// Opens or creates a stream, and compares the lines that it has already. Yields the others.
-    async fn prepare<'r>(&self, (name, mut entries): Run<'r>) -> Result<Run<'r>, Failure> {
-        let Some(first) = entries.first() else {
-            return Ok((name, entries));
-        };
+    /// Opens or creates a stream, and compares the lines that it has already. Checks the timestamps of the others.
+    async fn prepare(&self, (name, all): Run<'_>) -> Result<Prepared, Failure> {
+        let mut entries = all;
+        let first = all.first().expect("a part has only streams with lines");
         check_order(first, entries)?;
         let stream = self.service.engine().stream(&self.container.identity(name));
         let version = self.destination().open(&stream, first, entries).await?;
@@ -146,8 +161,13 @@ impl Import<'_> {
             tail: version.doc.tail_position(),
             version,
         };
-        let needs_index =
-            |entry: &Entry| entry.is_event && entry.seq_num + 1 >= INDEXED_RECORDS_MIN;
+        let config = target.version.doc.config;
+        // An index can make the retention infinite, which a stream of plain records has not asked for.
+        let is_kept = config.retention_policy.age_secs().is_none();
+        let needs_index = |entry: &Entry| {
+            let is_event = entry.kind == Kind::Event || is_kept && has_type_or_tag(&entry.record);
+            is_event && entry.seq_num + 1 >= INDEXED_RECORDS_MIN
+        };
         if target.version.doc.cipher.is_none() && entries.iter().any(needs_index) {
             self.to_index.lock().insert(name.clone());
         }
@@ -158,7 +178,19 @@ impl Import<'_> {
             let span = self.take_span(&target, first, &mut entries)?;
             self.compare(&target, span).await?;
         }
-        Ok((name, entries))
+        let timeline = Timeline {
+            timestamping: config.timestamping,
+            now_ms: self.service.engine().clock().now_ms(),
+            last_ms: target.tail.timestamp,
+        };
+        if !self.config.adjusts_times {
+            timeline.check(entries)?;
+        }
+        Ok(Prepared {
+            name: name.clone(),
+            stored: all.len() - entries.len(),
+            timeline,
+        })
     }
 
     /// Appends lines to a stream that was prepared. Those that the input repeats are compared.
@@ -287,14 +319,8 @@ impl Import<'_> {
         );
         let mut session = session.map_err(|error| Failure(first.line, explain(&error)))?;
         let mut stored = Vec::new().into_iter().peekable();
-        for Entry {
-            line,
-            seq_num,
-            is_place_given,
-            record,
-            ..
-        } in batch
-        {
+        for entry in batch {
+            let Entry { line, seq_num, .. } = entry;
             if stored.peek().is_none() {
                 let read = session
                     .first_batch()
@@ -303,14 +329,11 @@ impl Import<'_> {
                 stored = read.records.into_iter().peekable();
             }
             match stored.next_if(|stored| stored.seq_num == *seq_num) {
-                None if *is_place_given => self.summary.lock().note(Note::Gone, *line),
-                Some(same) if same.body == record.body && same.headers == record.headers => {
+                None if entry.is_place_given => self.summary.lock().note(Note::Gone, *line),
+                Some(same) if is_same(entry, &same) => {
                     let mut summary = self.summary.lock();
                     summary.present += 1;
-                    if record
-                        .timestamp
-                        .is_some_and(|given| given != same.timestamp)
-                    {
+                    if has_other_time(entry, &same) {
                         summary.note(Note::OtherTime, *line);
                     }
                 }
@@ -419,7 +442,10 @@ impl Import<'_> {
         self.progress.add(batch.len() as u64);
         let mut summary = self.summary.lock();
         summary.imported += batch.len() as u64;
-        for Entry { line, record, .. } in batch {
+        for Entry {
+            line, record, kind, ..
+        } in batch
+        {
             last = last
                 .max(record.timestamp.unwrap_or(now_ms))
                 .min(end.timestamp);
@@ -436,6 +462,9 @@ impl Import<'_> {
             if is_command(record) {
                 summary.note(Note::Command, *line);
             }
+            if *kind == Kind::Filler {
+                summary.note(Note::Filled, *line);
+            }
             if let Some(secs) = config.retention_policy.age_secs() {
                 summary.note(Note::Expires(secs), *line);
             }
@@ -449,7 +478,7 @@ fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
     for &Entry { line, seq_num, .. } in entries {
         if !(first.seq_num..=next).contains(&seq_num) {
             let why = format!(
-                "`seq_num` is {seq_num}, but the next one must be {next}: sort the lines, or remove `seq_num` from all of them"
+                "`seq_num` is {seq_num}, but the next one must be {next}: sort the lines, or number them anew with --start-at"
             );
             return Err(Failure(line, why));
         }
@@ -458,13 +487,9 @@ fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether a stored record of this stream is what an erasure leaves.
-fn is_erased(stream: &Manifest, record: &SequencedRecord) -> bool {
-    if stream.cipher.is_some() {
-        let (headers, body) = empty_trim();
-        return record.headers == headers && record.body == body;
-    }
-    record.body.is_empty() && record.headers.iter().any(|header| header.name == ERASED)
+fn has_type_or_tag(record: &Record) -> bool {
+    let mut headers = record.headers.iter();
+    headers.any(|header| header.name == TYPE || header.name == TAG)
 }
 
 /// Whether a record changes its stream. A trim to 0 does not: a repair puts it in place of each lost record of an encrypted stream.
@@ -488,6 +513,12 @@ fn take<'e>(entries: &mut &'e [Entry], count_max: usize, bytes_max: u64) -> &'e 
 
 fn records(entries: &[Entry]) -> Vec<Record> {
     entries.iter().map(|entry| entry.record.clone()).collect()
+}
+
+fn by_stream(part: &Part) -> Vec<Run<'_>> {
+    part.iter()
+        .map(|(name, entries)| (name, entries.as_slice()))
+        .collect()
 }
 
 /// Splits the lines of each stream wherever the input has another stream between them, and sorts these runs like the input.

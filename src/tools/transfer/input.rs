@@ -6,8 +6,11 @@ use std::io::{BufRead, Read};
 use parking_lot::Mutex;
 
 use crate::config::tools::transfer::ImportConfig;
+use crate::storage::format::placeholder::empty_trim;
+use crate::tools::transfer::dump::has_doubled_backslashes;
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::{at_line, given::Line};
+use crate::types::erasure::ERASED;
 use crate::types::error::check_length;
 use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, RECORD_METERED_BYTES_MAX, TERM_BYTES_MAX};
 use crate::types::name::{ContainerName, StreamName};
@@ -15,6 +18,8 @@ use crate::types::query::TAG;
 use crate::types::record::{Command, Header, Record};
 use crate::types::{display::size, durable::ContentType, error::Invalid, text::without_bom};
 
+/// Header with the timestamp that a line has given, if its record has got another one.
+pub(super) const ORIGINAL_TIMESTAMP: &str = "original-timestamp";
 /// Memory for one part.
 const PART_BYTES: usize = 16 * 1024 * 1024;
 /// Room for the largest message with every byte escaped.
@@ -30,10 +35,33 @@ pub(super) struct Entry {
     pub(super) is_place_given: bool,
     /// Whether the entry before it in the input is for the same stream.
     pub(super) continues_run: bool,
-    /// Whether queries are meant to find it.
-    pub(super) is_event: bool,
+    /// Whether a timestamp in the future can be meant. That of an event from another store is a mistake.
+    pub(super) may_be_ahead: bool,
+    pub(super) kind: Kind,
     pub(super) content_type: Option<ContentType>,
     pub(super) record: Record,
+}
+
+/// What the record of an entry stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Record,
+    /// A message of a Durable Stream.
+    Message,
+    /// An event, which queries are meant to find.
+    Event,
+    /// A command that an export of events has left out. The record is a command without an effect.
+    Filler,
+}
+
+impl Entry {
+    /// Whether the record can get one more header, and lacks the one for the timestamp of its line.
+    pub(super) fn takes_original_timestamp(&self) -> bool {
+        let forbids = |Header { name, .. }: &Header| {
+            name.is_empty() || name == ERASED || name == ORIGINAL_TIMESTAMP
+        };
+        self.kind != Kind::Message && !self.record.headers.iter().any(forbids)
+    }
 }
 
 /// Consecutive lines, by stream.
@@ -46,6 +74,8 @@ pub(super) struct Input<'a> {
     /// Number of the last line.
     line: u64,
     has_ended: bool,
+    /// An event that waits until the positions of the commands before it are filled.
+    waiting: Option<Line>,
     /// Whether the first record has a sequence number, and the stream that it names.
     first: Option<(bool, Option<StreamName>)>,
     /// Stream of the last entry.
@@ -68,6 +98,7 @@ impl<'a> Input<'a> {
             summary,
             line: 0,
             has_ended: false,
+            waiting: None,
             first: None,
             last: None,
             counted: HashMap::new(),
@@ -80,10 +111,8 @@ impl<'a> Input<'a> {
         let mut part = Part::new();
         let mut bytes = 0;
         let mut text = Vec::new();
-        while bytes < PART_BYTES && !self.has_ended {
-            let parsed = self
-                .next_line(&mut text)
-                .and_then(|line| line.map(|line| self.place(line)).transpose());
+        while bytes < PART_BYTES && (!self.has_ended || self.waiting.is_some()) {
+            let parsed = self.next_entry(&mut text);
             if let Some((stream, entry)) = parsed.map_err(|why| at_line(self.line, why))? {
                 bytes += text.len()
                     + 2 * size_of::<Entry>()
@@ -94,9 +123,29 @@ impl<'a> Input<'a> {
         Ok(part)
     }
 
+    /// The entry of the next line, or of a command before it; `None` if the line is blank or left out.
+    fn next_entry(&mut self, text: &mut Vec<u8>) -> Result<Option<(StreamName, Entry)>, Invalid> {
+        text.clear();
+        let line = match self.waiting.take() {
+            Some(waiting) => Some(waiting),
+            None => self.next_line(text)?,
+        };
+        let Some(mut line) = line else {
+            return Ok(None);
+        };
+        // Lines that get new numbers leave no gap.
+        if line.commands_before == 0 || self.config.start_at.is_some() {
+            return self.place(line).map(Some);
+        }
+        let (stream, mut entry) = self.place(filler(&line))?;
+        entry.kind = Kind::Filler;
+        line.commands_before -= 1;
+        self.waiting = Some(line);
+        Ok(Some((stream, entry)))
+    }
+
     /// Reads a line; `None` if it is blank or left out.
     fn next_line(&mut self, text: &mut Vec<u8>) -> Result<Option<Line>, Invalid> {
-        text.clear();
         self.line += 1;
         let read = (&mut *self.reader)
             .take(LINE_BYTES_MAX)
@@ -115,11 +164,11 @@ impl<'a> Input<'a> {
         if json.is_empty() {
             return Ok(None);
         }
-        let mut line = Line::parse(json, self.config.time_unit_ns)?;
+        let mut line = self.parse(json)?;
         if self.config.start_at.is_some()
             && let Some(seq_num) = line.seq_num
             && let Some(last) = self.replaced.insert(line.stream.clone(), seq_num)
-            && last.checked_add(1) != Some(seq_num)
+            && last.checked_add(1) != Some(seq_num - line.commands_before)
         {
             line.notes.push(if seq_num > last {
                 Note::Gap
@@ -136,6 +185,26 @@ impl<'a> Input<'a> {
         }
     }
 
+    /// Parses a line, and notes what its backslashes say about the program that has written the input.
+    fn parse(&self, json: &[u8]) -> Result<Line, Invalid> {
+        let mut line = Line::parse(json, self.config.time_unit_ns).map_err(|Invalid(why)| {
+            let advice = if has_doubled_backslashes(json) {
+                "; its backslashes seem to be doubled, as by COPY of PostgreSQL: write the file with SELECT"
+            } else {
+                ""
+            };
+            Invalid(why + advice)
+        })?;
+        if !line.is_exported && json.contains(&b'\\') {
+            if has_doubled_backslashes(json) {
+                line.notes.push(Note::Doubled);
+            } else {
+                self.summary.lock().has_own_backslashes = true;
+            }
+        }
+        Ok(line)
+    }
+
     /// Tags a line with its former stream. A command is left out, because it would act on the records of all streams.
     fn tag(&self, mut line: Line, prefix: &str) -> Result<Option<Line>, Invalid> {
         if line.record.command()?.is_some() {
@@ -143,10 +212,8 @@ impl<'a> Input<'a> {
             return Ok(None);
         }
         let missing = || Invalid("`stream` is missing, and --stream-tag needs it".to_owned());
-        let tag = format!(
-            "{prefix}{}",
-            line.stream.as_ref().ok_or_else(missing)?.as_str()
-        );
+        let former = line.stream.as_ref().or(line.origin.as_ref());
+        let tag = format!("{prefix}{}", former.ok_or_else(missing)?.as_str());
         check_length("the tag for `stream`", tag.len(), 1..=TERM_BYTES_MAX)?;
         let tag = Header {
             name: TAG.into(),
@@ -166,10 +233,12 @@ impl<'a> Input<'a> {
         &mut self,
         Line {
             stream,
+            origin,
             seq_num,
             content_type,
             record,
             is_event,
+            is_exported,
             ..
         }: Line,
     ) -> Result<(StreamName, Entry), Invalid> {
@@ -194,6 +263,12 @@ impl<'a> Input<'a> {
         }
         if scope.stream.is_some() && stream_tag.is_none() && *first_stream != stream {
             self.summary.lock().note(Note::Joined, self.line);
+        }
+        if scope.stream.is_none() && origin.is_some() {
+            return refuse(
+                "this is an event of a feed, with its position there: name a stream for the copy of the feed, \
+                 or export the streams themselves with --ordered",
+            );
         }
         let Some(stream) = scope.stream.clone().or(stream) else {
             return refuse("`stream` is missing: add it, or name a stream in the command");
@@ -232,6 +307,12 @@ impl<'a> Input<'a> {
                 "a record must have at most {bytes_max} bytes, got {bytes}"
             ));
         }
+        let kind = match scope.container {
+            ContainerName::Bucket(_) => Kind::Message,
+            ContainerName::Basin(_) if is_event => Kind::Event,
+            ContainerName::Basin(_) => Kind::Record,
+        };
+        let may_be_ahead = stream_tag.is_none() && (is_exported || !is_event);
         let is_place_given = own.is_some();
         let continues_run = self
             .last
@@ -244,10 +325,31 @@ impl<'a> Input<'a> {
                 seq_num: place,
                 is_place_given,
                 continues_run,
-                is_event,
+                may_be_ahead,
+                kind,
                 content_type,
                 record,
             },
         ))
+    }
+}
+
+/// A line for the first of the commands before an event.
+fn filler(event: &Line) -> Line {
+    let (headers, body) = empty_trim();
+    Line {
+        stream: event.stream.clone(),
+        origin: event.origin.clone(),
+        seq_num: event.seq_num.map(|own| own - event.commands_before),
+        commands_before: 0,
+        content_type: None,
+        record: Record {
+            timestamp: event.record.timestamp,
+            headers,
+            body,
+        },
+        is_event: true,
+        is_exported: event.is_exported,
+        notes: Vec::new(),
     }
 }

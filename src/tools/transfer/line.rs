@@ -1,12 +1,15 @@
-//! Writes a record as a line of JSON (*pure*).
+//! Writes a record or an event as a line of JSON (*pure*).
 
-use std::borrow::Cow;
+use std::{borrow::Cow, num::NonZeroU64};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::types::event::StoredEvent;
+use crate::types::event_json::{EventJson, join_lines};
 use crate::types::record::SequencedRecord;
+use crate::types::text::decode_base64;
 use crate::types::{durable::ContentType, error::Invalid, name::StreamName};
 
 /// How bytes are written as a string.
@@ -39,8 +42,7 @@ impl Encoding {
     pub(super) fn decode(self, field: &str, text: String) -> Result<Bytes, Invalid> {
         match self {
             Self::Text => Ok(text.into()),
-            Self::Base64 => STANDARD
-                .decode(text)
+            Self::Base64 => decode_base64(&text)
                 .map(Bytes::from)
                 .map_err(|why| Invalid(format!("`{field}` is not base64: {why}"))),
         }
@@ -59,6 +61,15 @@ struct Written<'a> {
     body_encoding: Encoding,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct WrittenEvent<'a> {
+    #[serde(flatten)]
+    event: EventJson<'a>,
+    /// Commands take positions, but are no events. With their number, an import can tell their gap from a missing line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    commands_before: Option<NonZeroU64>,
 }
 
 /// Turns a trim command that its stream has not followed into a trim to 0. A repair has then rebuilt the stream, perhaps with other
@@ -100,5 +111,17 @@ pub(super) fn write(
         content_type: content_type.map(ContentType::as_str),
     };
     serde_json::to_writer(&mut *out, &line).expect("strings and numbers can be written to memory");
+    out.push(b'\n');
+}
+
+/// Adds the line of an event, which follows this number of commands.
+pub(super) fn write_event(out: &mut Vec<u8>, event: &StoredEvent, commands_before: u64) {
+    let line = WrittenEvent {
+        event: event.into(),
+        commands_before: NonZeroU64::new(commands_before),
+    };
+    let start = out.len();
+    serde_json::to_writer(&mut *out, &line).expect("strings and numbers can be written to memory");
+    join_lines(out.split_at_mut(start).1);
     out.push(b'\n');
 }

@@ -1,14 +1,18 @@
-//! `leat export` and `leat import`: records as JSON Lines.
+//! `leat export` and `leat import`: records and events as JSON Lines.
 
 mod destination;
+mod dump;
 pub(crate) mod export;
 mod given;
 pub(crate) mod import;
 mod input;
 mod line;
+mod lines;
 pub(crate) mod output;
+mod repeat;
 mod sorter;
 mod summary;
+mod timeline;
 mod value;
 
 use std::{error::Error, fmt::Display};

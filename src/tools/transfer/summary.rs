@@ -12,11 +12,13 @@ pub(super) enum Note {
     Raised,
     Lowered,
     Replaced,
+    Adjusted,
     Uncapped,
     Gone,
     OtherTime,
     Command,
     CommandLeftOut,
+    Filled,
     Erased,
     OtherUnit,
     Exponent,
@@ -24,6 +26,8 @@ pub(super) enum Note {
     Backwards,
     Gap,
     Quoted,
+    Bytea,
+    Doubled,
     Joined,
     /// With the retention in seconds.
     Expires(u64),
@@ -36,6 +40,8 @@ pub(crate) struct Summary {
     pub(super) imported: u64,
     pub(super) present: u64,
     pub(super) indexed: u64,
+    /// Whether a line has a backslash that was not doubled. Then those of the other lines are meant, too.
+    pub(super) has_own_backslashes: bool,
     /// Number of lines, and the first of them.
     notes: BTreeMap<Note, (u64, u64)>,
 }
@@ -84,6 +90,9 @@ impl fmt::Display for Summary {
                     f,
                     "Replaced {timestamps} in streams that use the arrival time"
                 ),
+                Note::Adjusted => {
+                    write!(f, "Adjusted {timestamps} out of order or in the future")
+                }
                 Note::Uncapped => {
                     write!(
                         f,
@@ -108,6 +117,11 @@ impl fmt::Display for Summary {
                         count(*lines, "command")
                     )
                 }
+                Note::Filled => write!(
+                    f,
+                    "Filled {} of former commands with commands that have no effect",
+                    count(*lines, "position")
+                ),
                 Note::Erased => write!(f, "Skipped {records} that the store has erased"),
                 Note::OtherUnit => {
                     write!(
@@ -138,6 +152,17 @@ impl fmt::Display for Summary {
                     f,
                     "warning: found {} whose `data` is a string with JSON in it, and stays a string",
                     count(*lines, "event")
+                ),
+                Note::Bytea => write!(
+                    f,
+                    "warning: found {records} with a text such as `\\x7b7d`, which stays text; for the bytes of a `bytea` column, \
+                     put encode(column, 'base64') into `data_base64`"
+                ),
+                Note::Doubled if self.has_own_backslashes => continue,
+                Note::Doubled => write!(
+                    f,
+                    "warning: found {records} whose backslashes may be doubled; if COPY of PostgreSQL has written the file, \
+                     write it with SELECT and import it into new streams"
                 ),
                 Note::Joined => write!(
                     f,

@@ -1,0 +1,121 @@
+//! Finds the timestamps that a stream would change, before their lines are stored.
+//!
+//! The timestamps of a stream never decrease. So one date that is too late would replace those of all lines after it.
+
+use crate::tools::transfer::Failure;
+use crate::tools::transfer::input::{Entry, ORIGINAL_TIMESTAMP};
+use crate::types::config::{Timestamping, TimestampingMode};
+use crate::types::{record::Header, time::rfc3339};
+
+/// A timestamp that is less far ahead comes from an inexact clock.
+pub(super) const FUTURE_MS_MIN: u64 = 60_000;
+/// Clocks of several writers and long transactions explain a disorder up to this.
+const DISORDER_MS_MAX: u64 = 60 * 60 * 1_000;
+
+/// The end of a stream, while it gets lines.
+#[derive(Clone, Copy)]
+pub(super) struct Timeline {
+    pub(super) timestamping: Timestamping,
+    pub(super) now_ms: u64,
+    /// Timestamp of the last record, or 0.
+    pub(super) last_ms: u64,
+}
+
+impl Timeline {
+    /// Refuses new lines whose timestamps would be lost, or would date all later appends to the future.
+    pub(super) fn check(mut self, entries: &[Entry]) -> Result<(), Failure> {
+        if self.timestamping.mode == TimestampingMode::Arrival {
+            return Ok(());
+        }
+        let mut latest_line = None;
+        let mut next = 0;
+        for entry in entries {
+            // The input may repeat lines.
+            if entry.seq_num < next {
+                continue;
+            }
+            next = entry.seq_num + 1;
+            if let Some(why) = self.objection(entry, latest_line) {
+                let advice = format!(
+                    "correct the input, or use --adjust-times, which keeps the given timestamps in the header `{ORIGINAL_TIMESTAMP}`"
+                );
+                return Err(Failure(entry.line, format!("{why}: {advice}")));
+            }
+            let stamp = self.stamp(entry.record.timestamp);
+            if stamp > self.last_ms {
+                self.last_ms = stamp;
+                latest_line = Some(entry.line);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives new lines timestamps that the stream can have, and moves the given ones to a header. Returns the numbers of these lines.
+    pub(super) fn adjust(mut self, entries: &mut [Entry]) -> Vec<u64> {
+        let mut given_times = entries.iter().filter_map(|entry| entry.record.timestamp);
+        let first_usable = given_times.find(|given| !self.is_too_late(*given));
+        let mut adjusted = Vec::new();
+        let mut next = 0;
+        for entry in entries {
+            if entry.seq_num < next {
+                continue;
+            }
+            next = entry.seq_num + 1;
+            let given = entry.record.timestamp;
+            // With the present, a line from the future would still replace the timestamps after it.
+            let is_too_late = given.is_some_and(|given| self.is_too_late(given));
+            self.last_ms = self.stamp(if is_too_late { first_usable } else { given });
+            let Some(given) = given.filter(|given| *given != self.last_ms) else {
+                continue;
+            };
+            entry.record.timestamp = Some(self.last_ms);
+            if entry.takes_original_timestamp() {
+                entry.record.headers.push(Header {
+                    name: ORIGINAL_TIMESTAMP.into(),
+                    value: given.to_string().into(),
+                });
+            }
+            adjusted.push(entry.line);
+        }
+        adjusted
+    }
+
+    /// What is wrong with the timestamp of the next line. `latest_line` has given the stream its last timestamp.
+    fn objection(&self, entry: &Entry, latest_line: Option<u64>) -> Option<String> {
+        let given = entry.record.timestamp?;
+        let ahead_ms = given.saturating_sub(self.now_ms);
+        if ahead_ms > DISORDER_MS_MAX && !entry.may_be_ahead && !self.timestamping.uncapped {
+            return Some(format!(
+                "`timestamp` lies in the future ({}), and no later event could have an earlier one",
+                rfc3339(given)
+            ));
+        }
+        let behind_ms = self.last_ms.saturating_sub(given);
+        (behind_ms > DISORDER_MS_MAX).then(|| {
+            let latest = latest_line.map_or_else(
+                || "the last stored record".to_owned(),
+                |line| format!("line {line}"),
+            );
+            format!(
+                "`timestamp` ({}) would be raised to that of {latest} ({})",
+                rfc3339(given),
+                rfc3339(self.last_ms)
+            )
+        })
+    }
+
+    fn is_too_late(&self, given: u64) -> bool {
+        !self.timestamping.uncapped && given > self.now_ms + FUTURE_MS_MIN
+    }
+
+    /// The timestamp that the stream gives its next record.
+    fn stamp(&self, given: Option<u64>) -> u64 {
+        let wanted = match given {
+            _ if self.timestamping.mode == TimestampingMode::Arrival => self.now_ms,
+            Some(given) if self.timestamping.uncapped => given,
+            Some(given) => given.min(self.now_ms),
+            None => self.now_ms,
+        };
+        wanted.max(self.last_ms)
+    }
+}

@@ -1,0 +1,303 @@
+//! `leat export --events` and `--after`, and the import of such exports.
+
+use std::{fs, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use leat::FeedConfig;
+use serde_json::{Value, json};
+
+use crate::migration::{events, lines};
+use crate::support::client::Client;
+use crate::support::process::Process;
+use crate::transfer::{Folder, with_events};
+use crate::{stderr, stdout};
+
+fn parsed(text: &str) -> Vec<Value> {
+    text.lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// The line of a record with any bytes.
+fn record(headers: &[(&str, &[u8])], body: &[u8]) -> Value {
+    let encode = |bytes: &[u8]| BASE64_STANDARD.encode(bytes);
+    let headers = headers
+        .iter()
+        .map(|(name, value)| json!([encode(name.as_bytes()), encode(value)]));
+    json!({"headers": Value::from_iter(headers), "body": encode(body), "headers_encoding": "base64", "body_encoding": "base64"})
+}
+
+fn fence() -> Value {
+    record(&[("", b"fence")], b"")
+}
+
+fn event() -> Value {
+    json!({"type": "t", "tags": ["x"], "data": 1})
+}
+
+/// The flag with which the summary of an export advises to continue.
+fn continuation(summary: &str) -> &str {
+    let (_, flag) = summary.split_once("To continue later, use ").unwrap();
+    flag.trim_end()
+}
+
+#[tokio::test]
+async fn the_lines_are_the_events_of_a_read_and_are_imported_unchanged() {
+    let folder = Folder::new();
+    let server = folder.serve();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    let uncapped = json!({"timestamping": {"uncapped": true}});
+    client.stream_with("s", uncapped).await;
+    let long = vec![b'x'; 2_000];
+    let many_tags = vec![("tag", &b"x"[..]); 300];
+    let input = [
+        json!({"type": "early", "timestamp": 0}),
+        json!({"type": "a", "tags": ["x", "y"], "id": "1", "metadata": {"k": "v"}, "data": {"n": 1}}),
+        json!({"type": "private", "tags": ["x"], "data": "secret"}),
+        json!({"type": "null", "data": null}),
+        record(&[("leat-lost", b"true")], b""),
+        record(&[], b""),
+        record(&[("z", b"1"), ("a", b"\xff"), ("z", b"2")], b"\0\xff"),
+        record(&[("tag", b"x"), ("type", b"a")], b"{\r\n \"n\": 1\n}"),
+        record(
+            &[("type", b"a"), ("type", b"b"), ("id", b"2"), ("id", b"3")],
+            b" 1",
+        ),
+        record(
+            &[("type", b""), ("tag", &long), ("leat-other", b"1")],
+            b"text",
+        ),
+        record(&many_tags, b"[]"),
+        json!({"body": "far", "timestamp": 9_000_000_000_000_u64}),
+    ];
+    folder.ok("import demo-basin s", &lines(input));
+    let erase = client.post("/streams/s/erase");
+    erase.json(&json!({"positions": [2]})).send().await.is(200);
+
+    let exported = folder.ok("export demo-basin s --events", "");
+    let read = events(&client, "s", "").await;
+    assert_eq!((read.len(), parsed(&exported)), (12, read));
+    folder.ok("import copy-basin s", &exported);
+    assert_eq!(folder.ok("export copy-basin s --events", ""), exported);
+    for basin in ["demo-basin", "copy-basin"] {
+        let repeated = folder.ok(&format!("import {basin} s"), &exported);
+        assert!(repeated.contains("Skipped 12 records that"), "{repeated}");
+    }
+    let changed = exported.replace(r#""k":"v""#, r#""k":"w""#);
+    folder.fails(
+        "import copy-basin s",
+        &changed,
+        "another record at `seq_num` 1",
+    );
+}
+
+#[test]
+fn a_tag_that_is_not_text_is_reported() {
+    let folder = Folder::new();
+    folder.ok(
+        "import demo-basin s",
+        &lines([record(&[("tag", b"\xff")], b"")]),
+    );
+    let output = folder.run("export demo-basin s --events", "");
+    assert!(stderr(&output).contains("warning: replaced bytes that are not UTF-8"));
+}
+
+#[test]
+fn commands_are_left_out_and_the_events_keep_their_positions_also_with_a_key() {
+    let folder = Folder::new();
+    fs::write(folder.0.path().join("key"), format!("{}=", "A".repeat(43))).unwrap();
+    for (name, key) in [("plain", ""), ("secret", " --key-file key")] {
+        let input = [
+            fence(),
+            event(),
+            fence(),
+            fence(),
+            event(),
+            event(),
+            fence(),
+        ];
+        folder.ok(
+            &format!("import {name}-basin s{key} --start-at 5"),
+            &lines(input),
+        );
+        let export = format!("export {name}-basin --events{key}");
+        assert_eq!(folder.column(&export, "position"), json!([6, 9, 10]));
+        assert_eq!(
+            folder.column(&export, "commands_before"),
+            json!([1, 2, null])
+        );
+
+        let exported = folder.ok(&export, "");
+        let summary = folder.ok(&format!("import {name}-copy{key}"), exported.trim_end());
+        assert!(summary.contains("Filled 3 positions"), "{summary}");
+        assert_eq!(
+            folder.ok(&format!("export {name}-copy --events{key}"), ""),
+            exported
+        );
+        for basin in ["basin", "copy"] {
+            let repeated = folder.ok(&format!("import {name}-{basin}{key}"), &exported);
+            assert!(repeated.contains("Imported 0 records"), "{repeated}");
+        }
+        let renumbered = folder.ok(
+            &format!("import {name}-copy t{key} --start-at 0"),
+            &exported,
+        );
+        assert_eq!(renumbered, "Imported 3 records and created 1 stream.\n");
+
+        let mut lacking = parsed(&exported);
+        lacking.remove(1);
+        let import = format!("import {name}-lacking{key}");
+        folder.fails(&import, &lines(lacking), "the next one must be 7");
+    }
+}
+
+#[tokio::test]
+async fn lines_name_their_stream_unless_the_command_does_and_a_feed_is_copied_to_a_stream() {
+    let folder = Folder::new();
+    let (leat, basin) = folder.open().await;
+    let feed = basin.enable_feed(&FeedConfig::default()).await.unwrap();
+    let input = ["b", "a", "b"].map(|stream| json!({"stream": stream, "type": "t"}));
+    folder.ok("import demo-basin", &lines(input));
+    assert_eq!(feed.end().await.unwrap(), 5);
+    leat.close().await;
+    for (flags, streams) in [
+        ("", json!(["a", "b", "b"])),
+        (" --ordered", json!(["b", "a", "b"])),
+        (" a", json!([null])),
+        (" $all --type t", json!(["b", "a", "b"])),
+    ] {
+        let export = format!("export demo-basin --events{flags}");
+        assert_eq!(folder.column(&export, "stream"), streams, "{flags}");
+    }
+
+    let exported = folder.ok("export demo-basin $all --events", "");
+    let server = folder.serve();
+    let read = events(&Client::on(&server, "demo-basin"), "$all", "").await;
+    assert_eq!(parsed(&exported), read);
+    folder.fails("import copy-basin", &exported, "this is an event of a feed");
+    folder.ok("import copy-basin all", &exported);
+    let copied = folder.ok("export copy-basin --events", "");
+    for (copy, original) in parsed(&copied).iter().zip(&read) {
+        assert_eq!(copy["metadata"]["leat-stream"], original["stream"]);
+    }
+    folder.ok("import other-basin", &copied);
+    assert_eq!(folder.ok("export other-basin --events", ""), copied);
+    folder.ok("import copy-basin tagged --stream-tag of:", &exported);
+    assert_eq!(
+        folder.column("export copy-basin tagged --events --type t", "tags"),
+        json!([["of:b"], ["of:a"], ["of:b"]])
+    );
+}
+
+#[test]
+fn each_export_continues_where_the_last_has_ended_in_both_forms() {
+    let folder = Folder::new();
+    for (stream, form) in [("r", ""), ("e", " --events")] {
+        let import = format!("import demo-basin {stream}");
+        let export = format!("export demo-basin {stream}{form}");
+        let mut input = Vec::new();
+        let mut command = export.clone();
+        for more in [
+            vec![event(), fence()],
+            vec![],
+            vec![fence()],
+            vec![event(), event()],
+        ] {
+            input.extend(more);
+            folder.ok(&import, &lines(input.clone()));
+            let output = folder.run(&command, "");
+            command = format!("{export} {}", continuation(&stderr(&output)));
+            let summary = folder.ok(&format!("import copy-basin {stream}"), &stdout(&output));
+            assert!(!summary.contains("Skipped"), "{summary}");
+        }
+        assert_eq!(
+            folder.ok(&format!("export copy-basin {stream}{form}"), ""),
+            folder.ok(&export, "")
+        );
+    }
+    folder.ok("import --bucket chats s", "{\"body\":1}\n{\"body\":2}");
+    assert_eq!(
+        folder.column("export --bucket chats s --after 0", "body"),
+        json!(["2"])
+    );
+}
+
+#[tokio::test]
+async fn a_query_continues_after_the_last_position_that_it_has_checked() {
+    let folder = with_events().await;
+    for (after, positions) in [
+        ("", json!([7, 107, 207])),
+        (" --after 7", json!([107, 207])),
+    ] {
+        let export = format!("export demo-basin s --events --tag t7{after}");
+        assert_eq!(folder.column(&export, "position"), positions);
+        let summary = stderr(&folder.run(&export, ""));
+        assert!(
+            continuation(&summary).starts_with("--after 299:"),
+            "{summary}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_export_refuses_a_position_that_would_skip_or_confuse_records() {
+    let folder = Folder::new();
+    let input = lines([event(), event()]);
+    folder.ok("import demo-basin s --start-at 5", &input);
+    let export = "export demo-basin s --events";
+    assert_eq!(
+        folder.column(&format!("{export} --after 4"), "position"),
+        json!([5, 6])
+    );
+    for (flags, why) in [
+        ("--after 3", "to go on without them, use --after 4"),
+        ("--after 3 --tag other", "use --after 4"),
+        ("--after 7", "the next record of the stream gets position 7"),
+        ("--after 7 --follow", "gets position 7"),
+    ] {
+        assert_eq!(folder.fails(&format!("{export} {flags}"), "", why), "");
+    }
+    for (command, why) in [
+        ("export demo-basin --after 1", "<STREAM>"),
+        ("export demo-basin s --after=-1", "leave out --after"),
+        ("export demo-basin s --after 1:x", "history"),
+        ("export --bucket chats --events", "have no type or tags"),
+    ] {
+        let output = folder.run(command, "");
+        let text = stderr(&output);
+        assert!(
+            output.status.code() == Some(2) && text.contains(why),
+            "{text}"
+        );
+    }
+
+    let summary = stderr(&folder.run(export, ""));
+    let (leat, basin) = folder.open().await;
+    basin.stream("s").unwrap().delete().await.unwrap();
+    leat.close().await;
+    folder.ok("import demo-basin s --start-at 6", &input);
+    let continued = format!("{export} {}", continuation(&summary));
+    folder.fails(&continued, "", "it has another history");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_of_events_begins_after_a_position_and_counts_commands() {
+    let folder = Folder::new();
+    let wait = Duration::from_secs(60);
+    folder.ok("import demo-basin s", &lines([event(), event(), fence()]));
+    let mut command = crate::support::server::leat();
+    command
+        .args("export demo-basin s --events --after 0 --follow".split(' '))
+        .current_dir(&folder.0);
+    let mut follower = Process::start("leat export", &mut command);
+    assert_eq!(parsed(&follower.line(wait))[0]["position"], 1);
+    folder.ok(
+        "import demo-basin s --start-at 3",
+        &lines([fence(), event()]),
+    );
+    let new = parsed(&follower.line(wait)).remove(0);
+    assert_eq!([&new["position"], &new["commands_before"]], [4, 2]);
+    follower.signal("TERM");
+    assert!(follower.wait(wait).success());
+    assert!(follower.stderr.text().contains("--after 4:"));
+}
