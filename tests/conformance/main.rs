@@ -34,6 +34,7 @@ mod examples;
 mod function;
 mod integrations;
 mod links;
+mod migration;
 mod minio;
 mod pages;
 mod replaceable_server;

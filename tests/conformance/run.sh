@@ -5,7 +5,7 @@
 #   tests/conformance/run.sh repetitions    long suites again, with further emulators, URLs and response modes
 #   tests/conformance/run.sh browser        only installs Chromium
 #
-# Needs node 20 with npm, Python 3.13 with `venv`, and Chromium, which is installed if it is missing and apt-get is there.
+# Needs node 20 with npm, Python 3.13 with `venv`, Chromium and PostgreSQL. The last two are installed if apt-get is there.
 # Also needs `minio`, or micromamba to install it.
 # The tests install the rest below the target folder, with pinned versions. The first run takes some minutes more,
 # because it builds the Rust SDK of S2 and its tests.
@@ -18,18 +18,23 @@ export RUST_TEST_THREADS=2
 # Tests of tests/conformance that repeat the suite of another one.
 repeated=(public_suite_in_a_bucket public_suite_through_a_buffering_function)
 
+# Installs a package of Debian. Without apt-get, the test says what is missing.
+install_package() {
+    local as_root=(env DEBIAN_FRONTEND=noninteractive)
+    if ! command -v apt-get >/dev/null; then return; fi
+    if [ "$(id -u)" -ne 0 ]; then as_root=(sudo "${as_root[@]}"); fi
+    local install=("${as_root[@]}" apt-get install -y --no-install-recommends "$1")
+    # The package lists may be missing, or older than the packages.
+    "${install[@]}" || { "${as_root[@]}" apt-get update && "${install[@]}"; }
+}
+
 # The names that tests/support/tools.rs looks for.
 install_browser() {
-    local name as_root=(env DEBIAN_FRONTEND=noninteractive)
+    local name
     for name in "${LEAT_TEST_CHROMIUM:-chromium}" chromium-browser google-chrome; do
         if command -v "$name"; then return; fi
     done
-    # Without apt-get, the test says what is missing.
-    if ! command -v apt-get >/dev/null; then return; fi
-    if [ "$(id -u)" -ne 0 ]; then as_root=(sudo "${as_root[@]}"); fi
-    local install=("${as_root[@]}" apt-get install -y --no-install-recommends chromium)
-    # The package lists may be missing, or older than the packages.
-    "${install[@]}" || { "${as_root[@]}" apt-get update && "${install[@]}"; }
+    install_package chromium
 }
 
 # Cargo runs only once, because it would wait for a linter that uses the target folder.
@@ -77,6 +82,7 @@ case ${1:-} in
 '')
     build
     install_browser
+    command -v pg_virtualenv || install_package postgresql
     checks
     ;;
 repetitions)
