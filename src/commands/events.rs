@@ -8,7 +8,8 @@ use crate::config::stores::BoxError;
 use crate::config::tools::events::{Action, EventsConfig};
 use crate::serve;
 use crate::tools::events::read::{self, Mode};
-use crate::tools::events::{append::Append, client::Client, erase, output::printable};
+use crate::tools::events::{append::Append, client::Client, erase};
+use crate::types::display::printable;
 use crate::types::error::describe;
 
 const INTERRUPTED: &str = "the command was interrupted";

@@ -161,8 +161,9 @@ pub(crate) struct CommonArgs {
     )]
     pub(crate) store: Option<String>,
 
-    /// Where appends to streams of class express are stored first, such as s3://NAME--x-s3/prefix, a directory bucket of S3
-    /// Express One Zone; or none, which refuses streams of this class [default: the store itself, so that they are no faster]
+    /// Faster store that takes the appends to streams of class express, before they move to the main store. Name a directory
+    /// bucket of S3 Express One Zone, such as s3://NAME--x-s3/prefix. The value none refuses streams of this class
+    /// [default: the main store, where express streams are no faster than others]
     #[arg(
         long,
         env = "LEAT_EXPRESS_STORE",

@@ -1,4 +1,4 @@
-//! Formats sizes and durations for people.
+//! Formats sizes, durations and texts for people.
 
 use std::ops::Range;
 
@@ -20,6 +20,20 @@ pub fn size(bytes: u64) -> String {
         unit = larger;
     }
     format!("{value:.1} {unit}")
+}
+
+/// Escapes the characters that control a terminal, or the direction of its text.
+pub(crate) fn printable(text: &str) -> String {
+    let mut printable = String::new();
+    for letter in text.chars() {
+        let turns_text = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if letter.is_control() || turns_text {
+            printable.extend(letter.escape_default());
+        } else {
+            printable.push(letter);
+        }
+    }
+    printable
 }
 
 /// Names some sequence numbers, for example `records 4 to 7`.

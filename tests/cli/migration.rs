@@ -536,12 +536,6 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
         "line 3: stream `s`: `timestamp` (2020-01-02T00:00:00Z) would be raised to that of line 2";
     let record = |day| json!({"stream": "s", "body": "1", "timestamp": on_day(day)});
     let undated = json!({"stream": "s", "body": "1"});
-    let dumped =
-        |position, date| json!({"position": position, "timestamp": date, "type": "t", "tags": []});
-    let like_a_read = [
-        dumped(0, "2020-01-01T00:00Z"),
-        dumped(1, "2249-01-01T00:00Z"),
-    ];
     for (scope, input, why) in [
         (
             "s --stream-tag=",
@@ -553,27 +547,34 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
             lines([0, FAR_DAY].map(record)),
             in_future,
         ),
-        ("s", events_on_days(&[0, FAR_DAY]), in_future),
-        ("s", lines(like_a_read), in_future),
+        ("s --stream-tag=", events_on_days(&[0, 9, 1]), raised),
+        (
+            "s --stream-tag=",
+            lines([record(0), undated, record(1)]),
+            raised,
+        ),
+        ("s", events_on_days(&[0, FAR_DAY, 1]), raised),
         ("s", lines([0, FAR_DAY, 1].map(record)), raised),
-        ("s", events_on_days(&[0, 9, 1]), raised),
-        ("s", lines([record(0), undated, record(1)]), raised),
-        ("--bucket", lines([0, 9, 1].map(record)), raised),
+        ("--bucket", lines([0, FAR_DAY, 1].map(record)), raised),
     ] {
         let summary = folder.fails(&format!("import demo-basin {scope}"), &input, why);
         assert!(summary.contains("Imported 0 records"), "{summary}");
     }
-    folder.ok("import demo-basin", &events_on_days(&[0, 9]));
+    let joining = "import demo-basin s --stream-tag=";
+    folder.ok(joining, &events_on_days(&[0, 9]));
     folder.fails(
-        "import demo-basin --start-at 2",
-        &events_on_days(&[1]),
+        joining,
+        &events_on_days(&[0, 9, 1]),
         "raised to that of the last stored record (2020-01-10",
     );
     folder.fails(
-        "import demo-basin",
+        joining,
         &events_on_days(&[0, 9, FAR_DAY]),
         "use --adjust-times",
     );
+    // As in earlier releases, older lines can continue a single stream.
+    let continued = folder.ok("import demo-basin --start-at 2", &events_on_days(&[1]));
+    assert!(continued.contains("Raised 1 timestamp"), "{continued}");
 
     let server = folder.serve();
     let client = Client::on(&server, "demo-basin");

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::types::{event_json::join_lines, text::any_value, time::rfc3339};
+use crate::types::{display::printable, event_json::join_lines, text::any_value, time::rfc3339};
 
 /// The fields of an event that a terminal shows.
 #[derive(Deserialize)]
@@ -55,20 +55,6 @@ pub(super) fn print_events(events: &[Box<RawValue>]) -> io::Result<()> {
 /// Prints a line to stderr, whose errors cannot be reported.
 pub(super) fn note(line: &str) {
     let _ = writeln!(io::stderr(), "{}", printable(line));
-}
-
-/// Escapes the characters that control a terminal, or the direction of its text.
-pub(crate) fn printable(text: &str) -> String {
-    let mut printable = String::new();
-    for letter in text.chars() {
-        let turns_text = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if letter.is_control() || turns_text {
-            printable.extend(letter.escape_default());
-        } else {
-            printable.push(letter);
-        }
-    }
-    printable
 }
 
 fn print_json(json: &RawValue) -> io::Result<()> {

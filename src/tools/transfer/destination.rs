@@ -181,6 +181,7 @@ impl Destination<'_> {
                 timestamping: Timestamping { mode, uncapped },
                 now_ms: self.now_ms(),
                 last_ms: 0,
+                joins_streams: self.config.stream_tag.is_some(),
             };
             timeline.check(entries)?;
         }

@@ -23,10 +23,10 @@ use crate::tools::transfer::input::{Entry, Input, Kind, Part};
 use crate::tools::transfer::repeat::{has_other_time, is_erased, is_same};
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
-use crate::tools::transfer::{BoxError, Failure, at_line, explain, printable};
+use crate::tools::transfer::{BoxError, Failure, at_line, explain};
 use crate::tools::walk::Container;
 use crate::types::config::TimestampingMode;
-use crate::types::display::count;
+use crate::types::display::{count, printable};
 use crate::types::durable::StateTag;
 use crate::types::error::{Invalid, describe};
 use crate::types::limits::{
@@ -182,6 +182,7 @@ impl Import<'_> {
             timestamping: config.timestamping,
             now_ms: self.service.engine().clock().now_ms(),
             last_ms: target.tail.timestamp,
+            joins_streams: self.config.stream_tag.is_some(),
         };
         if !self.config.adjusts_times {
             timeline.check(entries)?;

@@ -35,8 +35,6 @@ pub(super) struct Entry {
     pub(super) is_place_given: bool,
     /// Whether the entry before it in the input is for the same stream.
     pub(super) continues_run: bool,
-    /// Whether a timestamp in the future can be meant. That of an event from another store is a mistake.
-    pub(super) may_be_ahead: bool,
     pub(super) kind: Kind,
     pub(super) content_type: Option<ContentType>,
     pub(super) record: Record,
@@ -238,7 +236,6 @@ impl<'a> Input<'a> {
             content_type,
             record,
             is_event,
-            is_exported,
             ..
         }: Line,
     ) -> Result<(StreamName, Entry), Invalid> {
@@ -312,7 +309,6 @@ impl<'a> Input<'a> {
             ContainerName::Basin(_) if is_event => Kind::Event,
             ContainerName::Basin(_) => Kind::Record,
         };
-        let may_be_ahead = stream_tag.is_none() && (is_exported || !is_event);
         let is_place_given = own.is_some();
         let continues_run = self
             .last
@@ -325,7 +321,6 @@ impl<'a> Input<'a> {
                 seq_num: place,
                 is_place_given,
                 continues_run,
-                may_be_ahead,
                 kind,
                 content_type,
                 record,

@@ -18,6 +18,7 @@ mod value;
 use std::{error::Error, fmt::Display};
 
 use crate::service;
+use crate::types::display::printable;
 use crate::types::error::{Invalid, describe};
 
 /// Describes an error of the service, with advice for the command line.
@@ -39,19 +40,6 @@ struct Failure(u64, String);
 /// An error about a line of the input.
 fn at_line(number: u64, why: impl Display) -> Invalid {
     Invalid(printable(&format!("line {number}: {why}")))
-}
-
-/// Escapes control characters, which names and input may contain.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| {
-            if c.is_control() {
-                c.escape_debug().to_string()
-            } else {
-                c.to_string()
-            }
-        })
-        .collect()
 }
 
 type BoxError = Box<dyn Error + Send + Sync>;

@@ -19,6 +19,17 @@ pub(super) struct Timeline {
     pub(super) now_ms: u64,
     /// Timestamp of the last record, or 0.
     pub(super) last_ms: u64,
+    /// Whether the lines come from many streams. A single stream has always had its timestamps raised, and may have some in the future.
+    pub(super) joins_streams: bool,
+}
+
+/// What has given a stream its last timestamp.
+#[derive(Clone, Copy)]
+struct Latest {
+    /// `None` for a stored record.
+    line: Option<u64>,
+    /// Whether its date lies in the future.
+    is_ahead: bool,
 }
 
 impl Timeline {
@@ -27,7 +38,10 @@ impl Timeline {
         if self.timestamping.mode == TimestampingMode::Arrival {
             return Ok(());
         }
-        let mut latest_line = None;
+        let mut latest = Latest {
+            line: None,
+            is_ahead: self.is_far_ahead(self.last_ms),
+        };
         let mut next = 0;
         for entry in entries {
             // The input may repeat lines.
@@ -35,7 +49,7 @@ impl Timeline {
                 continue;
             }
             next = entry.seq_num + 1;
-            if let Some(why) = self.objection(entry, latest_line) {
+            if let Some(why) = self.objection(entry, latest) {
                 let advice = format!(
                     "correct the input, or use --adjust-times, which keeps the given timestamps in the header `{ORIGINAL_TIMESTAMP}`"
                 );
@@ -44,7 +58,13 @@ impl Timeline {
             let stamp = self.stamp(entry.record.timestamp);
             if stamp > self.last_ms {
                 self.last_ms = stamp;
-                latest_line = Some(entry.line);
+                latest = Latest {
+                    line: Some(entry.line),
+                    is_ahead: entry
+                        .record
+                        .timestamp
+                        .is_some_and(|given| self.is_far_ahead(given)),
+                };
             }
         }
         Ok(())
@@ -80,19 +100,18 @@ impl Timeline {
         adjusted
     }
 
-    /// What is wrong with the timestamp of the next line. `latest_line` has given the stream its last timestamp.
-    fn objection(&self, entry: &Entry, latest_line: Option<u64>) -> Option<String> {
+    /// What is wrong with the timestamp of the next line.
+    fn objection(&self, entry: &Entry, latest: Latest) -> Option<String> {
         let given = entry.record.timestamp?;
-        let ahead_ms = given.saturating_sub(self.now_ms);
-        if ahead_ms > DISORDER_MS_MAX && !entry.may_be_ahead && !self.timestamping.uncapped {
+        if self.joins_streams && self.is_far_ahead(given) && !self.timestamping.uncapped {
             return Some(format!(
                 "`timestamp` lies in the future ({}), and no later event could have an earlier one",
                 rfc3339(given)
             ));
         }
         let behind_ms = self.last_ms.saturating_sub(given);
-        (behind_ms > DISORDER_MS_MAX).then(|| {
-            let latest = latest_line.map_or_else(
+        (behind_ms > DISORDER_MS_MAX && (self.joins_streams || latest.is_ahead)).then(|| {
+            let latest = latest.line.map_or_else(
                 || "the last stored record".to_owned(),
                 |line| format!("line {line}"),
             );
@@ -102,6 +121,10 @@ impl Timeline {
                 rfc3339(self.last_ms)
             )
         })
+    }
+
+    fn is_far_ahead(&self, timestamp: u64) -> bool {
+        timestamp > self.now_ms + DISORDER_MS_MAX
     }
 
     fn is_too_late(&self, given: u64) -> bool {

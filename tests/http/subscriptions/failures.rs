@@ -400,3 +400,10 @@ async fn the_attempts_with_expired_events_add_up_while_more_of_them_expire() {
         4
     );
 }
+
+#[apply(simulated_test!)]
+async fn a_secret_may_be_wrapped_as_openssl_prints_it() {
+    let secret = format!("whsec_{}\n{}==\n", "A".repeat(64), "A".repeat(22));
+    let leat = Setup::following(&["1"], json!({"url": "ok", "secret": secret})).await;
+    assert_eq!(leat.show("s").await["signature"], "standard-webhooks");
+}

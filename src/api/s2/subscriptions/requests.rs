@@ -284,6 +284,8 @@ fn check_headers(given: BTreeMap<String, String>) -> Result<BTreeMap<String, Str
 }
 
 fn parse_secret(text: &str) -> Result<Vec<u8>> {
+    // `openssl rand -base64 64` wraps its output.
+    let text = text.replace(['\r', '\n'], "");
     let key = BASE64_STANDARD_NO_PAD
         .decode(
             text.trim()
