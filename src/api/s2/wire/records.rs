@@ -177,6 +177,7 @@ impl Serialize for Encoded<'_, [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine;
 
     #[test]
     fn an_append_is_parsed_in_both_formats() {
