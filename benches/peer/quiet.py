@@ -1,0 +1,143 @@
+#!/usr/bin/env python3
+"""Counts the requests of functions with little traffic. S3, Lambda, SQS and Secrets Manager are simulated.
+
+The pauses are real, because a function sends further requests after one. All loads run at the same time, and take about 20 minutes.
+The stream is new, so the counts lack the PUTs of its index and its chunks.
+"""
+
+import argparse
+import asyncio
+import json
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from functions import TOKEN, Cloud
+from s3 import Request, Response
+from servers import BASIN, HEADERS, LoadError
+from table import positive, program
+from tagged import EVENTS_OF_TAG, STREAM, new_event
+
+COLUMNS = ["PUT", "LIST", "GET", "SQS", "secret", "invocations"]
+# The type of the one event of each order that the subscription delivers.
+PAID = "paid"
+# Steps that create the streams of the shop and of the usage metrics, and are not counted.
+FIRST_STEPS = 2
+# A function writes its usage metrics when a minute has passed.
+USAGE_SECONDS = 65
+
+
+class Stack(Cloud):
+    """As in the template, there is a function that sweeps, and the others get their token from a secret."""
+
+    def __init__(self, cleanup: ExitStack) -> None:
+        super().__init__(cleanup)
+        self.idle["sweep"] = asyncio.LifoQueue()
+
+    def spawn(self, leat: Path, variables: dict[str, str]) -> subprocess.Popen[bytes]:
+        del variables["LEAT_ROOT_TOKEN"]
+        if variables["LEAT_ROLE"] != "sweep":
+            variables["LEAT_ROOT_TOKEN_SECRET"] = "token"
+        return super().spawn(leat, variables)
+
+    async def respond(self, request: Request) -> Response:
+        if not request.headers.get("x-amz-target", "").endswith("GetSecretValue"):
+            return await super().respond(request)
+        self.requests["secret"] += 1
+        return Response(body=json.dumps({"SecretString": TOKEN}).encode())
+
+
+async def call(cloud: Cloud, method: str, target: str, body: object = None) -> Any:
+    path, _, query = target.partition("?")
+    context = {"domainName": "bench.lambda-url.us-east-1.on.aws", "timeEpoch": 0, "http": {"method": method, "path": path}}
+    headers = HEADERS | {"authorization": f"Bearer {TOKEN}"}
+    event = {"version": "2.0", "rawPath": path, "rawQueryString": query, "headers": headers, "requestContext": context}
+    answer = await cloud.invoke("lambda", event | {"body": "" if body is None else json.dumps(body)})
+    if answer["statusCode"] >= 300:
+        raise LoadError(f"{method} {target}: {answer['body']}")
+    return json.loads(answer["body"])
+
+
+async def append(cloud: Cloud, number: int) -> None:
+    await call(cloud, "POST", f"{STREAM}/events", {"events": [new_event(f"order:{number}")]})
+
+
+async def command(cloud: Cloud, number: int) -> None:
+    """Adds the next event to an order. All commands but the first read the order, and the second one pays it."""
+    order, step = divmod(number, EVENTS_OF_TAG)
+    tag = f"order:{order}"
+    head = None
+    if step > 0:
+        page = await call(cloud, "GET", f"{STREAM}/events?tag={tag}")
+        head = page["head"]
+    # `Cloud` takes the body of a delivered event for the time at which it was sent.
+    event = new_event(tag) | ({"type": PAID, "data": time.monotonic()} if step == 1 else {})
+    condition = {"fail_if_events_match": [{"tags": [tag]}], "after": head}
+    await call(cloud, "POST", f"{STREAM}/events", {"events": [event], "condition": condition})
+
+
+async def sweep(cloud: Cloud, _: int) -> None:
+    await cloud.invoke("sweep", {})
+
+
+@dataclass(frozen=True)
+class Load:
+    name: str
+    step: Callable[[Cloud, int], Awaitable[None]]
+    pause_seconds: int
+    # The counts are the mean for this many steps.
+    unit_steps: int = 1
+    has_subscription: bool = False
+    # Events that the subscription must deliver for these steps.
+    unit_deliveries: int = 0
+
+
+LOADS = [
+    Load("an append every five minutes", append, 300),
+    Load("an order, with a command every minute", command, 60, EVENTS_OF_TAG),
+    Load("the same with a reaction", command, 60, EVENTS_OF_TAG, has_subscription=True, unit_deliveries=1),
+    Load("a sweep of a store with a subscription", sweep, 300, has_subscription=True),
+]
+
+
+async def measure(leat: Path, load: Load, units: int) -> list[str]:
+    with ExitStack() as cleanup:
+        cloud = Stack(cleanup)
+        await cloud.start(leat)
+        await call(cloud, "PUT", f"/v1/basins/{BASIN}", {})
+        await call(cloud, "PUT", STREAM, {"retention_policy": {"infinite": {}}})
+        if load.has_subscription:
+            subscription = {"stream": STREAM.rpartition("/")[2], "query": [{"types": [PAID]}], "queue": "receiver"}
+            await call(cloud, "PUT", f"/v1/basins/{BASIN}/subscriptions/bench", subscription)
+        for number in range(FIRST_STEPS):
+            await asyncio.sleep(USAGE_SECONDS)
+            await load.step(cloud, number)
+            await cloud.settle()
+        cloud.requests, cloud.delays = Counter(), {}
+        for number in range(FIRST_STEPS, FIRST_STEPS + units * load.unit_steps):
+            await asyncio.sleep(load.pause_seconds)
+            await load.step(cloud, number)
+            await cloud.settle()
+    if len(cloud.delays) != units * load.unit_deliveries:
+        raise LoadError(f"{len(cloud.delays)} of {units} payments have arrived")
+    return [load.name, *(f"{cloud.requests[name] / units:.1f}" for name in COLUMNS)]
+
+
+async def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--leat", type=program, required=True)
+    parser.add_argument("--count", type=positive, default=3, help="appends, orders and sweeps that are counted; each takes five minutes")
+    arguments = parser.parse_args()
+    rows = await asyncio.gather(*(measure(arguments.leat, load, arguments.count) for load in LOADS))
+    print("|", " | ".join(["Load", *COLUMNS]), "|\n" + "|---" * (1 + len(COLUMNS)) + "|")
+    for row in rows:
+        print("|", " | ".join(row), "|")
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
