@@ -26,6 +26,7 @@ LOG_GB = 0.50
 ALARM = 0.10  # per metric and month
 CUSTOM_METRIC = 0.30  # per month
 SECRET = 0.40  # per month
+SECRET_REQUESTS = 5.00  # per million
 FARGATE_CPU_HOUR, FARGATE_GB_HOUR = 0.03238, 0.00356  # arm64
 BALANCER_HOUR, BALANCER_UNIT_HOUR = 0.0225, 0.006
 ADDRESS_HOUR = 0.005  # public IPv4 address
@@ -35,28 +36,43 @@ OPERATIONS = {
     "small append, by the process that appended last": (1, 0),
     "small append, by another process that reads the state first": (1, 1),
     "small append, after a conflict with another process": (2, 1),
-    "small append, while 32 processes append to the same stream": (1.1, 5),
     "large append, with 2 or 3 PUT": (2.5, 0),
     "read of a short stream, or of its end": (0, 1),
-    "the same, as the first request of a process": (0, 2),
     "read of ten data objects": (0, 11),
-    "create a stream": (3, 3),
-    "small append that creates its stream": (3, 3),
-    "the same, or a creation, with infinite retention": (2, 3),
+    "create a stream, also by a small append": (3, 3),
+    "the same with infinite retention": (2, 3),
     "delete a stream": (2, 2),
     "list one page of streams": (1, 1),
     "a sweep that finds nothing to do": (2, 1),
     "visit of the sweeper to a stream without data objects": (2, 2),
-    "visit of the sweeper to a deleted stream without data objects": (1, 2),
 }
 
-# Means of a command with a state on a server and on a function, counted in the same way: `just bench-commands --loads long`.
+# Means of a command with a state on a function, counted in the same way: `just bench-commands --loads long`.
 COMMANDS = {
-    "client that has decided before": ((1.13, 1.40), (1.12, 1.42)),
-    "new client, which reads the saved state": ((1.13, 2.46), (1.13, 2.52)),
+    "client that has decided before": (1.12, 1.42),
+    "new client, which reads the saved state": (1.13, 2.52),
 }
 # A read, an append, and a save for every tenth command.
 COMMAND_HTTP_REQUESTS = 2.1
+
+# One append on functions with a subscription: PUT and LIST, GET, requests to SQS, invocations: `just bench-functions --seconds 45`.
+SUBSCRIPTIONS = {
+    "one stream, delivered, lone appends": (3, 8.1, 4, 2),
+    "one stream, delivered, 10 a second": (1.3, 2.5, 1, 1.3),
+    "feed, nothing to deliver, lone appends": (6, 18.1, 6, 3),
+    "feed, nothing to deliver, 10 a second to one stream": (1.3, 2.3, 0.2, 1.1),
+    "feed, nothing to deliver, 10 a second to 100 streams": (3.7, 13.4, 3.8, 2.3),
+}
+# The same counts for functions with little traffic, and then the reads of the secret: benches/peer/quiet.py.
+RARE_APPEND = (2, 0, 0, 1, 1)
+QUIET_ORDER = (14.7, 16.7, 0, 9, 9)
+QUIET_ORDER_WITH_REACTION = (21.3, 50, 16, 14, 9)
+SWEEP_WITH_SUBSCRIPTION = (5, 4, 0, 1, 0)
+# A command every minute, and five for each order.
+QUIET_ORDERS_MONTH = HOURS * 60 // 5
+SWEEPS_MONTH = HOURS * 6
+# An assumption about AWS Lambda: it keeps five long polls of 20 s open on an idle queue.
+QUEUE_POLLS_MONTH = 5 * SECONDS / 20
 
 # Requests of an invocation of the backup function without work: tests/lambda/backup.rs counts those to the backup.
 IDLE_BACKUP = (2, 8)
@@ -64,8 +80,6 @@ IDLE_BACKUP = (2, 8)
 # Requests for an express stream: PUT and GET to the bucket, then to the express store.
 EXPRESS_OPERATIONS = {
     "small append, by the process that appended last": (0, 0, 1, 0),
-    "small append, by another process that reads the state first": (0, 0, 1, 1),
-    "small append, after a conflict with another process": (0, 1, 2, 1),
     "large append, with 2 or 3 PUT": (1.5, 0, 1, 0),
     "read of a short stream, or of its end": (0, 0, 0, 1),
     "create a stream": (3, 3, 1, 0),
@@ -75,7 +89,9 @@ EXPRESS_OPERATIONS = {
 EXPRESS_GB = 17 * 1024 / 1e9
 
 # A server with a journal: streams, appends a second, dollars per million: `measure_journals` in tests/engine.
-JOURNAL = [(500, 200, 0.47), (500, 2000, 0.13), (10_000, 170, 0.55)]
+JOURNAL = [(500, 2000, 0.13), (10_000, 170, 0.55)]
+# Dollars per million appends, at 200 a second to 500 streams: `just bench-peer`.
+BUSY_SERVER = 0.46
 # Dollars per million orders of five events, until the last event and in the first year: `just measure-loads`.
 ORDERS = {
     "server, infinite retention": (13.18, 19.87),
@@ -91,7 +107,6 @@ PUT_MS, GET_MS, OTHER_MS = 60, 25, 5
 MEMORY_GB = 0.5
 # Bytes of log for each request, with 26 that CloudWatch adds to each line.
 LOG_LEAT = 322 + 26
-LOG_PLATFORM = 73 + 55 + 190 + 3 * 26
 # Metrics that a function writes once a minute, and the bytes of their entry with 100 durations.
 FUNCTION_METRICS, LOG_METRICS = 4, 1030 + 26
 # GETs a second to follow a stream: with constant changes, the same for an express stream, and without changes.
@@ -121,6 +136,18 @@ def function(counts, memory_gb=MEMORY_GB, invocations=1):
     return invocations * LAMBDA_REQUESTS + milliseconds / 1000 * memory_gb * LAMBDA_GB_SECOND * MILLION + store(counts)
 
 
+def stack(counts):
+    """Dollars per million operations that may take several functions and a queue."""
+    put, get, queue, invocations = counts
+    return function((put, get), invocations=invocations) + queue * QUEUE_REQUESTS
+
+
+def quiet(counts):
+    """The same for operations that are so rare that their reads of the secret matter."""
+    *others, secrets = counts
+    return stack(others) + secrets * (SECRET_REQUESTS + GET_MS / 1000 * FUNCTION_SECOND * MILLION)
+
+
 def follow_hour(gets_per_second):
     """Dollars for an hour in which a function follows a stream."""
     return 3600 * (FUNCTION_SECOND + gets_per_second * STANDARD["get"] / MILLION)
@@ -139,6 +166,29 @@ LONE, FOREIGN = (
     OPERATIONS["small append, by another process that reads the state first"],
 )
 READ = OPERATIONS["read of a short stream, or of its end"]
+IDLE_SWEEP = function(OPERATIONS["a sweep that finds nothing to do"])
+
+# Dollars a month for template.yaml without traffic, and what its subscriptions add to that.
+IDLE = {
+    "secret with the root token": SECRET,
+    "alarms, on eight metrics": 8 * ALARM,
+    "metric of the sweeper": CUSTOM_METRIC,
+    f"{SWEEPS_MONTH:,} sweeps": SWEEPS_MONTH / MILLION * IDLE_SWEEP,
+}
+IDLE_SUBSCRIPTIONS = (
+    CUSTOM_METRIC
+    + ALARM
+    + QUEUE_POLLS_MONTH / MILLION * QUEUE_REQUESTS
+    + SWEEPS_MONTH / MILLION * (quiet(SWEEP_WITH_SUBSCRIPTION) - IDLE_SWEEP)
+)
+METRICS_LOG_MONTH = HOURS * 60 * LOG_METRICS * LOG_GB / 1e9
+
+SHOP = {
+    "orders with their reactions": QUIET_ORDERS_MONTH / MILLION * quiet(QUIET_ORDER_WITH_REACTION),
+    "[fixed costs](#without-traffic), with subscriptions": sum(IDLE.values()) + IDLE_SUBSCRIPTIONS,
+    # The metrics of the functions and of the cost alarm, and the logs of one environment for requests and one for deliveries.
+    "[metrics for CloudWatch](#metrics)": (FUNCTION_METRICS + 1) * CUSTOM_METRIC + 2 * METRICS_LOG_MONTH,
+}
 
 
 def server_appends_month(per_second):
@@ -166,16 +216,7 @@ def bills():
     yield (
         "SaaS: 200 appends and 50 reads a second on 500 long-lived streams, all day, records of 300 bytes kept for a month",
         appends * function(FOREIGN) + reads * function(READ) + stored,
-        SERVER_MONTH + appends * JOURNAL[0][2] + reads * store(READ) + stored,
-    )
-
-    # Without a journal, which needs ten appends a second, a server sends the requests of a function.
-    requests = ORDERS["function, infinite retention"][1]
-    calls = [OPERATIONS["the same, or a creation, with infinite retention"], *4 * [LONE, READ]]
-    yield (
-        "Shop: a million orders a month, each a new stream with five events and four reads",
-        requests + sum(function(call) - store(call) for call in calls),
-        SERVER_MONTH + requests,
+        SERVER_MONTH + appends * BUSY_SERVER + reads * store(READ) + stored,
     )
 
     hours = 8 * HOURS / 24
@@ -190,7 +231,7 @@ def bills():
     yield (
         "10,000 devices: a stream and a message a minute for each",
         messages * function(FOREIGN),
-        SERVER_MONTH + messages * JOURNAL[2][2],
+        SERVER_MONTH + messages * JOURNAL[1][2],
     )
 
 
@@ -207,7 +248,30 @@ def money(value):
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 
+def sum_table(items):
+    """Dollars a month for each item, and their sum."""
+    rows = {**items, "together": sum(items.values())}
+    return table(["", "$ a month"], [[name, money(value)] for name, value in rows.items()])
+
+
 def tables():
+    yield "shop", sum_table(SHOP)
+
+    loads = {
+        "an order": QUIET_ORDER,
+        "an order with its reaction": QUIET_ORDER_WITH_REACTION,
+        "a single append every five minutes": RARE_APPEND,
+    }
+    yield "quiet", table(
+        ["Load", "PUT, LIST", "GET", "SQS", "Invocations", "Secret", "$ per million"],
+        [[name, *map(number, counts), money(quiet(counts))] for name, counts in loads.items()],
+    )
+
+    yield "subscriptions", table(
+        ["Subscription and load", "PUT, LIST", "GET", "SQS", "Invocations", "$ per million appends"],
+        [[name, *map(number, counts), money(stack(counts))] for name, counts in SUBSCRIPTIONS.items()],
+    )
+
     # src/service/usage/prices.rs has the same prices.
     yield "prices", table(
         ["", "S3 Standard", "S3 Express One Zone"],
@@ -229,32 +293,17 @@ def tables():
     )
 
     yield "express", table(
-        ["Operation", "Bucket: PUT", "GET", "Express store: PUT", "GET", "Express stream", "Standard stream"],
-        [
-            [name, *map(number, counts), money(express(counts)), money(store(OPERATIONS[name]))]
-            for name, counts in EXPRESS_OPERATIONS.items()
-        ],
+        ["Operation", "Bucket: PUT", "GET", "Express store: PUT", "GET", "S3"],
+        [[name, *map(number, counts), money(express(counts))] for name, counts in EXPRESS_OPERATIONS.items()],
     )
 
-    commands = []
-    for name, (on_server, on_function) in COMMANDS.items():
-        with_lambda = function(on_function, invocations=COMMAND_HTTP_REQUESTS)
-        commands.append([f"server, {name}", *map(number, on_server), money(store(on_server)), ""])
-        commands.append([f"function, {name}", *map(number, on_function), money(store(on_function)), money(with_lambda)])
-    yield "commands", table(["Command", "PUT, LIST", "GET", "S3", "S3 and AWS Lambda"], commands)
-
-    visits = [
-        "visit of the sweeper to a stream without data objects",
-        "visit of the sweeper to a deleted stream without data objects",
-    ]
-    life = {
-        "creation": store(OPERATIONS["create a stream"]),
-        "ten appends": 10 * store(LONE),
-        "deletion by the application": store(OPERATIONS["delete a stream"]),
-        "all visits of the sweeper": sum(store(OPERATIONS[name]) for name in visits),
-    }
-    life["together"] = sum(life.values())
-    yield "life", table(["", "$ per million streams"], [[name, money(value)] for name, value in life.items()])
+    yield "commands", table(
+        ["Command", "PUT, LIST", "GET", "S3", "S3 and AWS Lambda"],
+        [
+            [name, *map(number, counts), money(store(counts)), money(function(counts, invocations=COMMAND_HTTP_REQUESTS))]
+            for name, counts in COMMANDS.items()
+        ],
+    )
 
     yield "orders", table(
         ["$ per million orders", "Until the last event", "First year"],
@@ -267,9 +316,9 @@ def tables():
     )
 
     yield "follow", table(
-        ["Following a stream for a day", "GET a second", "S3", "AWS Lambda"],
+        ["Following a stream for a day", "GET a second", "S3"],
         [
-            [name, str(gets), f"${gets * 86400 / MILLION * price:.3f}", f"${86400 * FUNCTION_SECOND:.2f}"]
+            [name, str(gets), f"${gets * 86400 / MILLION * price:.3f}"]
             for name, gets, price in [
                 ("standard stream with constant changes", FOLLOW_BUSY, STANDARD["get"]),
                 ("standard stream without changes", FOLLOW_IDLE, STANDARD["get"]),
@@ -280,31 +329,7 @@ def tables():
         ],
     )
 
-    sweeps = HOURS * 6 / MILLION * function(OPERATIONS["a sweep that finds nothing to do"])
-    idle = {
-        "secret with the root token": SECRET,
-        "alarms, on eight metrics": 8 * ALARM,
-        "metric of the sweeper": CUSTOM_METRIC,
-        f"{HOURS * 6:,} sweeps": sweeps,
-    }
-    idle["together"] = sum(idle.values())
-    yield "idle", table(["", "$ a month"], [[name, money(value)] for name, value in idle.items()])
-
-    log = MILLION * LOG_GB / 1e9
-    yield "logs", table(
-        ["Log of a function", "$ per million requests"],
-        [
-            ["`LogLevel` `warn`, the default", "0.00"],
-            ["`LogLevel` `info`", money(LOG_LEAT * log)],
-            [
-                "the same with the messages of AWS Lambda, which the template turns off",
-                money((LOG_LEAT + LOG_PLATFORM) * log),
-            ],
-        ],
-    )
-
-    server = {**SERVER, "together": SERVER_MONTH}
-    yield "server", table(["", "$ a month"], [[name, money(value)] for name, value in server.items()])
+    yield "idle", sum_table(IDLE)
 
     yield "bills", table(
         ["$ a month", "Functions", "One server"],
@@ -326,12 +351,20 @@ def sentences():
     yield "infra/COSTS.md", f"${money(2 * ALARM)} for two more metrics in alarms, and ${backups} for {HOURS * 4:,} invocations"
     yield "infra/COSTS.md", f"adds up to ${money(CUSTOM_METRIC)} a month"
 
-    small = "small append, by the process that appended last"
-    prices = f"{money(store(OPERATIONS[small]))} | {money(express(EXPRESS_OPERATIONS[small]))}"
-    yield "docs/express.md", f"| Small append, $ per million | {prices} |"
+    yield "infra/COSTS.md", f"costs ${money(SERVER_MONTH)} a month, together with its load balancer"
+    yield "infra/COSTS.md", f"A function costs ${money(86400 * FUNCTION_SECOND)} a day for each client"
+    yield "infra/COSTS.md", f"the log costs ${money(LOG_LEAT * MILLION * LOG_GB / 1e9)} per million requests"
+    yield "infra/COSTS.md", f"Subscriptions add ${money(IDLE_SUBSCRIPTIONS)} for a metric"
+    yield "infra/COSTS.md", f"that makes {QUIET_ORDERS_MONTH:,} orders a month"
+    yield "docs/performance.md", f"| $ per million | {BUSY_SERVER} |"
 
-    log = money(HOURS * 60 * LOG_METRICS * LOG_GB / 1e9)
-    metrics = f"${money(FUNCTION_METRICS * CUSTOM_METRIC)} a month, and ${log} for the log of each environment"
+    yield "README.md", f"about ${sum(SHOP.values()):.0f} a month, plus storage"
+    yield "README.md", f"about ${function(LONE):.0f} in a series, or ${quiet(RARE_APPEND):.0f} if they are five minutes apart"
+    yield "README.md", f"${BUSY_SERVER}, plus ${SERVER_MONTH:.0f} a month for the server"
+    yield "README.md", f"${money(sum(IDLE.values()))}, plus storage"
+    yield "README.md", f"about {PUT_MS} ms by published measurements"
+
+    metrics = f"${money(FUNCTION_METRICS * CUSTOM_METRIC)} a month, and ${money(METRICS_LOG_MONTH)} for the log of each environment"
     yield "infra/COSTS.md", metrics
 
     appends, readers = cheaper_from()
