@@ -149,6 +149,8 @@ export async function readEvents({ stream, signal, filter = undefined }, query, 
 export async function appendEvents(stream, body) {
   const response = await send("POST", `${own(stream)}/events`, { body, headers: { ...inBasin(stream), "content-type": "application/json" } })
   const { first } = parse(await response.text())
+  // A function that ends early can leave an error of its platform, with the status 200.
+  if (first === undefined) throw new Failure(0, "The answer names no position.")
   return { first, isRepeat: response.headers.get("leat-repeat") === "true" }
 }
 

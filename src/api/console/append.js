@@ -11,8 +11,21 @@ const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" 
 /** Range of the new records, for a message. */
 const range = (start, end) => (end - start === 1 ? `record ${start}` : `records ${start} to ${end - 1}`)
 
-/** Whether a failed request may have taken effect. */
-const isIndefinite = ({ status }) => status === 0 || status === 408 || status >= 500
+/** Whether a failed request may have taken effect. An error without a status comes from an answer that is incomplete. */
+const isIndefinite = ({ status }) => status === undefined || status === 0 || status === 408 || status >= 500
+
+const LOOK_FIRST = "Look at the stream before you send it again."
+
+/** Waits for an append that was sent. If its outcome is unknown, the error says so, and gives the `advice`. */
+async function outcomeOf(sent, advice) {
+  try {
+    return await sent
+  } catch (error) {
+    if (!isIndefinite(error)) throw error
+    const cause = error instanceof Failure ? error.message : "The answer is incomplete."
+    throw new Error(`It is unknown whether this was stored. ${advice} The cause: ${cause}`, { cause: error })
+  }
+}
 
 /** Opens the dialog for appends. It begins with the form of the `kind` `event` or `record`. `done` gets a message. */
 export function appendTo(stream, { found, key, kind }, done) {
@@ -28,21 +41,20 @@ export function appendTo(stream, { found, key, kind }, done) {
   const copyAs = () => {
     const form = box.querySelector("form")
     if (!form.reportValidity()) return
+    const { input, showPrograms } = forms[choice.value]
+    let given
     try {
-      forms[choice.value].copyAs(new FormData(form))
+      given = input(new FormData(form))
     } catch {
       // The same check fails again before anything is sent, and the dialog shows its message.
       form.requestSubmit()
+      return
     }
+    showPrograms(given)
   }
   async function submit(data) {
-    const { send, repeatAdvice } = forms[choice.value]
-    try {
-      done(await send(data))
-    } catch (error) {
-      if (!isIndefinite(error)) throw error
-      throw new Error(`It is unknown whether this was stored. ${repeatAdvice} The cause: ${error.message}`, { cause: error })
-    }
+    const { input, send, repeatAdvice } = forms[choice.value]
+    done(await outcomeOf(send(input(data)), repeatAdvice))
   }
   const box = dialog("Append", [!isEncrypted && choice, place], { label: "Append", extra: button("Copy as…", copyAs), submit })
   place.querySelector("input, textarea").focus()
@@ -65,9 +77,10 @@ function eventForm(stream, found) {
       expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen its retention."),
     ],
     repeatAdvice: "Press “Append” again: with the same id, the event is stored only once.",
-    copyAs: (form) => showEventAppend(stream, input(form)),
-    async send(form) {
-      const { first, isRepeat } = await appendEvents(stream, eventsBody(input(form)))
+    input,
+    showPrograms: (event) => showEventAppend(stream, event),
+    async send(event) {
+      const { first, isRepeat } = await appendEvents(stream, eventsBody(event))
       return isRepeat ? `This was already stored as event ${first}` : `Appended event ${first}`
     },
   }
@@ -108,11 +121,12 @@ function recordForm(stream, found, key) {
   ]
   return {
     content,
-    repeatAdvice: "Look at the stream before you send it again.",
-    copyAs: (data) => showAppend(stream, input(data), Boolean(found?.cipher)),
-    async send(data) {
+    repeatAdvice: LOOK_FIRST,
+    input,
+    showPrograms: (json) => showAppend(stream, json, Boolean(found?.cipher)),
+    async send(json) {
       const headers = { ...inBasin(stream), ...withKey(key) }
-      const { start, end } = await call("POST", `${own(stream)}/records`, { json: input(data), headers })
+      const { start, end } = await call("POST", `${own(stream)}/records`, { json, headers })
       return `Appended ${range(start.seq_num, end.seq_num)}`
     },
   }
@@ -139,7 +153,8 @@ function appendMessages(stream, found, done) {
         if (next !== Number(data.get("match"))) throw new Failure(412, `Nothing was stored: the next message is number ${count(next)}.`)
         headers["if-match"] = state.get("etag")
       }
-      const answer = await head("POST", own(stream), { headers, body: data.has("lines") ? `[${texts.join(",")}]` : texts[0] })
+      const sent = head("POST", own(stream), { headers, body: data.has("lines") ? `[${texts.join(",")}]` : texts[0] })
+      const answer = await outcomeOf(sent, LOOK_FIRST)
       done(`Appended up to message ${parseInt(answer.get("stream-next-offset"), 16) - 1}`)
     },
   })

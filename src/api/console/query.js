@@ -10,6 +10,8 @@ const KEY = /^(tag|type|stream)=/
 /** A name at the start of a text, which is a string of JSON or a word. */
 const NAME = /^(?:"(?:[^"\\]|\\.)*"|[^\s,"]+)(?=[\s,]|$)/
 const SEPARATORS = /^[\s,]*/
+/** Words that are names only in quotes, or after a key. */
+const CONJUNCTIONS = ["and", "or"]
 
 /**
  * Takes the first name from a text.
@@ -71,9 +73,11 @@ export function parseQuery(text) {
     const givenKey = KEY.exec(rest)?.[1]
     const first = firstName(rest.replace(KEY, ""))
     const key = givenKey ?? listKey
-    const isOr = key === "tag" && givenKey === undefined && first.written.toLowerCase() === "or"
-    if (isOr) items.push({})
-    else addName(items.at(-1), key, first.name)
+    const word = first.written.toLowerCase()
+    const isConjunction = key === "tag" && givenKey === undefined && CONJUNCTIONS.includes(word)
+    // An item demands all its names anyway, so “and” adds nothing.
+    if (!isConjunction) addName(items.at(-1), key, first.name)
+    else if (word === "or") items.push({})
     // A comma without a space continues a list, as in `type=paid,shipped`.
     listKey = first.separator === "," ? key : "tag"
     rest = first.rest
@@ -101,7 +105,7 @@ function addName(item, key, name) {
  */
 function quoted(name) {
   const isWord = /^[^\s,"[{][^\s,"]*$/.test(name) && visible(name) === name
-  if (isWord && !KEY.test(name) && name.toLowerCase() !== "or") return name
+  if (isWord && !KEY.test(name) && !CONJUNCTIONS.includes(name.toLowerCase())) return name
   const escaped = (/** @type {string} */ unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`
   return JSON.stringify(name).replace(/(?! )[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}]/gu, (found) => found.split("").map(escaped).join(""))
 }

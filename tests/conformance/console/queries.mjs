@@ -74,6 +74,7 @@ await step("a query has tags, types and alternatives, and an address", async () 
   for (const [text, positions] of [
     [" order:1 ", [3, 2, 0]],
     ["order:1, user:ann", [2, 0]],
+    ["order:1 AND type=paid", [2]],
     ["type=paid,shipped", [3, 2]],
     ['[{"types": ["placed"]}]', [1, 0]],
     ["tag=user:bob OR type=paid order:1", [2, 1]],
@@ -110,7 +111,7 @@ await step("a wrong query names its fault, and one without matches says how it w
 })
 
 await step("a click finds any tag or type, and so does the text that it leaves in the field", async () => {
-  const names = ["a b", "a,b", '<b>"a"</b> & \\ ?#%+', "or", "type=a", "[a]", "a\nb", " a", "a\u200b", "é👩‍💻"]
+  const names = ["a b", "a,b", '<b>"a"</b> & \\ ?#%+', "or", "and", "type=a", "[a]", "a\nb", " a", "a\u200b", "é👩‍💻"]
   await append("odd", [{ type: "a", tags: ["a", "b", "ab"] }, ...names.map((name) => ({ type: name, tags: [name] }))])
   for (const position of times(names.length, (index) => index + 1)) {
     await go(`${STREAMS}/odd`)
@@ -229,6 +230,12 @@ await step("an event is appended once, also if its answer is lost", async () => 
   await press("Append", dialog)
   await dialog.getByText("It is unknown whether this was stored.").waitFor()
   await checkLayout()
+  // A function that ends early answers with the status 200.
+  for (const [body, cause] of [['{"first":', "The answer is incomplete."], ['{"errorType":"Sandbox.Timedout"}', "The answer names no position."]]) {
+    await page.route(/shop\/events$/, (route) => route.fulfill({ body }), { times: 1 })
+    await press("Append", dialog)
+    await dialog.getByText("It is unknown whether this was stored.").filter({ hasText: cause }).waitFor()
+  }
   const id = await dialog.getByLabel(/^Id/).inputValue()
   await press("Append", dialog)
   await seen("This was already stored as event 5")
@@ -241,6 +248,9 @@ await step("an event is appended once, also if its answer is lost", async () => 
   await press("Append")
   await dialog.getByLabel("What to append").selectOption("record")
   await dialog.getByLabel("Body").fill("plain")
+  await page.route(/shop\/records$/, (route) => route.fulfill({ body: "{}" }), { times: 1 })
+  await press("Append", dialog)
+  await dialog.getByText("It is unknown whether this was stored. Look at the stream").waitFor()
   await press("Append", dialog)
   await seen("Appended record 7")
 })
@@ -355,6 +365,12 @@ await step("encrypted streams and Durable Streams offer neither queries nor even
   await go("#/buckets/chats/streams/lobby?tag=a")
   await shows(".body", ['{"text":"hi"}'])
   assert.equal(await queryField.count(), 0)
+  // Like the other forms, theirs says when an outcome is unknown.
+  await press("Append")
+  await dialog.getByLabel(/^JSON/).fill("1")
+  await page.route(/v1\/stream\/chats\/lobby$/, (route) => route.abort(), { times: 1 })
+  await press("Append", dialog)
+  await dialog.getByText("It is unknown whether this was stored.").waitFor()
 })
 
 await leave()
