@@ -54,6 +54,11 @@ export function checkArray(value: unknown, what: string): void {
   if (!Array.isArray(value)) throw new TypeError(`${what} must be an array.`);
 }
 
+export function checkWholeNumber(name: string, value: number | undefined, lowest: number): void {
+  if (value === undefined || (Number.isSafeInteger(value) && value >= lowest)) return;
+  throw new TypeError(`${name} must be a whole number of at least ${lowest}, but is ${value}.`);
+}
+
 /** Refuses an option that the method does not have, because ignoring it would change what the call does. */
 export function checkOptions(method: string, options: object, known: readonly string[]): void {
   if (typeof options !== "object" || options === null) throw new TypeError(`${method} needs its options in an object.`);

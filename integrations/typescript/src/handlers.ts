@@ -4,7 +4,7 @@ import { isTemporary } from "./connection.js";
 import { LeatError, UnknownOutcomeError } from "./errors.js";
 import { checkHandlerOptions } from "./receiver.js";
 import type { Envelope, Receiver } from "./receiver.js";
-import type { HandlerOptions, NodeResponse, Reactions, SqsHandler, WebhookHandler, WebhookRequest } from "./types.js";
+import type { HandlerOptions, NodeResponse, Reactions, SqsHandler, SqsRecord, WebhookHandler, WebhookRequest } from "./types.js";
 
 /** The statuses for requests that are not from an own subscription. */
 const REFUSALS: Record<string, number> = { bad_delivery: 400, bad_signature: 401, other_subscription: 403, too_large: 413 };
@@ -33,14 +33,8 @@ export class Handlers {
   webhook(): WebhookHandler {
     // On Lambda, the second argument is the context.
     const handle = async (request: WebhookRequest, response?: Partial<NodeResponse>) => {
-      const { status, text } = await this.#answer(request);
-      if (response?.writeHead && response.end) {
-        // The rest of a refused body is not read, so the connection cannot take another request.
-        response.writeHead(status, status === REFUSALS.too_large ? { ...TEXT, connection: "close" } : TEXT);
-        return void response.end(text);
-      }
-      const isFetchRequest = "bodyUsed" in request;
-      return isFetchRequest ? new Response(text, { status, headers: TEXT }) : { statusCode: status, headers: { ...TEXT }, body: text };
+      const reply = replyFor(request, response);
+      return reply(await this.#answer(request));
     };
     return handle as WebhookHandler;
   }
@@ -49,8 +43,29 @@ export class Handlers {
   sqs(): SqsHandler {
     return async (event) => {
       if (!Array.isArray(event?.Records)) throw new TypeError("The handler for SQS needs a Lambda event with Records.");
-      for (const message of event.Records) await this.#react(this.#receiver.openMessage(message, this.#subscriptions));
+      const failures = await this.#reactToMessages(event.Records);
+      if (failures.length > 0) throw failures[0];
     };
+  }
+
+  /** Goes on after a failure, because the other messages would otherwise follow a bad one into the dead letters, without any attempt. */
+  async #reactToMessages(messages: readonly SqsRecord[]): Promise<unknown[]> {
+    const failures: unknown[] = [];
+    const failedGroups = new Set<string | undefined>();
+    for (const message of messages) {
+      // A FIFO queue promises the order within a group.
+      const group = message.attributes?.MessageGroupId;
+      if (group !== undefined && failedGroups.has(group)) continue;
+      try {
+        await this.#react(this.#receiver.openMessage(message, this.#subscriptions));
+      } catch (error) {
+        // Each further message would wait for the whole time limit.
+        if (isOutage(error)) throw error;
+        failures.push(error);
+        failedGroups.add(group);
+      }
+    }
+    return failures;
   }
 
   async #answer(request: WebhookRequest): Promise<Answer> {
@@ -75,9 +90,35 @@ export class Handlers {
   }
 
   async #react(envelope: Envelope): Promise<void> {
-    const { subscription, events } = await this.#receiver.resolve(envelope, this.#options);
-    for (const event of events) await this.#reactions[subscription]!(event);
+    const { subscription, events, isResent } = await this.#receiver.resolve(envelope, this.#options);
+    for (const event of events) await this.#reactions[subscription]!(event, { subscription, isResent });
   }
+}
+
+/** Returns the function that gives an answer the form of the platform. */
+function replyFor(request: WebhookRequest, response: Partial<NodeResponse> | undefined): (answer: Answer) => unknown {
+  if (isNodeResponse(response)) {
+    return ({ status, text }) => {
+      // The rest of a refused body is not read, so the connection cannot take another request.
+      response.writeHead(status, status === REFUSALS.too_large ? { ...TEXT, connection: "close" } : TEXT);
+      response.end(text);
+    };
+  }
+  if (isPlainObject(request)) return ({ status, text }) => ({ statusCode: status, headers: { ...TEXT }, body: text });
+  if (request && "bodyUsed" in request) return ({ status, text }) => new Response(text, { status, headers: TEXT });
+  // A framework such as Fastify would send any result with the status 200, and Leat would not repeat the events of a failure.
+  throw new TypeError("A handler needs a Request of fetch, Node's request and response, or a Lambda event. With other objects, call receive.");
+}
+
+function isNodeResponse(response: Partial<NodeResponse> | undefined): response is NodeResponse {
+  return typeof response?.writeHead === "function" && typeof response.end === "function";
+}
+
+/** It does not compare with `Object.prototype`, because a test runner can have several of those. */
+function isPlainObject(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  const prototype: object | null = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
 /** Whether Leat was unavailable, so that the event is not at fault. */

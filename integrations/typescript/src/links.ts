@@ -2,13 +2,15 @@
 
 import { fromBase64 } from "./bytes.js";
 import type { Connection } from "./connection.js";
-import { checkArray, checkOptions, explainOldRelease, LeatError } from "./errors.js";
+import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, LeatError } from "./errors.js";
 import { matchesEverything } from "./models.js";
 import type { Link, LinkOptions, Options, Query } from "./types.js";
 
 export async function createLink(connection: Connection, client: Options<"deliver">, query: Query, options: LinkOptions): Promise<Link> {
   checkArray(query, "The query of a link");
   checkOptions("link", options, ["expiresIn", "signal"]);
+  // JSON turns NaN into null, which would mean an hour.
+  checkWholeNumber("expiresIn", options.expiresIn, 0);
   if (matchesEverything(query)) throw new TypeError("Each item in the query of a link needs a type or a tag, or the link would read all events.");
   const { url, basin, stream } = client;
   const body = JSON.stringify({ basin, stream, query, expires_in: options.expiresIn });

@@ -2,7 +2,7 @@
 
 import { isAbort } from "./connection.js";
 import type { Connection, Request } from "./connection.js";
-import { LeatError } from "./errors.js";
+import { checkWholeNumber, LeatError } from "./errors.js";
 import { queryOfLink } from "./links.js";
 import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, ReadOptions, StoredEvent } from "./types.js";
 
@@ -181,11 +181,6 @@ export class Reader<E extends AnyEvent = AnyEvent> {
       : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
     throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, { position });
   }
-}
-
-function checkWholeNumber(name: string, value: number | undefined, lowest: number): void {
-  if (value === undefined || (Number.isSafeInteger(value) && value >= lowest)) return;
-  throw new TypeError(`${name} must be a whole number of at least ${lowest}, but is ${value}.`);
 }
 
 /** Anything else would silently count as the start. */

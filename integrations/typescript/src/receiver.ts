@@ -63,6 +63,8 @@ export class Receiver {
   async #read({ position, timestamp }: Sent): Promise<Sent> {
     try {
       const event = await this.#reader.at(position);
+      // The placeholder of a repair need not have the timestamp of its event.
+      if (event?.lost) return event;
       // A message can outlast its stream, and the position then belongs to another event.
       if (event?.timestamp !== timestamp) throw this.#reader.otherHistory();
       return event;
@@ -102,7 +104,7 @@ export function subscriptionsOf(method: string, options: ReceiveOptions): string
 async function reportExpired(subscription: string, position: number, count: number, { onExpired }: HandlerOptions): Promise<void> {
   if (onExpired) return void (await onExpired({ subscription, position, count }));
   const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
-  throw new LeatError("events_gone", `${fact} To go on without them, give the receiver the option onExpired.`, { position });
+  throw new LeatError("events_gone", `${fact} To go on without them, give the receiver the option onExpired.`, { position, oldest: position + 1 });
 }
 
 function parseEnvelope(text: string): Envelope {

@@ -8,9 +8,9 @@ import type { WebhookRequest } from "./types.js";
 
 const SIGNATURE_AGE_SECS_MAX = 300;
 /** After this time, a key that Leat has withdrawn is no longer accepted. */
-const KEYS_AGE_MS_MAX = 600_000;
+const KEYS_AGE_MS_MAX = 300_000;
 /** Anybody can send an unknown key id, so the keys are loaded at most this often. */
-const RELOAD_PAUSE_MS = 10_000;
+const RELOAD_PAUSE_MS = 5_000;
 /** An Ed25519 signature has 64 bytes, which are 86 characters. */
 const HEADER = /^t=(\d{1,15}),kid=([^,]+),ed25519=([\w-]{86})$/;
 

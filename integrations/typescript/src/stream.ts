@@ -190,7 +190,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * Lets Leat send the events that match to a URL or queue, at least once.
    *
    * Call it at each start. An existing subscription keeps its position, and gets a changed receiver, delay or limit. If its query
-   * differs, the call fails with `other_subscription`.
+   * differs, the call fails with `other_subscription`. If it is paused, as after a restore, it stays so, and the call logs a warning.
    */
   subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
     return this.#subscriptions.subscribe(name, options);
@@ -222,7 +222,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return new Handlers(this.#receiver, reactions as Reactions, options).webhook();
   }
 
-  /** Returns a Lambda handler for a queue. If a reaction throws, so does the handler, and SQS sends the messages again. */
+  /** Returns a Lambda handler for a queue. If a reaction throws, it tries the other messages and then throws, so SQS sends all again. */
   sqsHandler(reactions: Reactions<E, OnErased>, options: HandlerOptions = {}): SqsHandler {
     return new Handlers(this.#receiver, reactions as Reactions, options).sqs();
   }

@@ -1,14 +1,21 @@
 // Creates, changes and deletes the subscriptions of a stream.
 
 import type { Connection } from "./connection.js";
-import { checkArray, checkOptions, explainOldRelease, hasCode, LeatError } from "./errors.js";
+import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode, LeatError } from "./errors.js";
 import { canonicalQuery } from "./models.js";
 import type { Options, Query, SubscribeOptions } from "./types.js";
 
 const OPTIONS = ["url", "queue", "groupByTag", "query", "delayMs", "from", "parkAfter", "batchEvents", "batchBytes", "timeoutMs", "headers", "signal"];
 
 /** A subscription as Leat shows it. */
-type Shown = Record<string, unknown> & { stream?: string | null; format?: string; query?: Query; group_by_tag?: string | null; position: number };
+type Shown = Record<string, unknown> & {
+  stream?: string | null;
+  queue?: string | null;
+  format?: string;
+  query?: Query;
+  group_by_tag?: string | null;
+  position: number;
+};
 
 export class Subscriptions {
   readonly #connection: Connection;
@@ -67,9 +74,11 @@ export class Subscriptions {
         position: found.position,
       });
     }
-    // A missing delay means none. Other missing settings stay as an operator may have set them.
-    const wanted = Object.entries({ ...settingsOf(options), delay_ms: options.delayMs || null });
-    const changes = wanted.filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
+    // Resuming would let a trial restore call the real receivers, and would overrule an operator.
+    if (found.status === "paused") {
+      console.warn(`The subscription ${JSON.stringify(name)} is paused, as after a restore. It sends nothing until you resume it in the console.`);
+    }
+    const changes = changesTo(found, options);
     if (changes.length === 0) return;
     const body = JSON.stringify(Object.fromEntries(changes));
     await this.#connection.call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal: options.signal });
@@ -97,6 +106,14 @@ function settingsOf({ url, queue, delayMs, parkAfter, batchEvents, batchBytes, t
   return { url, queue, delay_ms: delayMs || undefined, headers, ...limits };
 }
 
+/** A missing delay means none. Other missing settings stay as an operator may have set them. Leat does not show headers, so they always differ. */
+function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][] {
+  const wanted: Record<string, unknown> = { ...settingsOf(options), delay_ms: options.delayMs || null };
+  // Leat shows the URL of a queue that was given by its name.
+  if (found.queue?.endsWith(`/${options.queue}`)) delete wanted.queue;
+  return Object.entries(wanted).filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
+}
+
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
 function fixedDifference(found: Shown, { url, query = [], groupByTag }: SubscribeOptions): string | undefined {
   if (Boolean(found.url) !== (url !== undefined)) return found.url ? "a url instead of a queue" : "a queue instead of a url";
@@ -111,16 +128,10 @@ function checkSubscribeOptions(options: SubscribeOptions): void {
   const { url, queue, query = [], from = "end" } = options;
   if ((url === undefined) === (queue === undefined)) throw new TypeError("subscribe needs either a url or a queue.");
   checkArray(query, "query");
-  if (from !== "start" && from !== "end" && !isWholeNumber(from)) {
+  const isPosition = Number.isSafeInteger(from) && Number(from) >= 0;
+  if (from !== "start" && from !== "end" && !isPosition) {
     throw new TypeError(`from must be "start", "end" or a position, but is ${JSON.stringify(from)}.`);
   }
   // JSON turns NaN into null, which would remove the setting.
-  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) {
-    const value = options[name];
-    if (value !== undefined && !isWholeNumber(value)) throw new TypeError(`${name} must be a whole number of at least 0, but is ${value}.`);
-  }
-}
-
-function isWholeNumber(value: unknown): boolean {
-  return Number.isSafeInteger(value) && (value as number) >= 0;
+  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) checkWholeNumber(name, options[name], 0);
 }

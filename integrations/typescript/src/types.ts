@@ -149,7 +149,7 @@ export type SubscribeOptions<Type extends string = string> = Target & {
 export type WebhookRequest = { headers?: object | null; multiValueHeaders?: object | null; body?: unknown; isBase64Encoded?: boolean };
 
 /** One of the `Records` of a Lambda event, a message of the AWS SDK, or the body of either. */
-export type SqsMessage = { body: string } | { Body?: string } | string;
+export type SqsMessage = SqsRecord | { Body?: string } | string;
 
 /** What a receiver does with events that have no content. By default it fails, so that Leat sends them again. */
 export type HandlerOptions = {
@@ -172,7 +172,10 @@ export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" =
 };
 
 /** A function for the name of each subscription. It can get an event more than once. */
-export type Reactions<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Record<string, (event: ReadEvent<E, OnErased>) => unknown>;
+export type Reactions<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Record<
+  string,
+  (event: ReadEvent<E, OnErased>, delivery: Omit<Delivery, "events">) => unknown
+>;
 
 /** The part of Node's `ServerResponse` that a handler uses. */
 export type NodeResponse = { writeHead(status: number, headers: Record<string, string>): unknown; end(body: string): unknown };
@@ -183,7 +186,10 @@ export type WebhookHandler = {
   (event: WebhookRequest, context?: object): Promise<{ statusCode: number; headers: Record<string, string>; body: string }>;
 };
 
-export type SqsHandler = (event: { Records: readonly { body: string }[] }) => Promise<void>;
+/** One of the `Records` of a Lambda event. Those of a FIFO queue have a group. */
+export type SqsRecord = { body: string; attributes?: { MessageGroupId?: string } };
+
+export type SqsHandler = (event: { Records: readonly SqsRecord[] }) => Promise<void>;
 
 export type EraseOptions = {
   /** Only counts what would be erased. */

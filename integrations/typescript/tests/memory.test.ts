@@ -109,6 +109,13 @@ testOfLeat("both stores have the same limits and codes", async () => {
   }
 });
 
+test("a delivery in memory fails if no subscription has such a receiver", async () => {
+  const store = new MemoryStore();
+  await assert.rejects(store.deliverSqs(async () => {}), /No subscription has a queue/);
+  await store.open().subscribe("mails", { queue: "jobs" });
+  await assert.rejects(store.deliver(() => new Response()), /No subscription has a url/);
+});
+
 test("reactions that cause each other without end fail a delivery in memory", async () => {
   const store = new MemoryStore();
   const stream = store.open();

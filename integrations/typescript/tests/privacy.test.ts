@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { capacity, EventStream } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
-import { added, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
+import { added, gate, lose, loseResponse, MINE, numbers, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
 
 const PERSON = [{ tags: ["person:7"] }];
@@ -95,6 +95,22 @@ test("a link that would read everything is never returned", async () => {
   const wholeStream = async () => Response.json({ link: `e30.${btoa('{"basin":"b","stream":"s"}')}.e30` });
   for (const old of [unknownField, wholeStream]) await assert.rejects(faulty([old]).link(MINE), { code: "not_supported" });
   await assert.rejects(stream.link(MINE, { expiresIn: 0 }), { code: "invalid" });
+  await assert.rejects(stream.link(MINE, { expiresIn: NaN }), /expiresIn must be/);
+});
+
+test("in memory, a follower that waits gets no event after the end of its link", async () => {
+  const store = new MemoryStore();
+  const stream = store.open<Added>();
+  const waiting = gate();
+  const fetch = (url: string, init: RequestInit) => {
+    const answer = store.fetch(url, init);
+    if (url.includes("wait=")) waiting.open();
+    return answer;
+  };
+  const next = new EventStream({ ...(await stream.link(MINE, { expiresIn: 60 })), fetch }).follow().next();
+  await waiting.opened;
+  store.advance(60_000);
+  await Promise.all([assert.rejects(next, { code: "authn" }), stream.append(added(1))]);
 });
 
 test("in memory, a link expires when the time advances", async () => {

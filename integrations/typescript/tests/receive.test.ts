@@ -72,6 +72,17 @@ test("a handler answers in the form of its platform", async (context) => {
   assert.deepEqual(seen, [7, 7, 7]);
 });
 
+test("a handler fails in a framework that would send its result with the status 200", async () => {
+  const { stream, call } = await signedCall();
+  class FrameworkRequest {
+    headers = call.headers;
+    body = JSON.parse(call.body);
+  }
+  const handler = stream.webhookHandler({ mails: () => assert.fail("must not react") });
+  await assert.rejects(handler(new FrameworkRequest(), { send() {} }), /call receive/);
+  assert.equal((await stream.receive(Object.assign(new FrameworkRequest(), call), MAILS)).events.length, 1);
+});
+
 test("a wrong, old or foreign request is refused with its cause", async (context) => {
   const { stream, call } = await signedCall();
   const handler = stream.webhookHandler({ mails: () => assert.fail("must not react") });
@@ -100,7 +111,7 @@ test("a wrong, old or foreign request is refused with its cause", async (context
   }
 });
 
-test("keys are loaded once, again for an unknown id at most every ten seconds, and after ten minutes", async (context) => {
+test("keys are loaded once, again for an unknown id at most every five seconds, and after five minutes", async (context) => {
   let now = Date.now();
   context.mock.method(Date, "now", () => now);
   const [first, second] = [await signedCall(), await signedCall()];
@@ -117,14 +128,14 @@ test("keys are loaded once, again for an unknown id at most every ten seconds, a
   assert.equal(loads, 1);
 
   // A load that fails leaves the known keys.
-  now += 10_001;
+  now += 5_001;
   publisher = refuse(404, "gateway");
   assert.deepEqual([await outcome(second.call), await outcome(second.call), await outcome(first.call), loads], ["gateway", "gateway", "accepted", 2]);
-  now += 10_001;
+  now += 5_001;
   publisher = second.store.fetch;
   assert.deepEqual([await outcome(second.call), await outcome(first.call), loads], ["accepted", "bad_signature", 3]);
 
-  now += 600_001;
+  now += 300_001;
   publisher = first.store.fetch;
   await second.stream.append(added(8));
   const signedByWithdrawnKey = second.store.deliver(stream.webhookHandler({ mails: () => {} }));
@@ -174,6 +185,45 @@ test("a message of SQS has one event in each form, also a large one, and fails w
   assert.deepEqual(seen, numbers(await stream.read()));
 });
 
+test("a bad message holds back only its FIFO group, and an outage all messages", async () => {
+  const stream = new MemoryStore().open<Added>();
+  const triedUntil = async (error: Error, groups: (string | undefined)[]) => {
+    const Records = groups.map((MessageGroupId, position) => {
+      const body = message([{ position, timestamp: 1, type: "added", tags: [] }]);
+      return { body, attributes: { MessageGroupId } };
+    });
+    const tried: number[] = [];
+    const handler = stream.sqsHandler({
+      mails({ position }) {
+        tried.push(position);
+        if (position === 1) throw error;
+      },
+    });
+    await assert.rejects(handler({ Records }), error);
+    return tried;
+  };
+  assert.deepEqual(await triedUntil(new Error("bug"), [undefined, undefined, undefined]), [0, 1, 2]);
+  assert.deepEqual(await triedUntil(new Error("bug"), ["a", "b", "b", "a", "b"]), [0, 1, 3]);
+  assert.deepEqual(await triedUntil(new LeatError("no_answer", ""), ["a", "b", "c"]), [0, 1]);
+});
+
+test("a reaction learns that its event was parked, and is no repeat", async () => {
+  const deliveries: object[] = [];
+  const handler = new MemoryStore().open().sqsHandler({ mails: (_event, delivery) => deliveries.push(delivery) });
+  const events = [{ position: 0, timestamp: 1, type: "added", tags: [] }];
+  await handler({ Records: [{ body: message(events) }, { body: message(events, { resent: true }) }] });
+  assert.deepEqual(deliveries, [false, true].map((isResent) => ({ subscription: "mails", isResent })));
+});
+
+test("a reference whose event was lost since can be skipped", async () => {
+  const placeholder = { position: 0, timestamp: 9, type: null, tags: [], lost: true };
+  const repaired = async () => Response.json({ events: [placeholder], head: 0, oldest: 0 });
+  const stream = new EventStream({ url: "http://leat.invalid", basin: "unit-tests", stream: "events", fetch: repaired });
+  const body = message([{ position: 0, timestamp: 1, type: "added", tags: [], reference: true }]);
+  await assert.rejects(stream.receiveSqs(body, MAILS), { code: "event_lost" });
+  assert.deepEqual((await stream.receiveSqs(body, { ...MAILS, lost: "skip" })).events, []);
+});
+
 test("a message from elsewhere, in the other format, or with a reference to another event is refused", async () => {
   const { stream } = await signedCall();
   const receive = (body: string) => stream.receiveSqs(body, MAILS);
@@ -189,7 +239,7 @@ test("a reference whose event is gone counts as expired", async () => {
   const gone = async () => Response.json({ code: "events_gone", message: "", oldest: 9 }, { status: 409 });
   const stream = new EventStream({ url: "http://leat.invalid", basin: "unit-tests", stream: "events", fetch: gone });
   const body = message([{ position: 5, timestamp: 1, type: "added", tags: [], reference: true }]);
-  await assert.rejects(stream.receiveSqs(body, MAILS), { code: "events_gone", position: 5 });
+  await assert.rejects(stream.receiveSqs(body, MAILS), { code: "events_gone", position: 5, oldest: 6 });
   const gaps: object[] = [];
   const { events } = await stream.receiveSqs(body, { ...MAILS, onExpired: (gap) => gaps.push(gap) });
   assert.deepEqual([events, gaps], [[], [{ subscription: "mails", position: 5, count: 1 }]]);

@@ -90,6 +90,26 @@ test("subscribing again writes only what differs, also from several processes", 
   assert.deepEqual(writes.map((body) => JSON.parse(body)), [{ url: `${url}new`, delay_ms: null }]);
 });
 
+test("subscribing again does not write a queue that Leat shows by its URL", async () => {
+  const { faulty, options } = await setUp();
+  const shown = async () => Response.json({ stream: options.stream, format: "events", queue: "https://sqs.example/1/jobs", position: 0 });
+  const faults = [shown, refuse(403, "permission_denied")];
+  await faulty(faults).subscribe("a", { queue: "jobs" });
+  await assert.rejects(faulty([shown, ...faults]).subscribe("a", { queue: "obs" }), { code: "permission_denied" });
+});
+
+testOfLeat("subscribing warns about a paused subscription, and leaves it paused", async (context) => {
+  const { stream, options, url } = await setUpReceiver(context);
+  const { mock } = context.mock.method(console, "warn", () => {});
+  await stream.subscribe("a", { url });
+  await stream.subscribe("a", { url });
+  const headers = { authorization: `Bearer ${options.accessToken}`, "content-type": "application/json" };
+  await fetch(`${options.url}/v1/basins/${options.basin}/subscriptions/a`, { method: "PATCH", headers, body: '{"paused":true}' });
+  await stream.subscribe("a", { url, delayMs: 5 });
+  await stream.subscribe("a", { url, delayMs: 5 });
+  assert.deepEqual(mock.calls.map((call) => /"a" is paused/.test(call.arguments[0])), [true, true]);
+});
+
 test("another query is refused with the position, from which a new subscription misses nothing", async (context) => {
   const { stream, open, url, deliverUntil } = await setUpReceiver(context);
   await stream.append(added(0));
@@ -186,7 +206,8 @@ test("wrong options and an earlier release are named", async (context) => {
   ];
   for (const [options, message] of wrong) await assert.rejects(stream.subscribe("a", options as { url: string }), { name: "TypeError", message });
   for (const name of ["", "..", "a/b"]) await assert.rejects(stream.unsubscribe(name), /name of a subscription/);
-  for (const options of [{ from: 1 }, { batchEvents: 0 }, { url: "mailer" }]) {
+  const refused: object[] = [{ from: 1 }, { batchEvents: 0 }, { url: "mailer" }, { delayMs: 1e13 }, { groupByTag: "a" }, { headers: { Host: "a" } }];
+  for (const options of refused) {
     await assert.rejects(stream.subscribe("a", { url, ...options }), { code: "invalid", status: 422 });
   }
   const unknownField = async () => Response.json({ code: "bad_json", message: "`format`: unknown field `format`" }, { status: 400 });

@@ -13,7 +13,7 @@ const CALLS_MAX = 10_000;
 
 /** Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens. */
 export class MemoryStore {
-  readonly #routes = new Routes();
+  readonly #routes = new Routes(() => this.#nowMs);
   readonly #keyId = randomId();
   #keyPair: Promise<CryptoKeyPair> | undefined;
   #nowMs = Date.now();
@@ -27,7 +27,7 @@ export class MemoryStore {
     try {
       const json: unknown = body == null ? null : attempt(() => JSON.parse(String(body)));
       if (json === undefined) throw malformed("the body is not JSON");
-      return await this.#routes.answer({ method, path, parameters, body: json, nowMs: this.#nowMs, signal: signal ?? undefined });
+      return await this.#routes.answer({ method, path, parameters, body: json, signal: signal ?? undefined });
     } catch (error) {
       if (error instanceof Refusal) return Response.json(error.body, { status: error.status });
       throw error;
@@ -46,6 +46,7 @@ export class MemoryStore {
   advance(durationMs: number): void {
     if (!Number.isSafeInteger(durationMs) || durationMs < 0) throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
     this.#nowMs += durationMs;
+    this.#routes.wakeFollowers();
   }
 
   /**
@@ -67,9 +68,11 @@ export class MemoryStore {
   }
 
   async #deliver(target: "url" | "queue", send: (subscription: Subscription, body: string) => Promise<void>): Promise<void> {
+    const subscriptions = () => this.#routes.subscriptions.filter(({ settings }) => settings[target] !== undefined);
+    // A test that expects no reaction would pass.
+    if (subscriptions().length === 0) throw new Error(`No subscription has a ${target}. Call subscribe first.`);
     for (let calls = 0; calls < CALLS_MAX; calls++) {
-      const subscriptions = this.#routes.subscriptions.filter(({ settings }) => settings[target] !== undefined);
-      const subscription = subscriptions.find((candidate) => candidate.nextCall(this.#nowMs));
+      const subscription = subscriptions().find((candidate) => candidate.nextCall(this.#nowMs));
       const call = subscription?.nextCall(this.#nowMs);
       if (!subscription || !call) return;
       await send(subscription, call.body);

@@ -24,6 +24,8 @@ export type Read = {
   limit?: number;
   waitSecs?: number;
   state?: string;
+  /** Throws if the link of a read has expired while it waited. */
+  checkAccess?: () => void;
 };
 
 export class Log {
@@ -63,7 +65,7 @@ export class Log {
     const timestamp = Math.max(nowMs, (this.#entries.at(-1)?.event.timestamp ?? 0) + 1);
     for (const event of events) this.#entries.push({ event: { position: this.tail, timestamp, ...event }, bytes: bytesOf(event), arrivalMs: nowMs });
     this.#edition ??= randomId();
-    for (const wake of this.#followers) wake();
+    this.wakeFollowers();
     return { first, last: this.tail - 1, isRepeat: false };
   }
 
@@ -77,9 +79,14 @@ export class Log {
       const hasEnded = read.isBackwards || this.tail >= (read.before ?? Infinity);
       const waitMs = deadline - performance.now();
       if (page.events.length > 0 || hasEnded || waitMs <= 0) return page;
-      await this.#nextAppend(waitMs, signal);
+      await this.#nextChange(waitMs, signal);
       signal?.throwIfAborted();
+      read.checkAccess?.();
     }
+  }
+
+  wakeFollowers(): void {
+    for (const wake of this.#followers) wake();
   }
 
   saveState(body: unknown): void {
@@ -166,7 +173,7 @@ export class Log {
     throw new Refusal(409, "id_in_use", `the event at position ${position} has the \`id\` of the first event, but its append had other events`, { position });
   }
 
-  #nextAppend(waitMs: number, signal: AbortSignal | undefined): Promise<void> {
+  #nextChange(waitMs: number, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve) => {
       const wake = () => {
         clearTimeout(timer);

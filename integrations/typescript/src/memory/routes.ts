@@ -12,11 +12,16 @@ const READ_PARAMETERS = ["basin", "link", "query", "after", "before", "history",
 type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
 
 /** `path` has the decoded segments after `/v1/`. */
-export type Call = { method: string; path: string[]; parameters: URLSearchParams; body: unknown; nowMs: number; signal: AbortSignal | undefined };
+export type Call = { method: string; path: string[]; parameters: URLSearchParams; body: unknown; signal: AbortSignal | undefined };
 
 export class Routes {
   readonly #basins = new Map<string, Basin>();
   readonly #links = new Links();
+  readonly #nowMs: () => number;
+
+  constructor(nowMs: () => number) {
+    this.#nowMs = nowMs;
+  }
 
   get subscriptions(): Subscription[] {
     return [...this.#basins.values()].flatMap(({ subscriptions }) => [...subscriptions.values()]);
@@ -28,9 +33,16 @@ export class Routes {
     if (!this.#basin(basin).streams.has(stream)) this.#createStream(basin, stream);
   }
 
+  /** Lets all reads that wait check their links again. */
+  wakeFollowers(): void {
+    for (const { streams } of this.#basins.values()) {
+      for (const log of streams.values()) log.wakeFollowers();
+    }
+  }
+
   /** Throws a `Refusal` for any answer that is no success. */
   async answer(call: Call): Promise<Response> {
-    const { method, path, parameters, body, nowMs } = call;
+    const { method, path, parameters, body } = call;
     const [collection, name = "", ...rest] = path;
     const route = `${method} ${[collection, ...(path.length > 1 ? ["*"] : []), ...rest].join("/")}`;
     const basin = parameters.get("basin") ?? "";
@@ -48,7 +60,7 @@ export class Routes {
         this.#log(basin, name);
         return Response.json({ retention_policy: { infinite: {} } });
       case "POST streams/*/events": {
-        const { isRepeat, ...positions } = this.#log(basin, name).append(body, nowMs);
+        const { isRepeat, ...positions } = this.#log(basin, name).append(body, this.#nowMs());
         return Response.json(positions, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
       }
       case "PUT streams/*/state":
@@ -57,18 +69,20 @@ export class Routes {
       case "POST streams/*/erase":
         return Response.json(this.#log(basin, name).erase(body));
       case "POST links":
-        return Response.json(this.#links.issue(body, nowMs), { status: 201 });
+        return Response.json(this.#links.issue(body, this.#nowMs()), { status: 201 });
       default:
         throw lacking(call);
     }
   }
 
-  async #read(basin: string, stream: string, { method, parameters, body, nowMs, signal }: Call): Promise<Response> {
+  async #read(basin: string, stream: string, { method, parameters, body, signal }: Call): Promise<Response> {
     const query = method === "POST" ? parseQuery(required(fieldsOf(body, { query: "list" }).query, "query")) : queryIn(parameters);
     const read = parseRead(parameters, query);
     const link = parameters.get("link");
     if (link !== null) {
-      read.query = this.#links.permit(link, { basin, stream, query }, nowMs);
+      const permit = () => this.#links.permit(link, { basin, stream, query }, this.#nowMs());
+      read.query = permit();
+      read.checkAccess = permit;
       read.state = undefined;
     }
     return Response.json(await this.#log(basin, stream).read(read, signal));

@@ -9,6 +9,9 @@ import type { Log, Stored } from "./log.js";
 const MESSAGE_BYTES_MAX = 256 << 10;
 /** Room for the fields of a body that surround its events. */
 const ENVELOPE_BYTES = 512;
+const DELAY_MS_MAX = 3_660 * 86_400_000;
+/** Headers that Leat or the connection sets. */
+const OWN_HEADER = /^(connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*)$/i;
 
 const CHANGEABLE = {
   url: "text",
@@ -41,7 +44,7 @@ export class Subscription {
     if (settings.url === undefined && settings.queue === undefined) throw malformed("missing field `url` or `queue`");
     if (format !== "events") throw invalid('a subscription in memory needs `"format":"events"`');
     this.name = name;
-    this.settings = checked(settings);
+    this.settings = checked(settings, group_by_tag);
     this.#basin = basin;
     this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag };
     this.#log = logOf(this.#fixed.stream);
@@ -60,7 +63,7 @@ export class Subscription {
       throw invalid("a new `url` needs the `headers` again, or `{}` to remove them");
     }
     const removals = Object.entries(body as object).flatMap(([field, value]) => (value === null ? [[field, undefined]] : []));
-    this.settings = checked({ ...this.settings, ...changes, ...Object.fromEntries(removals) });
+    this.settings = checked({ ...this.settings, ...changes, ...Object.fromEntries(removals) }, this.#fixed.group_by_tag);
   }
 
   describe(): object {
@@ -88,10 +91,16 @@ export class Subscription {
   }
 }
 
-function checked(settings: Settings): Settings {
-  const { url, queue } = settings;
+function checked(settings: Settings, groupByTag: string | undefined): Settings {
+  const { url, queue, headers = {} } = settings;
   if (url !== undefined && queue !== undefined) throw invalid("give either `url` or `queue`");
   if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url))) throw invalid("`url` must be an address with http or https");
+  if (groupByTag !== undefined && !queue?.endsWith(".fifo")) throw invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`");
+  for (const name of Object.keys(headers)) {
+    if (queue !== undefined) throw invalid("only a subscription with a `url` has `headers`");
+    if (OWN_HEADER.test(name)) throw invalid(`\`headers\`: ${JSON.stringify(name)} is reserved for Leat and the connection`);
+  }
+  checkRange("`delay_ms`", settings.delay_ms, 0, DELAY_MS_MAX);
   checkRange("`batch_events`", settings.batch_events, 1, BATCH_EVENTS_MAX);
   checkRange("`batch_bytes`", settings.batch_bytes, 4_096, 8 << 20);
   checkRange("`timeout_ms`", settings.timeout_ms, 1_000, 30_000);
