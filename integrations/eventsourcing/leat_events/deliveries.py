@@ -5,7 +5,7 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from .errors import LeatError
 from .events import Cursor, StoredEvent, check_choice
@@ -32,13 +32,14 @@ class Delivery:
     """Whether the event was parked. It then comes with its old position, and is no repeat."""
 
 
-class Gap(NamedTuple):
+@dataclass(frozen=True)
+class Gap:
     """Stands for events that were gone before they could be sent. They need not match the query."""
 
     subscription: str
     position: int
     """The position of the last of them."""
-    events: int
+    count: int
 
 
 OnExpired = Callable[[Gap], object]
@@ -75,7 +76,7 @@ class Reception:
 
     def _report(self, gap: Gap) -> None:
         if self._on_expired is None:
-            fact = f"{gap.events} events up to position {gap.position} of {self._routes.name!r} were gone before their delivery"
+            fact = f"{gap.count} events up to position {gap.position} of {self._routes.name!r} were gone before their delivery"
             remedy = "To go on without them, pass a function as on_expired"
             raise LeatError(f"{fact}. {remedy}", answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone")
         self._on_expired(gap)
@@ -91,8 +92,9 @@ class Reception:
                 return gone
             raise
         # A delivery does not name its stream or history, so the time must show that this is the same event.
+        # The placeholder of a repair need not have the time of its event.
         for event in page["events"]:
-            if event["timestamp"] == reference["timestamp"]:
+            if event.get("lost") or event["timestamp"] == reference["timestamp"]:
                 return dict(event)
         fact = f"The delivery refers to an event that {self._routes.name!r} does not have at position {position}"
         cause = "The subscription follows another stream, or this one was deleted or restored"

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 from uuid import uuid4
 
-from .errors import LeatError, UnknownOutcomeError, needing_field
+from .errors import LeatError, UnknownOutcomeError, is_indefinite, needing_field
 from .events import (
     Appended,
     Cursor,
@@ -143,22 +143,18 @@ class Routes:
             log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
 
     def erase(self, body: Json) -> Erasure:
-        """Sends the request until the erasure is complete. The timeout begins again whenever it has advanced."""
+        """Sends the request until the erasure is complete. A dry run is sent once, because another would begin at the start again."""
         request = Request("POST", f"{self._path}/erase", {"basin": self.basin}, body, expects="is_complete")
         if body["dry_run"]:
-            # Another dry run would begin at the start again.
             return erasure_of(self.transport.call(request))
-        searched = -1
+        erasing = Erasing(self.transport, request)
         try:
-            while not (progress := self._erase_beyond(request, searched))["is_complete"]:
-                searched = progress["searched"]
+            return erasure_of(erasing.finish())
         except LeatError as error:
-            is_refusal = not error.is_temporary() and error.code != "closed"
-            if is_refusal and searched < 0:
+            if not erasing.may_have_begun:
                 raise
             fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
             raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
-        return erasure_of(progress)
 
     def link(self, query: Query, expires_in: int) -> Link:
         body = {"basin": self.basin, "stream": self.name, "query": query, "expires_in": expires_in}
@@ -170,16 +166,43 @@ class Routes:
         events_url = url + route_of(Request("GET", f"{self._path}/events", parameters))
         return Link(url, self.basin, self.name, answer["link"], answer["expires_at"], events_url)
 
-    def _erase_beyond(self, request: Request, searched: int) -> Json:
-        for _ in self.transport.attempts():
-            progress = self.transport.call(request)
-            if progress["is_complete"] or progress["searched"] > searched:
-                return progress
-        raise LeatError(f"It has not advanced beyond {searched} positions")
-
     def _without_content(self, found: Json, kind: str, remedy: str) -> LeatError:
         fact = f"The event at position {found['position']} of {self.name!r} was {kind}"
         return LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code=f"event_{kind}")
+
+
+class Erasing:
+    """The requests of one erasure."""
+
+    def __init__(self, transport: Transport, request: Request) -> None:
+        self._transport = transport
+        self._request = request
+        self.may_have_begun = False
+
+    def finish(self) -> Json:
+        """The timeout begins again whenever the erasure has advanced."""
+        progress = self._transport.retry(self._attempt)
+        while not progress["is_complete"]:
+            progress = self._advance_from(progress["searched"])
+        return progress
+
+    def _advance_from(self, searched: int) -> Json:
+        for _ in self._transport.attempts():
+            progress = self._transport.retry(self._attempt)
+            # The number can also fall, because a repair makes Leat begin again.
+            if progress["is_complete"] or progress["searched"] != searched:
+                return progress
+        raise LeatError(f"It stays at {searched} searched positions")
+
+    def _attempt(self) -> Json:
+        try:
+            progress = self._transport.send(self._request)
+        except LeatError as error:
+            # Closing the client can end a request that was already sent.
+            self.may_have_begun |= is_indefinite(error) or error.code == "closed"
+            raise
+        self.may_have_begun = True
+        return progress
 
 
 def cursor_of(page: Json) -> Cursor:

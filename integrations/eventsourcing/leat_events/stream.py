@@ -188,11 +188,15 @@ class EventStream:
         group_by_tag: str | None = None,
         park_after: int | None = None,
         batch_events: int | None = None,
+        batch_bytes: int | None = None,
+        timeout: timedelta | float | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> None:
         """Lets Leat send the events that match to a webhook or a queue of SQS, each no earlier than `delay` after its arrival.
 
         A new subscription begins at the position `start`, by default at the end of the stream. An existing one keeps its position,
-        and gets the new settings. If its query or `group_by_tag` differs, the call fails with `other_subscription`.
+        and gets the new settings. If its query or `group_by_tag` differs, the call fails with `other_subscription`. If it is paused,
+        as after a restore, it stays so, and the call logs a warning.
         """
         settings = Settings(
             url=url,
@@ -203,6 +207,9 @@ class EventStream:
             group_by_tag=group_by_tag,
             park_after=None if park_after is None else check_whole_number(park_after, "park_after"),
             batch_events=None if batch_events is None else check_whole_number(batch_events, "batch_events"),
+            batch_bytes=None if batch_bytes is None else check_whole_number(batch_bytes, "batch_bytes"),
+            timeout_ms=None if timeout is None else milliseconds(timeout, "timeout"),
+            headers=None if headers is None else dict(headers),
         )
         Subscription(self._routes, name).ensure(settings)
 

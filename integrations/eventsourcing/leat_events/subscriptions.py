@@ -6,12 +6,14 @@ from urllib.parse import quote
 
 from .errors import LeatError, needing_field
 from .events import Query, QueryItem, normal_query
-from .routes import Routes
+from .routes import Routes, log
 from .transport import Json, Request, compact
 
 NAME = r"[A-Za-z0-9_:-][A-Za-z0-9_.:-]{0,127}"
 # Another process can create or delete a subscription between two requests.
 RACES = ("resource_already_exists", "subscription_not_found")
+# Leat does not show `headers`, so they always count as a change.
+CHANGEABLE = ("url", "queue", "park_after", "batch_events", "batch_bytes", "timeout_ms", "headers")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,6 +28,9 @@ class Settings:
     group_by_tag: str | None
     park_after: int | None
     batch_events: int | None
+    batch_bytes: int | None
+    timeout_ms: int | None
+    headers: dict[str, str] | None
 
     def __post_init__(self) -> None:
         receivers = [receiver for receiver in (self.url, self.queue) if receiver is not None]
@@ -84,6 +89,9 @@ class Subscription:
             fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
             remedy = f"Choose a new name, or call unsubscribe and then subscribe with start={position}, which is its position now"
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
+        # Resuming would let a trial restore call the real receivers, and would overrule an operator.
+        if found.get("status") == "paused":
+            log.warning("The subscription %r is paused, as after a restore. It sends nothing until you resume it in the console", self._name)
         # Even an empty change costs a write, and ends the pause after a failed call.
         if changes := changes_to(found, wanted):
             self._transport.call(Request("PATCH", self._path, body=changes, expects="position"))
@@ -104,7 +112,7 @@ def fixed_difference(found: Json, wanted: Settings) -> str | None:
 
 def changes_to(found: Json, wanted: Settings) -> Json:
     """A missing delay means none. Other missing settings stay as an operator may have set them."""
-    given = {"url": wanted.url, "queue": wanted.queue, "park_after": wanted.park_after, "batch_events": wanted.batch_events}
+    given = {field: getattr(wanted, field) for field in CHANGEABLE}
     changes: Json = {field: value for field, value in given.items() if value not in (None, found.get(field))}
     # Leat shows the URL of a queue that was given by its name.
     if "queue" in changes and found["queue"].endswith(f"/{wanted.queue}"):

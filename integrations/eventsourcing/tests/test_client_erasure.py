@@ -8,6 +8,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 from leat_events import Erasure, Event, LeatError
+from leat_events.errors import NotSentError
 from leat_events.transport import Transport
 from support import ClientCase, InMemory, attempts, call, needs_leat
 
@@ -83,9 +84,18 @@ class Erasures(Bank):
         self.assertEqual(self.data(), [None, None, "Ann"])
 
     def test_an_erasure_that_may_have_begun_is_reported_as_incomplete(self):
-        for answers in [[unfinished(1)] * 3, [LeatError("silent")] * 2, [unfinished(1), LeatError("revoked", 401)]]:
+        silent, revoked = LeatError("silent"), LeatError("revoked", 401)
+        for answers in [[unfinished(1)] * 3, [silent] * 2, [unfinished(1), revoked], [silent, revoked]]:
             with attempts(2), first_answers(*answers):
                 self.assert_fails("erasure_incomplete", self.stream.erase, BOB)
+
+    def test_an_erasure_that_has_found_no_server_has_not_begun(self):
+        with attempts(2), first_answers(*[NotSentError("refused")] * 2):
+            self.assert_fails("no_answer", self.stream.erase, BOB)
+
+    def test_an_erasure_that_searches_a_part_again_still_advances(self):
+        with attempts(2), first_answers(*map(unfinished, [9, 1, 2, 3])):
+            self.assertTrue(self.stream.erase(BOB).is_complete)
 
     def test_a_dry_run_that_has_run_out_of_time_is_not_repeated(self):
         with first_answers(unfinished(1)):

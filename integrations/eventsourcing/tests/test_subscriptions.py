@@ -165,6 +165,30 @@ class Subscriptions(ClientCase):
             changes = [(request.method, request.body) for request in requests if request.method != "GET"]
             self.assertEqual(changes, [("PATCH", {**other, "delay_ms": 1_500}), ("PATCH", {"delay_ms": None})])
 
+    def test_a_webhook_gets_its_headers_and_no_more_than_its_bytes(self):
+        self.stream.append([Event("scanned", data="x" * size) for size in [3_000, 3_000, 5_000]])
+        self.stream.subscribe("mails", url=self.url, start=0, batch_bytes=4_096, timeout=20, headers={"x-key": "7"})
+        events = []
+        while len(events) < 3:
+            headers, body = self.next_call()
+            self.assertEqual(headers["x-key"], "7")
+            self.assertLessEqual(len(body), 4_096)
+            events += self.stream.receive(headers, body, subscription="mails").events
+        self.assertEqual(events, self.stream.read().events)
+        self.assert_fails("invalid", self.stream.subscribe, "mails", url=f"{self.url}/new")
+        self.stream.subscribe("mails", url=f"{self.url}/new", headers={})
+
+    @needs_leat
+    def test_subscribing_warns_about_a_paused_subscription_and_leaves_it_paused(self):
+        with self.assertNoLogs("leat_events"):
+            for _ in range(2):
+                self.stream.subscribe("mails", url=self.url)
+        call("PATCH", f"basins/{self.basin}/subscriptions/mails", {"paused": True}, self.store)
+        for _ in range(2):
+            with self.assertLogs("leat_events") as logs:
+                self.stream.subscribe("mails", url=self.url, delay=5)
+            self.assertIn("'mails' is paused", logs.output[0])
+
     def test_a_process_that_loses_the_race_to_subscribe_changes_the_subscription(self):
         rivals = [self.new_stream()]
         overtake = lambda request: request.method == "PUT" and rivals and rivals.pop().subscribe("mails", url=self.url, delay=60)
@@ -226,6 +250,11 @@ class Subscriptions(ClientCase):
             (LeatError, "422.*position", {"start": 1}),
             (LeatError, "422.*batch_events", {"batch_events": 0}),
             (LeatError, "422.*park_after", {"park_after": 0}),
+            (LeatError, "422.*delay_ms", {"delay": 1e10}),
+            (LeatError, "422.*batch_bytes", {"batch_bytes": 1}),
+            (LeatError, "422.*timeout_ms", {"timeout": 31}),
+            (LeatError, "422.*reserved", {"headers": {"Host": "a"}}),
+            (LeatError, "422.*headers", {"url": None, "queue": "jobs", "headers": {"x-key": "7"}}),
             (LeatError, "422.*fifo", {"group_by_tag": "order:"}),
         ]:
             self.assertRaisesRegex(error, text, self.stream.subscribe, **{"name": "mails", "url": self.url} | settings)
@@ -370,6 +399,8 @@ class Subscriptions(ClientCase):
         request = self.next_call()
         self.assert_fails("event_lost", self.stream.receive, *request, subscription="mails")
         self.assertEqual(self.stream.receive(*request, subscription="mails", lost="skip").events, [])
+        reference = self.message({"position": 0, "timestamp": 1, "type": "paid", "tags": [], "reference": True})
+        self.assertEqual(self.stream.receive_sqs(reference, subscription="mails", lost="skip").events, [])
 
     @needs_leat
     def test_events_that_are_gone_are_never_hidden(self):
@@ -415,7 +446,8 @@ class SubscriptionsInMemory(InMemory, Subscriptions):
         for _ in range(2):
             self.stream.append([PAYMENT])
             self.store.advance(timedelta(minutes=5))
-        self.store.advance(299.998)
+        self.store.advance(299.999)
+        self.stream.append([Event("other")])
         self.assertTrue(self.calls("mails").empty())
         self.store.advance(0.001)
         self.assertEqual(positions(self.received()), [0])
@@ -425,6 +457,13 @@ class SubscriptionsInMemory(InMemory, Subscriptions):
         self.stream.append([PAYMENT] * 2)
         self.assertRaises(ZeroDivisionError, self.store.deliver, "jobs", lambda _: 1 / 0)
         self.assertEqual([self.store.deliver("jobs", len) for _ in range(2)], [2, 0])
+
+    def test_a_response_that_is_a_failure_acknowledges_nothing(self):
+        self.stream.subscribe("mails", url=self.url)
+        self.stream.append([PAYMENT])
+        for response in [SimpleNamespace(status_code=500), {"statusCode": 401}, {"batchItemFailures": [{"itemIdentifier": "a"}]}]:
+            self.assertRaisesRegex(RuntimeError, "failure", self.store.deliver, "mails", lambda *_, response=response: response)
+        self.assertEqual(self.store.deliver("mails", lambda *_: SimpleNamespace(status_code=204)), 1)
 
     def test_a_handler_that_feeds_itself_forever_and_a_wrong_name_are_errors(self):
         self.stream.subscribe("jobs", queue="jobs")

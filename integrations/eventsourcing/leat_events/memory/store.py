@@ -4,7 +4,7 @@ import json
 import re
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from http.client import HTTPMessage
@@ -26,12 +26,13 @@ OWN_CALLS_MAX = 1_000
 class MemoryStore:
     """Stands in for Leat in unit tests: pass it to `EventStream` instead of the URL. Any number of clients and threads may share it.
 
-    It has no tokens, feeds, expiry or parking. Only `advance` moves its clock, and each append by a millisecond.
+    It has no tokens, feeds, expiry or parking. Only `advance` moves its clock.
     """
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._now_ms = int(time.time() * 1_000)
+        self._last_timestamp = 0
         self._basins: dict[str, dict[str, MemoryStream]] = {}
         self._subscriptions: dict[tuple[str, str], MemorySubscription] = {}
 
@@ -44,7 +45,8 @@ class MemoryStore:
         """Calls the handler until no event of the subscription is due, and returns the number of calls.
 
         For a `url`, the call is `handler(headers, body)`. For a `queue`, it is `handler(message)`, with a record as Lambda passes it.
-        If the handler raises an error, so does this method, and the next `deliver` brings the same events again.
+        If the handler raises an error or returns a response that is a failure, this method raises an error. The next `deliver` then
+        brings the same events again.
         """
         with self._changed:
             named = [found for (_, name), found in self._subscriptions.items() if name == subscription]
@@ -61,11 +63,13 @@ class MemoryStore:
                 if call is None:
                     return calls
                 body = call.body.encode()
-                headers = self._signer.headers_for(body) if "url" in subscription.settings else None
-            if headers:
-                handler(headers, body)
+                signed = self._signer.headers_for(body) if "url" in subscription.settings else None
+            if signed:
+                result = handler(subscription.settings.get("headers", {}) | signed, body)
             else:
-                handler({"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body})
+                result = handler({"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body})
+            if is_failure(result):
+                raise RuntimeError(f"The handler has answered with a failure: {result!r}")
             with self._changed:
                 subscription.position = max(subscription.position, call.next_position)
         raise RuntimeError(f"The handler was called {calls_max} times, because it keeps appending events that its subscription gets")
@@ -99,9 +103,9 @@ class MemoryStore:
             self._changed.notify_all()
 
     def _append(self, stream: MemoryStream, body: Json, headers: HTTPMessage) -> Json:
-        # The events of two appends must not look like those of one.
-        self._now_ms += 1
-        answer, is_repeat = stream.append(body, self._now_ms)
+        # The clock stands still, but the events of two appends must not look like those of one.
+        self._last_timestamp = max(self._now_ms, self._last_timestamp + 1)
+        answer, is_repeat = stream.append(body, timestamp=self._last_timestamp, arrival_ms=self._now_ms)
         if is_repeat:
             headers["leat-repeat"] = "true"
         self.wake_readers()
@@ -165,6 +169,13 @@ class MemoryStore:
         if name not in self._basin(basin):
             raise RefusalError(404, "stream_not_found", f"stream `{name}` does not exist: call set_up")
         return self._basins[basin][name]
+
+
+def is_failure(result: object) -> bool:
+    """It knows the results of Lambda functions, and the responses of web frameworks and of their test clients."""
+    if isinstance(result, Mapping):
+        return int(result.get("statusCode", 200)) >= 300 or bool(result.get("batchItemFailures"))
+    return int(getattr(result, "status_code", 200)) >= 300
 
 
 class MemoryTransport(Transport):

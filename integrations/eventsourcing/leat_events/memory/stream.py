@@ -27,6 +27,7 @@ class MemoryStream:
 
     def __init__(self) -> None:
         self.events: list[StoredEvent] = []
+        self.arrivals_ms: list[int] = []
         self.history = token_hex(8)
         self._edition = token_hex(8)
         self._sizes: list[int] = []
@@ -50,7 +51,7 @@ class MemoryStream:
                 return batch, True
         return batch, False
 
-    def append(self, body: Json, timestamp: int) -> tuple[Json, bool]:
+    def append(self, body: Json, *, timestamp: int, arrival_ms: int) -> tuple[Json, bool]:
         """Returns the answer, and whether the append is a repeat."""
         check_count(len(body["events"]), 1, RECORDS_MAX, "the events of an append")
         events = [checked_event(given) for given in body["events"]]
@@ -69,6 +70,7 @@ class MemoryStream:
         for position, event in enumerate(events, first):
             self.events.append(StoredEvent(**vars(event), position=position, timestamp=timestamp))
         self._sizes += sizes
+        self.arrivals_ms += [arrival_ms] * len(events)
         return {"first": first, "last": len(self.events) - 1}, False
 
     def page(self, query: Query, parameters: Mapping[str, str]) -> Json:

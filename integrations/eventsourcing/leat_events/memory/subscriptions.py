@@ -1,7 +1,9 @@
 """A subscription to a stream in memory, and the signatures of its calls."""
 
+import re
 import time
 from base64 import urlsafe_b64encode
+from collections.abc import Iterable
 from itertools import takewhile
 from secrets import token_hex
 from typing import NamedTuple
@@ -12,7 +14,13 @@ from .limits import check_count, check_query, invalid
 from .stream import MemoryStream, json_of
 
 MESSAGE_BYTES_MAX = 256 << 10
+BODY_BYTES_MAX = 8 << 20
+# Room for the fields of a body that surround its events.
+ENVELOPE_BYTES = 512
 PARK_AFTER_MAX = 10_000
+DELAY_MS_MAX = 3_660 * 86_400_000
+# Headers that Leat or the connection sets.
+OWN_HEADER = r"connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*"
 
 
 class Call(NamedTuple):
@@ -33,12 +41,14 @@ class MemorySubscription:
         check_settings(self.settings)
 
     def change(self, body: Json) -> None:
+        if "url" in body and self.settings.get("headers") and "headers" not in body:
+            raise invalid("a new `url` needs the `headers` again, or `{}` to remove them")
         settings = {field: value for field, value in (self.settings | body).items() if value is not None}
         check_settings(settings)
         self.settings = settings
 
     def describe(self) -> Json:
-        return self.settings | {"position": self.position}
+        return self.settings | {"position": self.position, "headers": None}
 
     def count_waiting(self) -> int:
         return len(self._stream.events) - self.position
@@ -47,19 +57,15 @@ class MemorySubscription:
         """The next events whose delay has passed."""
         latest = now_ms - self.settings.get("delay_ms", 0)
         waiting = self._stream.matching(self.settings.get("query", [{}]), range(self.position, len(self._stream.events)))
-        due = takewhile(lambda event: event.timestamp <= latest, waiting)
+        due = takewhile(lambda event: self._stream.arrivals_ms[event.position] <= latest, waiting)
         is_queue = "queue" in self.settings
         events, _ = self._stream.first_batch(due, 1 if is_queue else self.settings.get("batch_events", RECORDS_MAX))
         if not events:
             return None
-        next_position = events[-1].position + 1
-        envelope = self._envelope | {"next_position": next_position}
-        found = list(map(json_of, events))
-        body = compact(envelope | {"events": found})
-        if is_queue and len(body.encode()) > MESSAGE_BYTES_MAX:
-            reference = {field: value for field, value in found[0].items() if field not in ("data", "data_base64", "metadata")}
-            body = compact(envelope | {"events": [reference | {"reference": True}]})
-        return Call(body, next_position)
+        bytes_max = min(self.settings.get("batch_bytes", BODY_BYTES_MAX), MESSAGE_BYTES_MAX if is_queue else BODY_BYTES_MAX)
+        sent = fitting(map(json_of, events), bytes_max - ENVELOPE_BYTES)
+        next_position = sent[-1]["position"] + 1
+        return Call(compact(self._envelope | {"next_position": next_position, "events": sent}), next_position)
 
 
 class Signer:
@@ -82,11 +88,37 @@ class Signer:
         return {"content-type": "application/json", "webhook-signature": f"t={seconds},kid={self._key_id},ed25519={signature}"}
 
 
+def fitting(events: Iterable[Json], room: int) -> list[Json]:
+    """The first events that fit into this many bytes, and at least one. An event that is larger alone becomes a reference."""
+    batch: list[Json] = []
+    size = 0
+    for event in events:
+        sent = reference_to(event) if len(compact(event).encode()) > room else event
+        size += len(compact(sent).encode()) + 1
+        if size > room and batch:
+            break
+        batch.append(sent)
+    return batch
+
+
+def reference_to(event: Json) -> Json:
+    kept = {field: value for field, value in event.items() if field not in ("data", "data_base64", "metadata")}
+    return kept | {"reference": True}
+
+
 def check_settings(settings: Json) -> None:
     if "url" in settings and not settings["url"].startswith(("https://", "http://")):
         raise invalid("the URL of the receiver must begin with https://")
     if "group_by_tag" in settings and not settings.get("queue", "").endswith(".fifo"):
         raise invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`")
+    for name in settings.get("headers", {}):
+        if "queue" in settings:
+            raise invalid("only a subscription with a `url` has `headers`")
+        if re.fullmatch(OWN_HEADER, name.lower()):
+            raise invalid(f"`headers`: {name!r} is reserved for Leat and the connection")
+    check_count(settings.get("delay_ms", 0), 0, DELAY_MS_MAX, "`delay_ms`")
+    check_count(settings.get("batch_bytes", 4_096), 4_096, BODY_BYTES_MAX, "`batch_bytes`")
+    check_count(settings.get("timeout_ms", 1_000), 1_000, 30_000, "`timeout_ms`")
     check_count(settings.get("batch_events", 1), 1, RECORDS_MAX, "`batch_events`")
     check_count(settings.get("park_after", 1), 1, PARK_AFTER_MAX, "`park_after`")
 
