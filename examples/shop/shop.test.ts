@@ -46,6 +46,22 @@ test("an order that is paid in time gets one mail, and keeps its seat", async ()
   assert.equal((await shop.state(seatsOf("jazz"))).free, 0);
 });
 
+test("events that arrive twice are mailed under one key, and cancel an order once", async () => {
+  const { store, shop } = await openShop(2);
+  const keys: string[] = [];
+  const handler = shop.webhookHandler(reactions(shop, ({ idempotencyKey }) => keys.push(idempotencyKey)));
+  for (const id of ["o1", "o2"]) await order(shop, { ...TICKET, order: id });
+  await pay(shop, "o1");
+  store.advance(15 * 60_000);
+  await store.deliver(async (request) => {
+    await handler(request.clone());
+    return handler(request);
+  });
+  const { events } = await shop.read([{ types: ["mailed", "cancelled"] }]);
+  assert.deepEqual(events.map(({ type }) => type), ["mailed", "cancelled"]);
+  assert.deepEqual(keys, ["mailed:o1", "mailed:o1"]);
+});
+
 test("50 buyers at once get exactly the 20 seats", async () => {
   const { shop } = await openShop(20);
   const buy = async (customer: string) => {
