@@ -11,6 +11,7 @@ use crate::api::http::link::{Claims, sign};
 use crate::api::http::{auth::bearer, body, respond::json};
 use crate::api::state::Api;
 use crate::types::access::Operation;
+use crate::types::config::Patch;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
 use crate::types::query::Query;
@@ -29,7 +30,8 @@ struct CreateLink {
     basin: String,
     stream: Option<String>,
     prefix: Option<String>,
-    query: Option<Query>,
+    #[serde(default)]
+    query: Patch<Query>,
     expires_in: Option<u64>,
 }
 
@@ -61,6 +63,13 @@ pub(crate) async fn create(
     let invalid = |why: String| HttpError::new(Code::Invalid, why);
     let container = ContainerName::try_from(basin.as_str())
         .map_err(|error| invalid(format!("`basin`: {error}")))?;
+    // A failed lookup in the caller must not open the whole stream.
+    if query == Patch::Clear {
+        return Err(invalid(
+            "`query` is null: give a query, or leave the field out to permit all events".to_owned(),
+        ));
+    }
+    let query = query.apply(None);
     // Each read with the link also keeps to the query of its token.
     let (access, permitted) = access.for_query();
     if let Some(query) = &query {

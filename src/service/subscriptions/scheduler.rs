@@ -21,6 +21,8 @@ use crate::types::{error::describe, id::Incarnation, name::ContainerName};
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two rounds of a process that is not told about changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest time between two rounds that only look for delayed events.
+const WATCH_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// Time without work after which a server forgets a container.
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Time in which a server that shuts down still starts attempts.
@@ -178,6 +180,7 @@ impl Scheduler {
                 }
             }
             self.start_senders();
+            self.next_round = self.next_round.or_else(|| self.next_watch());
             let due = self.next_sender().into_iter().chain(self.next_round).min();
             let is_idle = due.is_none() && self.running.is_empty();
             tokio::select! {
@@ -311,6 +314,14 @@ impl Scheduler {
         let source = self.source.as_ref()?;
         let is_awaited = self.slots.values().any(|slot| slot.next != Next::OnChange);
         is_awaited.then_some(source)
+    }
+
+    /// When a server looks for delayed events that another one has committed. That server may stop before they are due, and one round
+    /// within each delay finds them in time.
+    fn next_watch(&self) -> Option<Instant> {
+        let senders = self.slots.values().filter_map(|slot| slot.sender.as_ref());
+        let delay = senders.filter_map(|sender| sender.idle_delay()).min()?;
+        Some(monotonic() + delay.max(WATCH_INTERVAL_MIN))
     }
 
     fn next_sender(&self) -> Option<Instant> {

@@ -269,7 +269,15 @@ async fn a_limited_token_passes_on_no_more_than_it_has() {
     ask_for_link(&issuer, wider).await.is(403);
     let link = Reader::with_new_link(&issuer, narrower).await;
     assert_eq!(link.positions("").await, [3]);
-    let link = Reader::with_new_link(&issuer, Value::Null).await;
+    let whole = json!({"basin": "test-basin", "stream": "s"});
+    let created = issuer
+        .post("/links")
+        .json(&whole)
+        .send()
+        .await
+        .is(201)
+        .json();
+    let link = Reader::with_link(&root, created["link"].as_str().unwrap());
     assert_eq!(link.positions("").await, [0, 2, 3]);
     link.call("GET", "/v1/streams/s/records", "")
         .send()
@@ -307,6 +315,9 @@ async fn a_limit_that_would_not_limit_is_refused() {
     issue(&root, scope)
         .await
         .refused(422, "invalid", "takes the place of `read`");
+    ask_for_link(&root, Value::Null)
+        .await
+        .refused(422, "invalid", "`query` is null");
     let long: Vec<_> = (0..200)
         .map(|order| json!({"tags": [format!("order:{order:030}")]}))
         .collect();

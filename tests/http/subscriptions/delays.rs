@@ -126,15 +126,16 @@ async fn a_function_learns_when_to_come_back_and_needs_no_reminder_once_nothing_
 
 #[apply(simulated_test!)]
 async fn a_sweep_finds_a_waiting_event_that_nobody_has_announced() {
-    let leat = delayed(&["1"], 1).await;
-    wait(61).await;
+    // The server would look by itself only after a minute.
+    let leat = Setup::following(&["1"], json!({"url": "ok", "delay_ms": 10_000})).await;
+    wait(11).await;
     assert_eq!(leat.positions("ok").await, json!([[0]]));
     let silent = Service::new(leat.store.clone(), Clock::system(), Options::default());
     let silent = Client::of_router(router(silent, ApiOptions::default()), "test-basin");
     silent.append_bodies("a", &["2"]).await;
     assert_eq!(leat.sweep().await, 0);
     assert_eq!(leat.positions("ok").await, json!([]));
-    wait(60).await;
+    wait(10).await;
     assert_eq!(leat.positions("ok").await, json!([[1]]));
 }
 
@@ -203,4 +204,38 @@ async fn a_delay_needs_a_stream_that_outlasts_it() {
         .refused(422, "invalid", "shorter than the retention");
     let none = leat.of_basin("PUT", "none", with(0)).await.is(201).json();
     assert_eq!(none["delay_ms"], Value::Null);
+}
+
+#[apply(simulated_test!)]
+async fn a_server_sends_in_time_what_another_one_has_committed_before_it_stopped() {
+    let leat = delayed(&["1"], 15).await;
+    wait(15 * 60).await;
+    assert_eq!(leat.positions("ok").await, json!([[0]]));
+    wait(3_000).await;
+    let stopped = Service::new(leat.store.clone(), Clock::system(), Options::default());
+    let stopped = Client::of_router(router(stopped, ApiOptions::default()), "test-basin");
+    stopped.append_bodies("a", &["2"]).await;
+    wait(15 * 60 - 3).await;
+    assert_eq!(leat.positions("ok").await, json!([]));
+    wait(3).await;
+    assert_eq!(leat.positions("ok").await, json!([[1]]));
+}
+
+#[apply(simulated_test!)]
+async fn a_retention_that_becomes_shorter_than_the_delay_fails_the_subscription() {
+    let leat = delayed(&["1"], 15).await;
+    let shorten = leat.client.patch("/streams/a");
+    shorten
+        .json(&json!({"retention_policy": {"age": 600}}))
+        .send()
+        .await
+        .is(200);
+    let shown = leat.show("s").await;
+    assert_eq!(shown["status"], "failed");
+    let message = shown["last_error"]["message"].as_str().unwrap();
+    assert!(message.contains("shorter than the retention"), "{shown}");
+    assert_eq!(
+        leat.change(json!({"delay_ms": MINUTE_MS})).await["status"],
+        "active"
+    );
 }

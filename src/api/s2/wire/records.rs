@@ -275,7 +275,7 @@ mod tests {
             let message = String::from_utf8(error.body()).unwrap();
             assert!(message.contains(part), "{part}: {message}");
         }
-        for bad in ["aGk", "a-_=", "aGk=\n", "=", "aGl="] {
+        for bad in ["aGk", "a-_=", "aG k=", "=", "aGl="] {
             let json = serde_json::json!({"records": [{"body": bad}]}).to_string();
             assert_eq!(
                 append_input(&json.into(), Format::Base64)
