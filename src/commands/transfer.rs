@@ -49,7 +49,9 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
         Some(path) => format!("cannot write `{}`: {error}", path.display()),
         None => format!("cannot write the export: {error}"),
     };
-    let create = if config.follow {
+    let create = if config.follow && config.after.is_some() {
+        Output::at_end
+    } else if config.follow {
         Output::in_place
     } else {
         Output::create

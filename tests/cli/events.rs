@@ -261,6 +261,9 @@ async fn bad_input_is_named_and_nothing_is_stored() {
             r#"{"type":"a","stream":"s","metadata":{"leat-type":"reference"}}"#,
             "number 2 of stdin is",
         ),
+        (r#"{"type":null,"lost":true}"#, "number 2 of stdin is"),
+        (r#"{"type":null,"commands_before":1}"#, "has no `type`"),
+        (r#"{"type":"a","metadata_base64":[]}"#, "only `leat import`"),
         (r#"{"type":""}"#, "422 invalid"),
         (&" ".repeat(3 << 20), "too much for one append"),
     ] {

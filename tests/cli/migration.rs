@@ -617,3 +617,17 @@ fn adjusted_timestamps_stay_in_a_header_and_the_others_are_kept() {
         "{repeated}"
     );
 }
+
+#[test]
+fn a_date_in_the_future_is_remembered_for_the_next_part_of_the_input() {
+    let folder = Folder::new();
+    folder.ok("import demo-basin", &events_on_days(&[0]));
+    // These lines fill the first part.
+    let filling = lines(vec![
+        json!({"stream": "other", "body": "x".repeat(900_000)});
+        19
+    ]);
+    let late = json!({"stream": "s", "type": "t", "timestamp": on_day(1)});
+    let input = events_on_days(&[0, FAR_DAY]) + &filling + &lines([late]);
+    folder.fails("import demo-basin", &input, "to that of line 2 (2249-");
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Read};
 
 use data_encoding::HEXLOWER;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use crate::config::{stores::BoxError, tools::events::AppendArgs};
@@ -18,7 +18,7 @@ use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
 #[serde(deny_unknown_fields, expecting = "an event")]
 struct Event {
     #[serde(rename = "type")]
-    event_type: String,
+    event_type: Option<String>,
     tags: Option<Vec<String>>,
     id: Option<String>,
     metadata: Option<BTreeMap<String, String>>,
@@ -30,6 +30,10 @@ struct Event {
     _position: Option<u64>,
     #[serde(rename = "timestamp", skip_serializing)]
     _timestamp: Option<u64>,
+    #[serde(rename = "commands_before", skip_serializing)]
+    _commands_before: Option<u64>,
+    #[serde(skip_serializing)]
+    metadata_base64: Option<IgnoredAny>,
     #[serde(skip_serializing)]
     stream: Option<String>,
     #[serde(default, skip_serializing, alias = "lost")]
@@ -58,7 +62,7 @@ impl<'a> Append<'a> {
     pub(crate) fn new(args: &'a AppendArgs) -> Result<Self, BoxError> {
         let mut events = match &args.event_type {
             Some(event_type) => vec![Event {
-                event_type: event_type.clone(),
+                event_type: Some(event_type.clone()),
                 tags: Some(args.tags.clone()),
                 data: args.data.clone(),
                 ..Event::default()
@@ -157,14 +161,17 @@ fn read_stdin() -> Result<Vec<Event>, BoxError> {
                 .is_none_or(|kind| kind == "record");
             metadata.retain(|name, _| !name.starts_with("leat-"));
         }
-        if !has_content {
-            let number = events.len() + 1;
-            return Err(format!(
-                "event number {number} of stdin is erased, lost or a reference, so its data is missing: leave it out"
-            )
-            .into());
-        }
-        events.push(event);
+        let why = if !has_content {
+            "is erased, lost or a reference, so its data is missing: leave it out"
+        } else if event.event_type.is_none() {
+            "has no `type`"
+        } else if event.metadata_base64.is_some() {
+            "has `metadata_base64`, which only `leat import` can store"
+        } else {
+            events.push(event);
+            continue;
+        };
+        return Err(format!("event number {} of stdin {why}", events.len() + 1).into());
     }
     Ok(events)
 }

@@ -183,7 +183,7 @@ impl Destination<'_> {
                 last_ms: 0,
                 joins_streams: self.config.stream_tag.is_some(),
             };
-            timeline.check(entries)?;
+            timeline.check(entries, None)?;
         }
         Ok(())
     }

@@ -86,9 +86,14 @@ impl Line {
             // The timestamp of a record can be any whole number, and every export must be accepted.
             let may_be_exported = !is_event && value::whole_number("timestamp", raw).is_ok();
             if doubt == Some(Note::OtherUnit) && unit_ns.is_none() && !may_be_exported {
+                let hint = if is_exported {
+                    "; `ms` keeps the timestamps of an export as they are"
+                } else {
+                    ""
+                };
                 return Err(Invalid(format!(
                     "`timestamp` is {:.40}, which does not look like milliseconds since 1970: \
-                     name its unit with --time-unit s, ms, us or ns",
+                     name its unit with --time-unit s, ms, us or ns{hint}",
                     raw.get()
                 )));
             }

@@ -6,7 +6,7 @@
 //! A feed orders records by their arrival. So a line is sent only when all lines of other streams before it are stored. Commits
 //! that overlap would be faster, but an interruption could then leave a later line without an earlier one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
@@ -20,9 +20,9 @@ use crate::service::{Service, durable, s2::StreamRef};
 use crate::tools::progress::Progress;
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
-use crate::tools::transfer::repeat::{has_other_time, is_erased, is_same};
+use crate::tools::transfer::repeat::{has_erased_mark, has_other_time, is_erased, is_same};
 use crate::tools::transfer::summary::{Note, Summary};
-use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
+use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Latest, Timeline};
 use crate::tools::transfer::{BoxError, Failure, at_line, explain};
 use crate::tools::walk::Container;
 use crate::types::config::TimestampingMode;
@@ -72,6 +72,7 @@ pub(crate) async fn run(
             progress,
             notice: Once::new(),
             to_index: Mutex::default(),
+            ahead: Mutex::default(),
         };
         while !part.is_empty() {
             Box::pin(import.part(part)).await?;
@@ -92,6 +93,8 @@ struct Import<'a> {
     /// Says that keeping the order takes time.
     notice: Once,
     to_index: Mutex<BTreeSet<StreamName>>,
+    /// Streams whose last timestamp comes from a date in the future, in an earlier part.
+    ahead: Mutex<BTreeMap<StreamName, Latest>>,
 }
 
 /// A stream that is being imported.
@@ -185,7 +188,11 @@ impl Import<'_> {
             joins_streams: self.config.stream_tag.is_some(),
         };
         if !self.config.adjusts_times {
-            timeline.check(entries)?;
+            let earlier = self.ahead.lock().remove(name);
+            let latest = timeline.check(entries, earlier)?;
+            if latest.is_ahead() {
+                self.ahead.lock().insert(name.clone(), latest);
+            }
         }
         Ok(Prepared {
             name: name.clone(),
@@ -340,6 +347,13 @@ impl Import<'_> {
                 }
                 Some(stored) if is_erased(&target.version.doc, &stored) => {
                     self.summary.lock().note(Note::Erased, *line);
+                }
+                // The usual advice would double the lines, and keep the content.
+                Some(_) if has_erased_mark(&entry.record.headers, &entry.record.body) => {
+                    let why = format!(
+                        "the line is erased, but the record at `seq_num` {seq_num} is not: erase that position, and repeat the import"
+                    );
+                    return Err(Failure(*line, why));
                 }
                 other => {
                     let has = if other.is_some() {

@@ -61,6 +61,14 @@ impl Output {
         })
     }
 
+    /// Continues a file, for a follower that continues an export.
+    pub(crate) fn at_end(path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            file: File::options().append(true).create(true).open(path)?,
+            paths: None,
+        })
+    }
+
     /// The file with the records until the export is finished.
     pub(crate) fn partial(&self) -> Option<&Path> {
         self.paths.as_ref().map(|paths| &*paths.partial)

@@ -61,5 +61,9 @@ pub(super) fn is_erased(stream: &Manifest, record: &SequencedRecord) -> bool {
         let (headers, body) = empty_trim();
         return record.headers == headers && record.body == body;
     }
-    record.body.is_empty() && record.headers.iter().any(|header| header.name == ERASED)
+    has_erased_mark(&record.headers, &record.body)
+}
+
+pub(super) fn has_erased_mark(headers: &[Header], body: &[u8]) -> bool {
+    body.is_empty() && headers.iter().any(|header| header.name == ERASED)
 }

@@ -25,23 +25,34 @@ pub(super) struct Timeline {
 
 /// What has given a stream its last timestamp.
 #[derive(Clone, Copy)]
-struct Latest {
+pub(super) struct Latest {
     /// `None` for a stored record.
     line: Option<u64>,
-    /// Whether its date lies in the future.
-    is_ahead: bool,
+    /// Its date, if that lies in the future. The stream may have lowered it to the present.
+    future_ms: Option<u64>,
+}
+
+impl Latest {
+    pub(super) fn is_ahead(self) -> bool {
+        self.future_ms.is_some()
+    }
 }
 
 impl Timeline {
-    /// Refuses new lines whose timestamps would be lost, or would date all later appends to the future.
-    pub(super) fn check(mut self, entries: &[Entry]) -> Result<(), Failure> {
-        if self.timestamping.mode == TimestampingMode::Arrival {
-            return Ok(());
-        }
-        let mut latest = Latest {
+    /// Refuses new lines whose timestamps would be lost, or would date all later appends to the future. `earlier` is the result for
+    /// the lines before them.
+    pub(super) fn check(
+        mut self,
+        entries: &[Entry],
+        earlier: Option<Latest>,
+    ) -> Result<Latest, Failure> {
+        let mut latest = earlier.unwrap_or(Latest {
             line: None,
-            is_ahead: self.is_far_ahead(self.last_ms),
-        };
+            future_ms: self.if_far_ahead(self.last_ms),
+        });
+        if self.timestamping.mode == TimestampingMode::Arrival {
+            return Ok(latest);
+        }
         let mut next = 0;
         for entry in entries {
             // The input may repeat lines.
@@ -60,14 +71,14 @@ impl Timeline {
                 self.last_ms = stamp;
                 latest = Latest {
                     line: Some(entry.line),
-                    is_ahead: entry
+                    future_ms: entry
                         .record
                         .timestamp
-                        .is_some_and(|given| self.is_far_ahead(given)),
+                        .and_then(|given| self.if_far_ahead(given)),
                 };
             }
         }
-        Ok(())
+        Ok(latest)
     }
 
     /// Gives new lines timestamps that the stream can have, and moves the given ones to a header. Returns the numbers of these lines.
@@ -103,28 +114,32 @@ impl Timeline {
     /// What is wrong with the timestamp of the next line.
     fn objection(&self, entry: &Entry, latest: Latest) -> Option<String> {
         let given = entry.record.timestamp?;
-        if self.joins_streams && self.is_far_ahead(given) && !self.timestamping.uncapped {
+        if self.joins_streams && self.if_far_ahead(given).is_some() && !self.timestamping.uncapped {
             return Some(format!(
                 "`timestamp` lies in the future ({}), and no later event could have an earlier one",
                 rfc3339(given)
             ));
         }
         let behind_ms = self.last_ms.saturating_sub(given);
-        (behind_ms > DISORDER_MS_MAX && (self.joins_streams || latest.is_ahead)).then(|| {
-            let latest = latest.line.map_or_else(
-                || "the last stored record".to_owned(),
-                |line| format!("line {line}"),
-            );
-            format!(
-                "`timestamp` ({}) would be raised to that of {latest} ({})",
-                rfc3339(given),
-                rfc3339(self.last_ms)
-            )
-        })
+        if behind_ms <= DISORDER_MS_MAX || !(self.joins_streams || latest.is_ahead()) {
+            return None;
+        }
+        let source = latest.line.map_or_else(
+            || "the last stored record".to_owned(),
+            |line| format!("line {line}"),
+        );
+        let date = match latest.future_ms {
+            Some(future_ms) => format!("{}, which lies in the future", rfc3339(future_ms)),
+            None => rfc3339(self.last_ms),
+        };
+        Some(format!(
+            "`timestamp` ({}) would be raised to that of {source} ({date})",
+            rfc3339(given)
+        ))
     }
 
-    fn is_far_ahead(&self, timestamp: u64) -> bool {
-        timestamp > self.now_ms + DISORDER_MS_MAX
+    fn if_far_ahead(&self, timestamp: u64) -> Option<u64> {
+        (timestamp > self.now_ms + DISORDER_MS_MAX).then_some(timestamp)
     }
 
     fn is_too_late(&self, given: u64) -> bool {

@@ -301,3 +301,29 @@ async fn a_follower_of_events_begins_after_a_position_and_counts_commands() {
     assert!(follower.wait(wait).success());
     assert!(follower.stderr.text().contains("--after 4:"));
 }
+
+#[test]
+fn a_follower_that_continues_an_export_keeps_its_file() {
+    let folder = Folder::new();
+    folder.ok("import demo-basin s", &lines([event()]));
+    folder.ok("export demo-basin s --events --output f", "");
+    let exported = fs::read_to_string(folder.0.path().join("f")).unwrap();
+    let continuing = "export demo-basin s --events --follow --output f --after 99";
+    folder.fails(continuing, "", "99");
+    assert_eq!(
+        fs::read_to_string(folder.0.path().join("f")).unwrap(),
+        exported
+    );
+}
+
+#[test]
+fn a_line_that_was_erased_since_its_import_asks_for_the_same_erasure() {
+    let folder = Folder::new();
+    folder.ok("import demo-basin s", &lines([event()]));
+    let erased = json!({"position": 0, "type": "t", "tags": ["x"], "erased": true});
+    folder.fails(
+        "import demo-basin s",
+        &lines([erased]),
+        "erase that position",
+    );
+}
