@@ -41,7 +41,7 @@ info:
     | 409 | `basin_deletion_pending` | the basin is being deleted |
     | 409 | `resource_already_exists` | the name is in use |
     | 409 | `transaction_conflict` | a concurrent change was committed first; send the request again |
-    | 409 | `id_in_use` | an event has the id of the first event, but the events after it have other ids |
+    | 409 | `id_in_use` | an event has the id of the first event, but the request is no repeat |
     | 409 | `beyond_end` | `after` of the condition is a position that the stream does not have |
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
@@ -1369,7 +1369,8 @@ paths:
       summary: Sign a link
       description: |
         A link permits to read one stream, or all streams with a prefix, until it expires. Add it to the query of a read as
-        `link`. It is for clients that cannot send headers, such as `EventSource`.
+        `link`. It is for clients that cannot send headers, such as `EventSource`. With `query`, it reads only the matching events.
+        A link has at most 6,000 bytes.
       tags: [Access]
       requestBody:
         required: true
