@@ -112,6 +112,41 @@ async fn two_tokens_and_their_links_are_valid_until_one_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_for_a_query_reads_only_its_events_behind_every_gateway() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, OLD).unwrap();
+    let function = start(file.path()).await;
+    let post = async |path: &str, body: serde_json::Value| {
+        let call = Call::new("POST", path).json(&body);
+        function.call(Gateway::Url, with_token(call, OLD)).await
+    };
+    let basin = json!({"basin": "test-basin", "config": {"create_stream_on_append": true}});
+    post("/v1/basins", basin).await.is(201);
+    let events = ["order:1", "order:2"].map(|tag| json!({"type": "placed", "tags": [tag]}));
+    let stream = "/v1/streams/s";
+    post(
+        &format!("{stream}/events?basin=test-basin"),
+        json!({"events": events}),
+    )
+    .await
+    .is(200);
+    let limited = json!({"basin": "test-basin", "stream": "s", "query": [{"tags": ["order:2"]}]});
+    let signed = post("/v1/links", limited).await.is(201).json();
+    let access = format!("basin=test-basin&link={}", signed["link"].as_str().unwrap());
+    for gateway in crate::gateway_events::GATEWAYS {
+        let get = async |rest: &str| {
+            let call = Call::new("GET", &format!("{stream}/{rest}{access}"));
+            function.call(gateway, call).await
+        };
+        let page = get("events?").await.is(200).json();
+        assert_eq!(page["events"].as_array().unwrap().len(), 1, "{page}");
+        assert_eq!(page["events"][0]["position"], 1);
+        get("events?tag=order:1&").await.is(403);
+        get("records?").await.is(403);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_cuts_off_the_responses_of_a_removed_token() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, OLD).unwrap();
