@@ -126,7 +126,7 @@ impl Client {
 pub(crate) struct Access {
     service: Arc<Service>,
     client: Client,
-    /// Whether the handler keeps to the [`PermittedEvents`]. Only then may a client read that is limited to a query.
+    /// Whether the handler keeps to the [`PermittedEvents`]. A client that is limited to a query may read only then.
     keeps_to_query: bool,
     /// The operation of the request, and its basin or bucket.
     called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,
@@ -492,7 +492,7 @@ impl Access {
             return Ok(());
         };
         let is_permitted =
-            token.scope.permits(operation) || reads_by_query && read_events.is_some();
+            token.scope.permits(operation) || (reads_by_query && read_events.is_some());
         if is_permitted && token.scope.covers(resource) {
             return Ok(());
         }

@@ -53,7 +53,7 @@ pub(crate) struct Found {
     pub(crate) records: Vec<SequencedRecord>,
     /// Positions that may have further ones.
     pub(crate) rest: Range<u64>,
-    /// Whether segments may have let it skip records.
+    /// Whether segments may have let the search skip records.
     pub(crate) has_used_index: bool,
     is_full: bool,
     bytes: u64,

@@ -89,7 +89,7 @@ impl Events<'_> {
             if found.has_used_index && !has_checked_trims {
                 has_checked_trims = true;
                 if let Some(newer) = self
-                    .without_record(&version, range.start.max(oldest))
+                    .newer_version_lacking(&version, range.start.max(oldest))
                     .await?
                 {
                     version = newer;
@@ -113,9 +113,10 @@ impl Events<'_> {
         Ok(page)
     }
 
-    /// A newer version of the same history that no longer has a record. Segments that were built from it lack that record, so a search
-    /// of the older version may have missed it (I-42). A trim takes effect late, so a version of the last seconds knows it.
-    async fn without_record(
+    /// A newer version of the same history that no longer has a record. Segments that were built from that version lack the record, so
+    /// a search of the older version may have missed it (I-42). A trim takes effect only after a delay, so a version that is younger
+    /// than this delay knows every trim that has taken effect.
+    async fn newer_version_lacking(
         self,
         searched: &ManifestVersion,
         position: u64,

@@ -90,7 +90,7 @@ impl Sender {
         }
     }
 
-    /// The delay of its subscription, if that has one and no event waits.
+    /// The delay of the subscription, if it has a delay and no event waits.
     pub(super) fn idle_delay(&self) -> Option<Duration> {
         let (_, scanned) = self.idle.as_ref()?;
         scanned.settings.delay_ms.map(Duration::from_millis)

@@ -54,7 +54,7 @@ impl Page {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Work {
     None,
-    /// It has waited since this time.
+    /// An event or message has waited for its delivery since this time.
     Due {
         since_ms: u64,
     },
@@ -399,7 +399,7 @@ impl Source {
             ));
         }
         let tail = self.tail()?;
-        // Further events would be loaded long before they are sent.
+        // With a delay, the scan loads only the first match, because the others may not be due for a long time.
         let bytes_max = if doc.settings.delay_ms.is_some() {
             1
         } else {

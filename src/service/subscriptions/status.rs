@@ -61,8 +61,8 @@ impl Status {
             .filter(|error| !error.is_unfinished())
             .map(ToString::to_string);
         // The retention may have been shortened since the delay was set.
-        let blocked =
-            blocked.or_else(|| Some(source.check_delay(&doc.settings).err()?.to_string()));
+        let delay_error = source.check_delay(&doc.settings).err();
+        let blocked = blocked.or(delay_error.map(|error| error.to_string()));
         let (work, problem) = match source.scan(&mut scanned).await {
             // The operator needs the subscription to move it past events that are damaged or refused.
             Err(error @ Error::Other(_)) if source.feed.is_none() => {

@@ -19,7 +19,7 @@ pub(super) struct Timeline {
     pub(super) now_ms: u64,
     /// Timestamp of the last record, or 0.
     pub(super) last_ms: u64,
-    /// Whether the lines come from many streams. A single stream has always had its timestamps raised, and may have some in the future.
+    /// Whether the lines come from many streams. Otherwise they may be out of order or in the future, as earlier releases allow.
     pub(super) joins_streams: bool,
 }
 
@@ -93,7 +93,7 @@ impl Timeline {
             }
             next = entry.seq_num + 1;
             let given = entry.record.timestamp;
-            // With the present, a line from the future would still replace the timestamps after it.
+            // A date that is only lowered to the present would still replace the timestamps of the later lines.
             let is_too_late = given.is_some_and(|given| self.is_too_late(given));
             self.last_ms = self.stamp(if is_too_late { first_usable } else { given });
             let Some(given) = given.filter(|given| *given != self.last_ms) else {
