@@ -4,7 +4,7 @@ import { isTemporary } from "./connection.js";
 import { LeatError, UnknownOutcomeError } from "./errors.js";
 import { checkHandlerOptions } from "./receiver.js";
 import type { Envelope, Receiver } from "./receiver.js";
-import type { HandlerOptions, NodeResponse, Reactions, SqsHandler, SqsRecord, WebhookHandler, WebhookRequest } from "./types.js";
+import type { HandlerOptions, NodeResponse, Reactions, SqsHandler, SqsRecord, WebhookHandler, WebhookRequest } from "./deliveries.js";
 
 /** The statuses for requests that are not from an own subscription. */
 const REFUSALS: Record<string, number> = { bad_delivery: 400, bad_signature: 401, other_subscription: 403, too_large: 413 };

@@ -2,7 +2,7 @@
 
 import { concat, fromBase64, utf8 } from "./bytes.js";
 import { LeatError } from "./errors.js";
-import type { WebhookRequest } from "./types.js";
+import type { WebhookRequest } from "./deliveries.js";
 
 /** The largest `batch_bytes` of a subscription. */
 const BODY_BYTES_MAX = 8 << 20;

@@ -1,5 +1,6 @@
 // A client for the events of Leat that needs only `fetch`.
 
+export type * from "./deliveries.js";
 export { LeatError, UnknownOutcomeError } from "./errors.js";
 export { capacity } from "./models.js";
 export { EventStream } from "./stream.js";

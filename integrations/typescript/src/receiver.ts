@@ -1,10 +1,11 @@
 // Turns the calls and messages of subscriptions into events.
 
 import type { Connection } from "./connection.js";
+import type { Delivery, HandlerOptions, ReceiveOptions, SqsMessage, WebhookRequest } from "./deliveries.js";
 import { checkOptions, hasCode, LeatError } from "./errors.js";
 import type { Found, Reader } from "./reader.js";
 import { Signatures } from "./signatures.js";
-import type { Delivery, HandlerOptions, Options, ReceiveOptions, SqsMessage, WebhookRequest } from "./types.js";
+import type { Options } from "./types.js";
 
 type Sent = Found & { reference?: true; expired?: number };
 

@@ -4,7 +4,7 @@ import { concat, fromBase64, utf8 } from "./bytes.js";
 import type { Connection } from "./connection.js";
 import { LeatError } from "./errors.js";
 import { bodyOf, headerOf } from "./incoming.js";
-import type { WebhookRequest } from "./types.js";
+import type { WebhookRequest } from "./deliveries.js";
 
 const SIGNATURE_AGE_SECS_MAX = 300;
 /** After this time, a key that Leat has withdrawn is no longer accepted. */

@@ -2,6 +2,8 @@
 
 import { Command } from "./command.js";
 import { Connection, isAbort, isIndefinite } from "./connection.js";
+import type { Delivery, HandlerOptions, Reactions, ReceiveOptions, SqsHandler, SqsMessage } from "./deliveries.js";
+import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
 import { erase } from "./erasure.js";
 import { checkArray, hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
 import { Folds } from "./folds.js";
@@ -15,9 +17,8 @@ import { appended, CommandId } from "./repeats.js";
 import { Subscriptions } from "./subscriptions.js";
 import { Turns } from "./turns.js";
 import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
-import type { Delivery, EraseOptions, Erasure, HandlerOptions, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
-import type { Reactions, ReadEvent, ReadOptions, ReceiveOptions, SqsHandler, SqsMessage, SubscribeOptions } from "./types.js";
-import type { WebhookHandler, WebhookRequest } from "./types.js";
+import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
+import type { ReadEvent, ReadOptions } from "./types.js";
 
 const FOREVER = { retention_policy: { infinite: {} } };
 /** Gateways end a request after about 30 seconds. */

@@ -1,9 +1,10 @@
 // Creates, changes and deletes the subscriptions of a stream.
 
 import type { Connection } from "./connection.js";
+import type { SubscribeOptions } from "./deliveries.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode, LeatError } from "./errors.js";
 import { canonicalQuery } from "./models.js";
-import type { Options, Query, SubscribeOptions } from "./types.js";
+import type { Options, Query } from "./types.js";
 
 const OPTIONS = ["url", "queue", "groupByTag", "query", "delayMs", "from", "parkAfter", "batchEvents", "batchBytes", "timeoutMs", "headers", "signal"];
 

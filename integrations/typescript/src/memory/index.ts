@@ -1,8 +1,9 @@
 // A store in memory for unit tests. It replaces only `fetch`, so all logic of the client is the real one.
 
 import { toBase64Url, utf8 } from "../bytes.js";
+import type { SqsHandler } from "../deliveries.js";
 import { EventStream } from "../stream.js";
-import type { AnyEvent, Options, SqsHandler } from "../types.js";
+import type { AnyEvent, Options } from "../types.js";
 import { attempt, malformed, Refusal } from "./checks.js";
 import { randomId } from "./log.js";
 import { Routes } from "./routes.js";
