@@ -49,24 +49,85 @@ export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" =
   events: ReadEvent<E, OnErased>[];
   /** Whether the event was parked, and now comes after later ones. */
   isResent: boolean;
+  /** The `history` of the stream, to which the positions belong. Leat 0.1.4 sends none. It is not enumerable. */
+  readonly history?: string;
 };
 
-/** A function for the name of each subscription. It can get an event more than once. */
-export type Reactions<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Record<
-  string,
-  (event: ReadEvent<E, OnErased>, delivery: Omit<Delivery, "events">) => unknown
+/** What a reaction gets beside its event. */
+export type ReactionContext = Omit<Delivery, "events"> & {
+  /** Aborts when the call has ended, so that its events will come again. It is not enumerable. */
+  readonly signal: AbortSignal;
+};
+
+/**
+ * A function for the name of each subscription. It can get an event more than once.
+ *
+ * A handler always passes a `signal`. By default, a test that calls the function itself need not.
+ */
+export type Reactions<
+  E extends AnyEvent = AnyEvent,
+  OnErased extends "deliver" = never,
+  Context = Omit<Delivery, "events"> & Partial<ReactionContext>,
+> = Record<string, (event: ReadEvent<E, OnErased>, delivery: Context) => unknown>;
+
+/** What a handler takes. */
+export type HandlerReactions<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Reactions<
+  E,
+  OnErased,
+  ReactionContext
 >;
 
-/** The part of Node's `ServerResponse` that a handler uses. */
-export type NodeResponse = { writeHead(status: number, headers: Record<string, string>): unknown; end(body: string): unknown };
+export type FetchHandler = (request: Request) => Promise<Response>;
 
+/** The part of Node's `ServerResponse` that a handler uses. */
+export type NodeResponse = {
+  writeHead(status: number, headers: Record<string, string>): unknown;
+  end(body: string): unknown;
+  on?(event: "close", listener: () => void): unknown;
+  off?(event: "close", listener: () => void): unknown;
+  readonly destroyed?: boolean;
+  readonly headersSent?: boolean;
+};
+
+export type NodeHandler = (request: WebhookRequest, response: NodeResponse) => Promise<void>;
+
+/** The event of a function URL, gateway or load balancer. */
+export type LambdaEvent = WebhookRequest & { requestContext: object };
+
+export type LambdaContext = object & { getRemainingTimeInMillis?: () => number };
+
+export type LambdaAnswer = {
+  statusCode: number;
+  headers: Record<string, string>;
+  /** Only if the request had its headers in no other form. */
+  multiValueHeaders?: Record<string, string[]>;
+  body: string;
+  isBase64Encoded?: boolean;
+};
+
+export type LambdaHandler = (event: LambdaEvent, context?: LambdaContext) => Promise<LambdaAnswer>;
+
+/** A call takes the first signature that fits, and Next.js checks the last. So that for `Request` is both. */
 export type WebhookHandler = {
   (request: Request): Promise<Response>;
   (request: WebhookRequest, response: NodeResponse): Promise<void>;
-  (event: WebhookRequest, context?: object): Promise<{ statusCode: number; headers: Record<string, string>; body: string }>;
+  (event: WebhookRequest, context?: object): Promise<LambdaAnswer>;
+  (request: Request): Promise<Response>;
 };
 
 /** One of the `Records` of a Lambda event. Those of a FIFO queue have a group. */
-export type SqsRecord = { body: string; attributes?: { MessageGroupId?: string } };
+export type SqsRecord = { body: string; messageId?: string; attributes?: { MessageGroupId?: string } };
 
-export type SqsHandler = (event: { Records: readonly SqsRecord[] }) => Promise<void>;
+export type SqsEvent = { Records: readonly SqsRecord[] };
+
+export type SqsAnswer = { batchItemFailures: { itemIdentifier: string }[] };
+
+export type SqsOptions<Reports extends boolean = boolean> = HandlerOptions & {
+  /** Returns the failed messages instead of throwing. **A trigger without `ReportBatchItemFailures` deletes them.** */
+  reportBatchItemFailures?: Reports;
+};
+
+export type SqsHandler<Reports extends boolean = false> = (
+  event: SqsEvent,
+  context?: LambdaContext,
+) => Promise<Reports extends true ? SqsAnswer : void>;

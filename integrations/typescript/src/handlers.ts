@@ -1,129 +1,178 @@
-// Handlers for webhooks and queues, which call a reaction for each event.
+// One handler for each platform: fetch, Node, Lambda and SQS.
 
-import { isTemporary } from "./connection.js";
-import { LeatError, UnknownOutcomeError } from "./errors.js";
+import { Call } from "./calls.js";
+import type { FetchHandler, HandlerOptions, HandlerReactions, LambdaAnswer, LambdaContext } from "./deliveries.js";
+import type { LambdaEvent, LambdaHandler, NodeHandler, NodeResponse, SqsAnswer, SqsEvent } from "./deliveries.js";
+import type { SqsOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
+import { timeoutMsOf } from "./incoming.js";
+import { Reactor } from "./reactions.js";
+import type { Answer } from "./reactions.js";
 import { checkHandlerOptions } from "./receiver.js";
-import type { Envelope, Receiver } from "./receiver.js";
-import type { HandlerOptions, NodeResponse, Reactions, SqsHandler, SqsRecord, WebhookHandler, WebhookRequest } from "./deliveries.js";
+import type { Receiver } from "./receiver.js";
+import { isRecent } from "./signatures.js";
 
-/** The statuses for requests that are not from an own subscription. */
-const REFUSALS: Record<string, number> = { bad_delivery: 400, bad_signature: 401, other_subscription: 403, too_large: 413 };
-const TEXT = { "content-type": "text/plain; charset=utf-8", "x-content-type-options": "nosniff" };
+/** A function keeps this much of its time for the answer, or a tenth if that is less. */
+const LAMBDA_RESERVE_MS = 500;
+const NEEDS = {
+  fetchHandler: "a Request of fetch",
+  nodeHandler: "the request and the response of node:http",
+  lambdaHandler: "the Lambda event of a function URL, gateway or load balancer",
+  webhookHandler: "a Request of fetch, Node's request and response, or a Lambda event",
+};
 
-type Answer = { status: number; text: string };
+/** Each handler throws at the arguments of another platform, which might send its failures with the status 200. */
+export class WebhookHandlers {
+  readonly #reactor: Reactor;
 
-export class Handlers {
-  readonly #receiver: Receiver;
-  readonly #reactions: Reactions;
-  readonly #subscriptions: string[];
-  readonly #options: HandlerOptions;
-
-  constructor(receiver: Receiver, reactions: Reactions, options: HandlerOptions) {
-    const entries = typeof reactions === "object" ? Object.entries(reactions ?? {}) : [];
-    if (entries.length === 0 || entries.some(([, reaction]) => typeof reaction !== "function")) {
-      throw new TypeError("A handler needs an object with a function for each subscription, such as { mails: sendMail }.");
-    }
+  constructor(receiver: Receiver, reactions: object, options: HandlerOptions) {
+    this.#reactor = new Reactor(receiver, reactions as HandlerReactions, options);
     checkHandlerOptions("A handler", options);
-    this.#receiver = receiver;
-    this.#reactions = reactions;
-    this.#subscriptions = Object.keys(reactions);
-    this.#options = options;
   }
 
-  webhook(): WebhookHandler {
-    // On Lambda, the second argument is the context.
-    const handle = async (request: WebhookRequest, response?: Partial<NodeResponse>) => {
-      const reply = replyFor(request, response);
-      return reply(await this.#answer(request));
-    };
-    return handle as WebhookHandler;
+  readonly fetch: FetchHandler = async (request) => {
+    if (!isFetchRequest(request)) throw wrongArguments("fetchHandler");
+    const call = new Call(timeoutMsOf(request));
+    // The requests of some platforms have no signal.
+    const signal: AbortSignal | undefined = request.signal;
+    const end = () => endByClosing(call);
+    if (signal?.aborted) end();
+    signal?.addEventListener("abort", end);
+    const { status, headers, text } = await this.#answer(request, call);
+    signal?.removeEventListener("abort", end);
+    return new Response(text, { status, headers });
+  };
+
+  readonly node: NodeHandler = async (request, response) => {
+    if (!hasHeaders(request) || !isNodeResponse(response)) throw wrongArguments("nodeHandler");
+    const call = new Call(timeoutMsOf(request));
+    const end = () => endByClosing(call);
+    if (response.destroyed) end();
+    response.on?.("close", end);
+    const { status, headers, text } = await this.#answer(request, call);
+    response.off?.("close", end);
+    // Something else has answered, such as a middleware with a time limit.
+    if (response.headersSent) return;
+    // The rest of a refused body is not read, so the connection cannot take another request.
+    response.writeHead(status, status === 413 ? { ...headers, connection: "close" } : headers);
+    response.end(text);
+  };
+
+  readonly lambda: LambdaHandler = async (event, context) => {
+    if (!isLambdaEvent(event)) throw wrongArguments("lambdaHandler");
+    return this.#answerEvent(event, context);
+  };
+
+  /** Chooses the handler by the arguments. */
+  readonly any = (async (request: WebhookRequest, second?: object) => {
+    if (isNodeResponse(second)) return this.node(request, second);
+    if (isLambdaEvent(request)) return this.#answerEvent(request, second);
+    if (isPlainRequest(request)) return refuseAsJson(await this.#answerEvent(request, second));
+    if (isFetchRequest(request)) return this.fetch(request);
+    throw wrongArguments("webhookHandler");
+  }) as WebhookHandler;
+
+  async #answerEvent(event: Partial<LambdaEvent>, context: LambdaContext | undefined): Promise<LambdaAnswer> {
+    const limitMs = Math.min(timeoutMsOf(event) - ageMsOf(event), limitMsOf(context));
+    const { status, headers, text } = await this.#answer(event, new Call(limitMs));
+    const answer = { statusCode: status, headers, body: text, isBase64Encoded: false };
+    if (event.headers) return answer;
+    // A load balancer reads only the form of headers that it has sent.
+    const lists = Object.entries(headers).map(([name, value]) => [name, [value]]);
+    return { ...answer, multiValueHeaders: Object.fromEntries(lists) };
   }
 
-  /** A failure fails the whole batch. A list of failed messages would lose them, unless the trigger is set up to read it. */
-  sqs(): SqsHandler {
-    return async (event) => {
-      if (!Array.isArray(event?.Records)) throw new TypeError("The handler for SQS needs a Lambda event with Records.");
-      const failures = await this.#reactToMessages(event.Records);
-      if (failures.length > 0) throw failures[0];
-    };
-  }
-
-  /** Goes on after a failure, because the other messages would otherwise follow a bad one into the dead letters, without any attempt. */
-  async #reactToMessages(messages: readonly SqsRecord[]): Promise<unknown[]> {
-    const failures: unknown[] = [];
-    const failedGroups = new Set<string | undefined>();
-    for (const message of messages) {
-      // A FIFO queue promises the order within a group.
-      const group = message.attributes?.MessageGroupId;
-      if (group !== undefined && failedGroups.has(group)) continue;
-      try {
-        await this.#react(this.#receiver.openMessage(message, this.#subscriptions));
-      } catch (error) {
-        // Each further message would wait for the whole time limit.
-        if (isOutage(error)) throw error;
-        failures.push(error);
-        failedGroups.add(group);
-      }
-    }
-    return failures;
-  }
-
-  async #answer(request: WebhookRequest): Promise<Answer> {
-    let envelope: Envelope;
-    try {
-      envelope = await this.#receiver.openRequest(request, this.#subscriptions);
-    } catch (error) {
-      const status = error instanceof LeatError && error.status === undefined ? REFUSALS[error.code] : undefined;
-      if (status) return { status, text: (error as LeatError).message };
-      console.error("The request of a webhook could not be checked:", error);
-      // The caller can be anybody, so it does not get the cause.
-      return { status: 503, text: "The request could not be checked. The log of the receiver has the cause." };
-    }
-    try {
-      await this.#react(envelope);
-      return { status: 200, text: "" };
-    } catch (error) {
-      console.error(`The reaction to the subscription ${JSON.stringify(envelope.subscription_id)} has failed:`, error);
-      // After a 503, Leat neither halves the batch nor parks an event.
-      return { status: isOutage(error) ? 503 : 500, text: error instanceof Error ? error.message : String(error) };
-    }
-  }
-
-  async #react(envelope: Envelope): Promise<void> {
-    const { subscription, events, isResent } = await this.#receiver.resolve(envelope, this.#options);
-    for (const event of events) await this.#reactions[subscription]!(event, { subscription, isResent });
+  #answer(request: WebhookRequest, call: Call): Promise<Answer> {
+    return this.#reactor.answer(request, call).finally(() => call.release());
   }
 }
 
-/** Returns the function that gives an answer the form of the platform. */
-function replyFor(request: WebhookRequest, response: Partial<NodeResponse> | undefined): (answer: Answer) => unknown {
-  if (isNodeResponse(response)) {
-    return ({ status, text }) => {
-      // The rest of a refused body is not read, so the connection cannot take another request.
-      response.writeHead(status, status === REFUSALS.too_large ? { ...TEXT, connection: "close" } : TEXT);
-      response.end(text);
-    };
+export function sqsHandler(
+  receiver: Receiver,
+  reactions: object,
+  options: SqsOptions,
+): (event: SqsEvent, context?: LambdaContext) => Promise<SqsAnswer | void> {
+  const reactor = new Reactor(receiver, reactions as HandlerReactions, options);
+  checkHandlerOptions("sqsHandler", options, ["reportBatchItemFailures"]);
+  const { reportBatchItemFailures: reports = false } = options;
+  if (typeof reports !== "boolean") {
+    throw new TypeError(`reportBatchItemFailures must be true or false, but is ${JSON.stringify(reports)}.`);
   }
-  if (isPlainObject(request)) return ({ status, text }) => ({ statusCode: status, headers: { ...TEXT }, body: text });
-  if (request && "bodyUsed" in request) return ({ status, text }) => new Response(text, { status, headers: TEXT });
-  // A framework such as Fastify would send any result with the status 200, and Leat would not repeat the events of a failure.
-  throw new TypeError("A handler needs a Request of fetch, Node's request and response, or a Lambda event. With other objects, call receive.");
+  return async (event, context) => {
+    if (!Array.isArray(event?.Records)) throw new TypeError("The handler for SQS needs a Lambda event with Records.");
+    const call = new Call(limitMsOf(context));
+    const { messages, errors } = await reactor.reactToMessages(event.Records, call).finally(() => call.release());
+    const ids = messages.flatMap((message) => message?.messageId || []);
+    // If no message has succeeded, an error repeats the same ones, and also shows in the metrics of the function.
+    const canReport = reports && ids.length === messages.length && messages.length < event.Records.length;
+    const mustThrow = errors.length > 0 && !canReport;
+    for (const error of errors.slice(mustThrow ? 1 : 0)) console.error("A message of SQS has failed:", error);
+    if (mustThrow) throw errors[0];
+    return reports ? { batchItemFailures: ids.map((itemIdentifier) => ({ itemIdentifier })) } : undefined;
+  };
 }
 
-function isNodeResponse(response: Partial<NodeResponse> | undefined): response is NodeResponse {
-  return typeof response?.writeHead === "function" && typeof response.end === "function";
+function endByClosing(call: Call): void {
+  call.end(new DOMException("The connection of the call has closed.", "AbortError"));
 }
 
-/** It does not compare with `Object.prototype`, because a test runner can have several of those. */
-function isPlainObject(value: unknown): boolean {
-  if (typeof value !== "object" || value === null) return false;
+function limitMsOf(context: LambdaContext | undefined): number {
+  if (typeof context?.getRemainingTimeInMillis !== "function") return Infinity;
+  const remainingMs = context.getRemainingTimeInMillis();
+  return remainingMs - Math.min(LAMBDA_RESERVE_MS, remainingMs / 10);
+}
+
+/** The time since the gateway has got the request, which includes a cold start. */
+function ageMsOf({ requestContext }: Partial<LambdaEvent>): number {
+  const { timeEpoch, requestTimeEpoch } = (requestContext ?? {}) as Record<string, number | undefined>;
+  const arrivalMs = timeEpoch ?? requestTimeEpoch ?? 0;
+  // A time that is older than any valid signature comes from a sample event.
+  return isRecent(arrivalMs) ? Math.max(Date.now() - arrivalMs, 0) : 0;
+}
+
+/**
+ * Makes a failure throw when it is turned into JSON.
+ *
+ * Only its caller can send the answer to `{ headers, body }`. A framework would send it as JSON with the status 200.
+ */
+function refuseAsJson(answer: LambdaAnswer): LambdaAnswer {
+  if (answer.statusCode === 200) return answer;
+  const toJSON = () => {
+    const remedy = "Send its statusCode, headers and body, or use the handler for your platform.";
+    throw new TypeError(`The answer of webhookHandler is a failure, and must not be sent as JSON. ${remedy}`);
+  };
+  return Object.defineProperty(answer, "toJSON", { value: toJSON });
+}
+
+function wrongArguments(handler: keyof typeof NEEDS): TypeError {
+  const remedy = "The README of leat-events has the line for each framework. With other objects, call receive.";
+  return new TypeError(`${handler} needs ${NEEDS[handler]}. ${remedy}`);
+}
+
+function isObject(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null;
+}
+
+function hasHeaders(value: unknown): boolean {
+  return isObject(value) && isObject(value.headers ?? value.multiValueHeaders);
+}
+
+function isFetchRequest(value: unknown): value is Request {
+  return isObject(value) && hasHeaders(value) && "bodyUsed" in value;
+}
+
+function isNodeResponse(value: unknown): value is NodeResponse {
+  return isObject(value) && typeof value.writeHead === "function" && typeof value.end === "function";
+}
+
+/** A framework can have a field `requestContext` too, but Lambda's event is plain data. */
+function isLambdaEvent(value: unknown): value is LambdaEvent {
+  return isPlainRequest(value) && isObject((value as Partial<LambdaEvent>).requestContext);
+}
+
+/** Whether this is plain data with headers, and not the context in which a framework wraps its request. */
+function isPlainRequest(value: unknown): boolean {
+  if (!isObject(value) || ["request", "req", "raw"].some((field) => field in value)) return false;
+  // It does not compare with `Object.prototype`, because a test runner can have several of those.
   const prototype: object | null = Object.getPrototypeOf(value);
-  return prototype === null || Object.getPrototypeOf(prototype) === null;
-}
-
-/** Whether Leat was unavailable, so that the event is not at fault. */
-function isOutage(error: unknown): boolean {
-  const failure = error instanceof UnknownOutcomeError ? error.cause : error;
-  if (!(failure instanceof LeatError)) return false;
-  return failure.status === undefined ? failure.code === "no_answer" : isTemporary(failure);
+  return (prototype === null || Object.getPrototypeOf(prototype) === null) && hasHeaders(value);
 }

@@ -1,11 +1,13 @@
 // Reads the headers and the body of a webhook's request, in the forms of fetch, Node and Lambda.
 
 import { concat, fromBase64, utf8 } from "./bytes.js";
-import { LeatError } from "./errors.js";
 import type { WebhookRequest } from "./deliveries.js";
+import { LeatError } from "./errors.js";
 
 /** The largest `batch_bytes` of a subscription. */
 const BODY_BYTES_MAX = 8 << 20;
+/** The largest `timeout_ms` of Leat 0.1.4, whose calls do not name theirs. */
+const UNNAMED_TIMEOUT_MS = 30_000;
 
 /** The fields of all forms. */
 type Fields = {
@@ -32,6 +34,12 @@ export function headerOf(request: WebhookRequest, name: string): string | undefi
   if ("get" in headers && typeof headers.get === "function") return headers.get(name) ?? undefined;
   const value: unknown = Object.entries(headers).find(([given]) => given.toLowerCase() === name)?.[1];
   return value == null ? undefined : String(value);
+}
+
+/** The time for which Leat waits for the answer. */
+export function timeoutMsOf(request: WebhookRequest): number {
+  const header = headerOf(request, "leat-timeout-ms") ?? "";
+  return /^[1-9]\d{0,8}$/.test(header) ? Number(header) : UNNAMED_TIMEOUT_MS;
 }
 
 /** The bytes that Leat has sent. */

@@ -3,5 +3,6 @@
 export type * from "./deliveries.js";
 export { LeatError, UnknownOutcomeError } from "./errors.js";
 export { capacity } from "./models.js";
+export { BadEventError, UnavailableError } from "./reactions.js";
 export { EventStream } from "./stream.js";
 export type * from "./types.js";

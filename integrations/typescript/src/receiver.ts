@@ -1,5 +1,6 @@
 // Turns the calls and messages of subscriptions into events.
 
+import { CallOrder } from "./calls.js";
 import type { Connection } from "./connection.js";
 import type { Delivery, HandlerOptions, ReceiveOptions, SqsMessage, WebhookRequest } from "./deliveries.js";
 import { checkOptions, hasCode, LeatError } from "./errors.js";
@@ -10,17 +11,25 @@ import type { Options } from "./types.js";
 type Sent = Found & { reference?: true; expired?: number };
 
 /** The body of a call or message. */
-export type Envelope = { subscription_id: string; basin: string; resent?: boolean; events: Sent[] };
+export type Envelope = { subscription_id: string; basin: string; history?: string; resent?: boolean; events: Sent[] };
 
 export class Receiver {
   readonly #reader: Reader;
   readonly #signatures: Signatures;
   readonly #options: Options<"deliver">;
+  readonly #orders = new Map<string, CallOrder>();
 
   constructor(connection: Connection, reader: Reader, options: Options<"deliver">) {
     this.#reader = reader;
     this.#signatures = new Signatures(connection);
     this.#options = options;
+  }
+
+  /** All handlers of a client share it, because a program may create one for each request. */
+  orderOf(subscription: string): CallOrder {
+    const order = this.#orders.get(subscription) ?? new CallOrder(subscription);
+    this.#orders.set(subscription, order);
+    return order;
   }
 
   /** Returns the body of a call that Leat has signed for one of these subscriptions. */
@@ -37,14 +46,15 @@ export class Receiver {
   }
 
   /** Reads the events that were too large to send, and applies the options for those without content. */
-  async resolve({ subscription_id: subscription, resent, events: sent }: Envelope, options: HandlerOptions): Promise<Delivery> {
+  async resolve(envelope: Envelope, options: HandlerOptions): Promise<Delivery> {
+    const { subscription_id: subscription, history, resent, events: sent } = envelope;
     const events: Found[] = [];
     for (const element of sent) {
       const event = element.reference ? await this.#read(element) : element;
       if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
       else if (this.#accepts(event, options)) events.push(event);
     }
-    return { subscription, events, isResent: resent === true };
+    return withHidden({ subscription, events, isResent: resent === true }, { history: history ?? undefined });
   }
 
   #open(text: string, subscriptions: readonly string[]): Envelope {
@@ -83,6 +93,12 @@ export class Receiver {
     const remedy = `To go on without such events, give the receiver the option ${kind}: "skip".`;
     throw new LeatError(`event_${kind}`, `The event at position ${event.position} was ${kind}. ${remedy}`, { position: event.position });
   }
+}
+
+/** Adds fields that are not enumerable, so that programs which compare or store the object see no change. */
+export function withHidden<Shown extends object, Hidden extends object>(shown: Shown, hidden: Hidden): Shown & Hidden {
+  for (const [name, value] of Object.entries(hidden)) Object.defineProperty(shown, name, { value });
+  return shown as Shown & Hidden;
 }
 
 export function checkHandlerOptions(method: string, options: HandlerOptions, further: string[] = []): void {

@@ -2,12 +2,13 @@
 
 import { Command } from "./command.js";
 import { Connection, isAbort, isIndefinite } from "./connection.js";
-import type { Delivery, HandlerOptions, Reactions, ReceiveOptions, SqsHandler, SqsMessage } from "./deliveries.js";
+import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHandler } from "./deliveries.js";
+import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./deliveries.js";
 import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
 import { erase } from "./erasure.js";
 import { checkArray, hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
 import { Folds } from "./folds.js";
-import { Handlers } from "./handlers.js";
+import { sqsHandler, WebhookHandlers } from "./handlers.js";
 import { createLink } from "./links.js";
 import { checkModel, isModel } from "./models.js";
 import { checkCursor, Reader, START } from "./reader.js";
@@ -215,17 +216,35 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Returns a handler for `fetch`, `node:http` or Lambda, which calls the reaction of a subscription for each event, one after the other.
+   * Returns a webhook for a `Request`, which calls the reaction of a subscription for each event, one after the other.
    *
    * If a reaction throws, the handler logs the error and answers so that Leat sends the events again.
    */
-  webhookHandler(reactions: Reactions<E, OnErased>, options: HandlerOptions = {}): WebhookHandler {
-    return new Handlers(this.#receiver, reactions as Reactions, options).webhook();
+  fetchHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): FetchHandler {
+    return new WebhookHandlers(this.#receiver, reactions, options).fetch;
   }
 
-  /** Returns a Lambda handler for a queue. If a reaction throws, it tries the other messages and then throws, so SQS sends all again. */
-  sqsHandler(reactions: Reactions<E, OnErased>, options: HandlerOptions = {}): SqsHandler {
-    return new Handlers(this.#receiver, reactions as Reactions, options).sqs();
+  /** Returns a webhook like that of `fetchHandler` for the request and the response of `node:http`. */
+  nodeHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): NodeHandler {
+    return new WebhookHandlers(this.#receiver, reactions, options).node;
+  }
+
+  /** Returns a webhook like that of `fetchHandler` for a Lambda function behind a URL, gateway or load balancer. */
+  lambdaHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): LambdaHandler {
+    return new WebhookHandlers(this.#receiver, reactions, options).lambda;
+  }
+
+  /** Returns a webhook that acts as `fetchHandler`, `nodeHandler` or `lambdaHandler`, depending on its arguments. */
+  webhookHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): WebhookHandler {
+    return new WebhookHandlers(this.#receiver, reactions, options).any;
+  }
+
+  /** Returns a Lambda handler for a queue. If a reaction throws, it tries the other messages, and then fails. */
+  sqsHandler<Reports extends boolean = false>(
+    reactions: HandlerReactions<E, OnErased>,
+    options: SqsOptions<Reports> = {},
+  ): SqsHandler<Reports> {
+    return sqsHandler(this.#receiver, reactions, options) as SqsHandler<Reports>;
   }
 
   /** Removes the data and metadata of the events that match, for good. It returns when no read has them any more. */

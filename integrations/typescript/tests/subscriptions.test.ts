@@ -139,6 +139,25 @@ test("an event whose reaction fails comes again", async (context) => {
   assert.deepEqual(a.numbers(), [1]);
 });
 
+testOfLeat("a call that Leat has given up begins no reaction, and its repeat comes after it", async (context) => {
+  const { stream, url, deliverUntil } = await setUpReceiver(context);
+  await stream.append(added(0, 1));
+  await stream.subscribe("a", { url, from: "start", timeoutMs: 1_000 });
+  const written: number[] = [];
+  let stalled: AbortSignal | undefined;
+  const signals = new Set<AbortSignal>();
+  const handler = stream.webhookHandler({
+    async a({ data }, { signal }) {
+      stalled ??= signal;
+      if (signal === stalled && !signal.aborted) await once(signal, "abort");
+      if (data === 1) signals.add(signal);
+      written.push(data);
+    },
+  });
+  await deliverUntil(handler, () => written.includes(1));
+  assert.deepEqual([written.slice(0, 2), signals.has(stalled!)], [[0, 0], false]);
+});
+
 test("an event that is too large for a call is read from the stream", async (context) => {
   const { stream, open, url, deliverUntil } = await setUpReceiver(context);
   const large = (data: number) => ({ type: "added" as const, tags: [TAG], data, metadata: { scan: "x".repeat(5_000) } });

@@ -1,16 +1,17 @@
 // A store in memory for unit tests. It replaces only `fetch`, so all logic of the client is the real one.
 
 import { toBase64Url, utf8 } from "../bytes.js";
-import type { SqsHandler } from "../deliveries.js";
+import type { SqsAnswer, SqsEvent } from "../deliveries.js";
 import { EventStream } from "../stream.js";
 import type { AnyEvent, Options } from "../types.js";
 import { attempt, malformed, Refusal } from "./checks.js";
 import { randomId } from "./log.js";
 import { Routes } from "./routes.js";
-import type { Subscription } from "./subscription.js";
+import type { Call, Subscription } from "./subscription.js";
 
 /** Calls after which `deliver` gives up, because reactions seem to cause each other without end. */
 const CALLS_MAX = 10_000;
+const DEFAULT_TIMEOUT_MS = 30_000;
 
 /** Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens. */
 export class MemoryStore {
@@ -53,22 +54,55 @@ export class MemoryStore {
   /**
    * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the handler appends.
    *
-   * It throws if the handler does not answer with a success. The next call then sends these events again.
+   * An event that the handler refuses as bad is parked. At any other failure it throws, and the next call sends these
+   * events again.
    */
   deliver(handler: (request: Request) => Response | Promise<Response>): Promise<void> {
-    return this.#deliver("url", async ({ name, settings }, body) => {
-      const headers = { ...settings.headers, "content-type": "application/json", "webhook-signature": await this.#sign(body) };
+    return this.#deliver("url", async ({ name, settings, parked }, { body, positions, nextPosition }) => {
+      const headers = {
+        ...settings.headers,
+        "content-type": "application/json",
+        "leat-timeout-ms": String(settings.timeout_ms ?? DEFAULT_TIMEOUT_MS),
+        "webhook-signature": await this.#sign(body),
+      };
       const response = await handler(new Request(settings.url!, { method: "POST", headers, body }));
-      if (!response.ok) throw new Error(`The receiver of ${JSON.stringify(name)} has answered ${response.status}: ${await response.text()}`);
+      if (response.ok) return nextPosition;
+      const refused = positions.find((position) => String(position) === response.headers.get("leat-refused"));
+      if (response.status === 422 && refused !== undefined) {
+        parked.push(refused);
+        return refused + 1;
+      }
+      const text = await response.text();
+      throw new Error(`The receiver of ${JSON.stringify(name)} has answered ${response.status}: ${text}`);
     });
   }
 
-  /** Sends a Lambda event for each due event of the subscriptions with a queue. If the handler throws, the next call sends it again. */
-  deliverSqs(handler: SqsHandler): Promise<void> {
-    return this.#deliver("queue", (_subscription, body) => handler({ Records: [{ body }] }));
+  /**
+   * Sends a Lambda event for each due event of the subscriptions with a queue.
+   *
+   * It throws if the handler throws, or reports the message as failed. The next call then sends it again.
+   */
+  deliverSqs(handler: (event: SqsEvent) => Promise<SqsAnswer | void>): Promise<void> {
+    return this.#deliver("queue", async ({ name }, { body, nextPosition }) => {
+      const answer = await handler({ Records: [{ messageId: randomId(), body }] });
+      if (!answer?.batchItemFailures?.length) return nextPosition;
+      throw new Error(`The receiver of ${JSON.stringify(name)} has reported its message as failed.`);
+    });
   }
 
-  async #deliver(target: "url" | "queue", send: (subscription: Subscription, body: string) => Promise<void>): Promise<void> {
+  /** Returns the positions of the events that a subscription has parked. */
+  parked(name: string): number[] {
+    const named = this.#routes.subscriptions.filter((subscription) => subscription.name === name);
+    // A test that expects no parked event would pass.
+    if (named.length === 0) throw new Error(`There is no subscription ${JSON.stringify(name)}.`);
+    return named.flatMap(({ parked }) => parked);
+  }
+
+  /** `send` returns the position at which the subscription continues. */
+  async #deliver(
+    target: "url" | "queue",
+    send: (subscription: Subscription, call: Call) => Promise<number>,
+  ): Promise<void> {
     const subscriptions = () => this.#routes.subscriptions.filter(({ settings }) => settings[target] !== undefined);
     // A test that expects no reaction would pass.
     if (subscriptions().length === 0) throw new Error(`No subscription has a ${target}. Call subscribe first.`);
@@ -76,8 +110,7 @@ export class MemoryStore {
       const subscription = subscriptions().find((candidate) => candidate.nextCall(this.#nowMs));
       const call = subscription?.nextCall(this.#nowMs);
       if (!subscription || !call) return;
-      await send(subscription, call.body);
-      subscription.position = call.nextPosition;
+      subscription.position = await send(subscription, call);
     }
     throw new Error(`Events are still due after ${CALLS_MAX} calls. A reaction may append an event that causes it again.`);
   }

@@ -27,14 +27,16 @@ const FIXED = { format: "text", stream: "text", query: "list", group_by_tag: "te
 
 type Settings = ReturnType<typeof fieldsOf<typeof CHANGEABLE>>;
 
-/** The body of a call or message, and the position that follows it. */
-export type Call = { body: string; nextPosition: number };
+/** The body of a call or message, the positions of its events, and the position that follows them. */
+export type Call = { body: string; positions: number[]; nextPosition: number };
 
 export class Subscription {
   readonly name: string;
   /** The first position that was not delivered yet. */
   position: number;
   settings: Settings;
+  /** The positions of the events that the receiver has refused for good. */
+  readonly parked: number[] = [];
   readonly #basin: string;
   readonly #fixed: { format: string; stream: string; query: Query; group_by_tag: string | undefined };
   readonly #log: Log;
@@ -86,8 +88,10 @@ export class Subscription {
     const last = events.at(-1);
     if (!last) return undefined;
     const nextPosition = last.position + 1;
-    const envelope = { subscription_id: this.name, basin: this.#basin, feed: this.#log.history, next_position: nextPosition, events };
-    return { body: JSON.stringify(envelope), nextPosition };
+    const { history } = this.#log;
+    const sender = { subscription_id: this.name, basin: this.#basin, feed: history, history };
+    const body = JSON.stringify({ ...sender, next_position: nextPosition, events });
+    return { body, positions: events.map(({ position }) => position), nextPosition };
   }
 }
 
