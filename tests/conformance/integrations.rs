@@ -37,6 +37,11 @@ fn the_typescript_client_works_with_a_server() {
 }
 
 #[test]
+fn the_typescript_client_works_in_frameworks_and_workerd() {
+    test("frameworks", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}
+
+#[test]
 fn the_shop_works_with_a_server() {
     test("shop", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }
