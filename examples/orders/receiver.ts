@@ -38,7 +38,12 @@ export class Receiver {
     if (basin !== BASIN || subscription_id !== SUBSCRIPTION) {
       return Response.json({ message: "This call is for another receiver." }, { status: 403 });
     }
-    for (const event of events) await this.#react(event);
+    for (const event of events) {
+      const defect = defectOf(event);
+      // Leat parks this event for an operator, and the other orders still get their receipts.
+      if (defect) return new Response(defect, { status: 422, headers: { "leat-refused": String(event.position) } });
+      await this.#react(event);
+    }
     return new Response(null, { status: 204 });
   }
 
@@ -46,8 +51,7 @@ export class Receiver {
     return (await read<Receipt>(this.#basin.stream(`receipt-${order}`), { seqNum: 0 })).records[0]?.body;
   }
 
-  async #react({ type, position, stream, timestamp, body }: Delivered): Promise<void> {
-    if (type !== "record") throw new Error(`Position ${position} is of type ${type}: a payment may be missing.`);
+  async #react({ stream, timestamp, body }: Delivered): Promise<void> {
     // An erased event has an empty body. Its order is deleted, and needs no receipt.
     if (body === "") return;
     const event: Body = JSON.parse(body);
@@ -72,4 +76,15 @@ export class Receiver {
     if (!key) return false;
     return verify(null, Buffer.from(`${seconds}.${body}`), createPublicKey({ key, format: "jwk" }), Buffer.from(signature, "base64url"));
   }
+}
+
+/** Says why an event will never work. */
+function defectOf({ type, position, body }: Delivered): string | undefined {
+  if (type !== "record") return `Position ${position} is of type ${type}: a payment may be missing.`;
+  try {
+    if (body === "" || JSON.parse(body) !== null) return undefined;
+  } catch {
+    // The error of the parser would quote the body.
+  }
+  return `Position ${position} has no event in JSON: a payment may be missing.`;
 }

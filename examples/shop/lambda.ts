@@ -3,4 +3,5 @@
 import { reactions } from "./reactions.ts";
 import { sendMail, shop } from "./services.ts";
 
-export const handler = shop.sqsHandler(reactions(shop, sendMail));
+// The trigger must have `ReportBatchItemFailures`, or it deletes the messages that have failed.
+export const handler = shop.sqsHandler(reactions(shop, sendMail), { reportBatchItemFailures: true });

@@ -6,4 +6,4 @@ import { sendMail, shop } from "./services.ts";
 
 const port = Number(process.env.PORT ?? 3000);
 
-createServer(shop.webhookHandler(reactions(shop, sendMail))).listen(port, "127.0.0.1");
+createServer(shop.nodeHandler(reactions(shop, sendMail))).listen(port, "127.0.0.1");

@@ -18,7 +18,7 @@ async function openShop(seats: number) {
   const store = new MemoryStore();
   const shop = store.open<ShopEvent>({ erased: "skip" });
   const mails: string[] = [];
-  const handler = shop.webhookHandler(reactions(shop, ({ to }) => mails.push(to)));
+  const handler = shop.fetchHandler(reactions(shop, ({ to }) => mails.push(to)));
   await subscribe(shop, { url: "https://shop.example/" });
   await schedule(shop, "jazz", seats, PRICE);
   await register(shop, "c1", "c1@example.com", KEY);
@@ -49,7 +49,7 @@ test("an order that is paid in time gets one mail, and keeps its seat", async ()
 test("events that arrive twice are mailed under one key, and cancel an order once", async () => {
   const { store, shop } = await openShop(2);
   const keys: string[] = [];
-  const handler = shop.webhookHandler(reactions(shop, ({ idempotencyKey }) => keys.push(idempotencyKey)));
+  const handler = shop.fetchHandler(reactions(shop, ({ idempotencyKey }) => keys.push(idempotencyKey)));
   for (const id of ["o1", "o2"]) await order(shop, { ...TICKET, order: id });
   await pay(shop, "o1");
   store.advance(15 * 60_000);
@@ -60,6 +60,30 @@ test("events that arrive twice are mailed under one key, and cancel an order onc
   const { events } = await shop.read([{ types: ["mailed", "cancelled"] }]);
   assert.deepEqual(events.map(({ type }) => type), ["mailed", "cancelled"]);
   assert.deepEqual(keys, ["mailed:o1", "mailed:o1"]);
+});
+
+test("a refused address parks its own ticket, and an outage of the mail service none", async () => {
+  const { store, shop } = await openShop(2);
+  const mails: string[] = [];
+  let isDown = true;
+  const sendMail = ({ to }: { to: string }) => {
+    if (isDown) throw new Error("421 try again later");
+    if (to === "c1@example.com") throw new Error("550 no such mailbox");
+    mails.push(to);
+  };
+  const handler = shop.fetchHandler(reactions(shop, sendMail));
+  await register(shop, "c2", "c2@example.com", KEY);
+  for (const customer of ["c1", "c2"]) {
+    await order(shop, { order: customer, show: "jazz", customer });
+    await pay(shop, customer);
+  }
+  await assert.rejects(store.deliver(handler), /503: the mail service has failed/);
+  assert.deepEqual(store.parked("mails"), []);
+  isDown = false;
+  await store.deliver(handler);
+  const { event } = await shop.last([{ types: ["paid"], tags: ["customer:c1"] }]);
+  assert.deepEqual(store.parked("mails"), [event?.position]);
+  assert.deepEqual(mails, ["c2@example.com"]);
 });
 
 test("50 buyers at once get exactly the 20 seats", async () => {

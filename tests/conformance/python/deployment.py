@@ -218,7 +218,9 @@ def deploy_reactions_of_shop() -> None:
         Code={"ZipFile": package.getvalue()},
         Environment={"Variables": {"LEAT_URL": leat.url, "LEAT_TOKEN": leat.token()}},
     )
-    aws.client("lambda").create_event_source_mapping(FunctionName="shop", EventSourceArn=QUEUES["shop"])
+    aws.client("lambda").create_event_source_mapping(
+        FunctionName="shop", EventSourceArn=QUEUES["shop"], FunctionResponseTypes=["ReportBatchItemFailures"]
+    )
 
 
 # Its first deadline leaves a reminder for 15 minutes, so no later step can wait for an empty queue.
