@@ -1,7 +1,8 @@
 // The connection to Leat: time limits, retries, and the creation of basins and feeds.
 
 import { S2, S2Error } from "@s2-dev/streamstore";
-import { attemptMs, DEFAULT_TIMEOUT_MS, isIndefiniteFailure, isTemporaryFailure, retry } from "../../typescript/src/retries.js";
+import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure } from "../../typescript/src/retries.js";
+import { isRedirect, isTemporaryFailure, retry } from "../../typescript/src/retries.js";
 import type { Failure } from "../../typescript/src/retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
@@ -44,10 +45,27 @@ export class Client {
     return retry(operation, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
   }
 
+  /** Sends one POST through the SDK, and follows only a redirect that keeps the method. */
+  async post<Result>(send: (options: { signal: AbortSignal }) => Promise<Result>): Promise<Result> {
+    // The SDK passes further options on to `fetch`.
+    const options = { signal: this.timeout(), redirect: "manual" };
+    try {
+      return await send(options);
+    } catch (error) {
+      if (!(error instanceof S2Error) || !isRedirect(error.status)) throw error;
+      const { status } = error;
+      if (!dropsMethod("POST", status)) return send({ signal: options.signal });
+      const fact = `${this.#endpoint} has answered ${status}, a redirect, which a write cannot follow.`;
+      const message = `${fact} Set url to the address of Leat itself.`;
+      throw new S2Error({ message, code: "redirect", status, origin: "server" });
+    }
+  }
+
   /** Creates a basin, unless it exists. */
   async createBasin(basin: string): Promise<void> {
     const config = { createStreamOnAppend: true, defaultStreamConfig: FOREVER };
-    await this.retry(() => this.s2.basins.create({ basin, config }, { signal: this.timeout() })).catch(ignore("resource_already_exists"));
+    const create = () => this.post((options) => this.s2.basins.create({ basin, config }, options));
+    await this.retry(create).catch(ignore("resource_already_exists"));
   }
 
   /** Enables the feed of a basin. A feed that exists keeps its settings. */

@@ -90,12 +90,13 @@ export class Stream {
   }
 
   async #send(input: AppendInput): Promise<void> {
-    const send = () => this.#basin.stream(this.name).append(input, { signal: this.#client.timeout() });
+    const send = () => this.#client.post((options) => this.#basin.stream(this.name).append(input, options));
     try {
       await send();
     } catch (error) {
       if (input.matchSeqNum !== 0 || !hasCode(error, "stream_not_found")) throw error;
-      const creation = this.#basin.streams.create({ stream: this.name, config: FOREVER }, { signal: this.#client.timeout() });
+      const stream = { stream: this.name, config: FOREVER };
+      const creation = this.#client.post((options) => this.#basin.streams.create(stream, options));
       await creation.catch(ignore("resource_already_exists"));
       await send();
     }

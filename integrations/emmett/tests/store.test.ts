@@ -7,7 +7,7 @@ import { CommandHandler, ExpectedVersionConflictError, getInMemoryEventStore } f
 import { NO_CONCURRENCY_CHECK, STREAM_DOES_NOT_EXIST, STREAM_EXISTS } from "@event-driven-io/emmett";
 import type { Event, EventStore } from "@event-driven-io/emmett";
 import { getLeatEventStore, MissingEventsError, UnknownOutcomeError } from "leat-emmett";
-import { added, call, freshOptions, loseRequest, loseResponse, numbersOf, proxy, range } from "./support.js";
+import { added, call, freshOptions, loseRequest, loseResponse, numbersOf, proxy, range, redirect } from "./support.js";
 import type { Added, Fault } from "./support.js";
 
 const options = freshOptions();
@@ -158,4 +158,12 @@ test("expired and lost events are errors, not a wrong state", async () => {
   await assert.rejects(store.readStream("short"), MissingEventsError);
   await call("POST", `streams/repaired/records?basin=${basin}`, { records: [{ headers: [["leat-lost", "true"]] }] });
   await assert.rejects(store.readStream("repaired"), MissingEventsError);
+});
+
+test("an append follows a redirect only if that keeps its method", async (context) => {
+  const behind = async (...faults: Fault[]) => getLeatEventStore({ ...options, url: await proxy(context, faults) });
+  const moved = await behind(redirect(301));
+  await assert.rejects(moved.appendToStream("moved", added(1)), { code: "redirect", message: /301, a redirect/ });
+  await (await behind(redirect(308), redirect(308))).appendToStream("moved", added(2));
+  assert.deepEqual(await numbersOf(store, "moved"), [2]);
 });

@@ -36,6 +36,8 @@ export type Fault = (forward: () => Promise<Response>) => Promise<Response | voi
 
 export const loseResponse: Fault = async (forward) => void (await forward());
 export const loseRequest: Fault = async () => {};
+/** Redirects a request to its own address. */
+export const redirect = (status: 301 | 308): Fault => async () => Response.redirect(url, status);
 export const pass: Fault = (forward) => forward();
 
 /** Starts a proxy that applies one fault to each append, and `others` to all other requests. Returns its address. */
@@ -48,7 +50,8 @@ export async function proxy(test: TestContext, appends: Fault[], others = pass):
     const fault = (method === "POST" && left.shift()) || others;
     const answer = await fault(() => fetch(url + request.url, { method, body, headers: headers as [string, string][] }));
     if (!answer) return void response.destroy();
-    response.writeHead(answer.status, { "content-type": answer.headers.get("content-type") ?? "" });
+    const location = answer.headers.has("location") ? { location: request.url } : {};
+    response.writeHead(answer.status, { "content-type": answer.headers.get("content-type") ?? "", ...location });
     response.end(Buffer.from(await answer.arrayBuffer()));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");

@@ -1,10 +1,18 @@
 // Sends requests to Leat, with time limits and retries.
 
 import { LeatError } from "./errors.js";
-import { attemptMs, DEFAULT_TIMEOUT_MS, isIndefiniteFailure, isTemporaryFailure, retry } from "./retries.js";
+import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
+import { isTemporaryFailure, retry } from "./retries.js";
 import type { Options } from "./types.js";
 
-export type Request = {
+/** What ends the requests of a call early. */
+export type Limits = {
+  signal?: AbortSignal;
+  /** The time for which the call has waited for others, which counts against its time limit. */
+  waitedMs?: number;
+};
+
+export type Request = Limits & {
   /** The part after `/v1/`. */
   path: string;
   parameters?: Record<string, string | number | null | undefined>;
@@ -16,7 +24,6 @@ export type Request = {
   expects?: string;
   /** Time for which Leat may hold the request. */
   waitMs?: number;
-  signal?: AbortSignal;
 };
 
 type Answer<Body> = { body: Body; headers: Headers };
@@ -28,10 +35,10 @@ const OPTIONAL_REQUEST_MS_MAX = 5_000;
 const CONNECT_CODES = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
 export class Connection {
+  readonly timeoutMs: number;
   readonly #url: string;
   readonly #headers: Headers;
   readonly #link: string | undefined;
-  readonly #timeoutMs: number;
   readonly #fetch: NonNullable<Options["fetch"]>;
 
   constructor({ url, accessToken, link, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
@@ -46,7 +53,7 @@ export class Connection {
     this.#link = link;
     this.#url = url.replace(/\/+$/, "");
     this.#headers = new Headers({ "content-type": "application/json", ...(accessToken && { authorization: `Bearer ${accessToken}` }) });
-    this.#timeoutMs = timeoutMs;
+    this.timeoutMs = timeoutMs;
     // Browsers refuse `fetch` as a method of another object.
     this.#fetch = (url, init) => (ownFetch ?? fetch)(url, init);
   }
@@ -60,28 +67,45 @@ export class Connection {
         throw error;
       });
     };
-    return this.retry(attempt, isTemporary, request.signal);
+    return this.retry(attempt, isTemporary, request.signal, () => request.waitedMs ?? 0);
   }
 
   /** Sends a request once, and ignores its outcome. */
   async sendOptional(request: Request): Promise<void> {
-    const limitMs = Math.min(attemptMs(this.#timeoutMs, 0), OPTIONAL_REQUEST_MS_MAX);
+    const limitMs = Math.min(attemptMs(this.timeoutMs, 0), OPTIONAL_REQUEST_MS_MAX);
     await this.#exchange(request, limitMs).catch(() => undefined);
   }
 
   /** Repeats an operation after growing pauses. The time limit begins with its first failure. The operation must obey the signal. */
-  retry<Result>(operation: () => Promise<Result>, mayRepeat: (error: unknown) => boolean, signal?: AbortSignal): Promise<Result> {
-    return retry(operation, { timeoutMs: this.#timeoutMs, mayRepeat: (error) => !isAbort(error, signal) && mayRepeat(error), wake: signal });
+  retry<Result>(
+    operation: () => Promise<Result>,
+    mayRepeat: (error: unknown) => boolean,
+    signal?: AbortSignal,
+    spentMs?: () => number,
+  ): Promise<Result> {
+    return retry(operation, {
+      timeoutMs: this.timeoutMs,
+      spentMs,
+      mayRepeat: (error) => !isAbort(error, signal) && mayRepeat(error),
+      wake: signal,
+    });
   }
 
   async #send<Body>(request: Request): Promise<Answer<Body>> {
-    const [{ ok, status, headers }, text] = await this.#exchange(request, attemptMs(this.#timeoutMs, request.waitMs ?? 0));
+    const [response, text] = await this.#exchange(request, attemptMs(this.timeoutMs, request.waitMs ?? 0));
+    const { ok, status, headers } = response;
+    if (isRedirect(status)) {
+      const target = withoutQuery(headers.get("location") ?? "another address");
+      const fact = `${this.#url} has answered ${status}, a redirect to ${target}, which a write cannot follow.`;
+      throw new LeatError("redirect", `${fact} Set url to the address of Leat itself.`, { status });
+    }
+    const source = response.redirected ? `${this.#url} (after a redirect to ${withoutQuery(response.url)})` : this.#url;
     const answer = status === 204 ? {} : parseObject(text);
     if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
-    if (ok) throw new LeatError("no_answer", `The answer of ${this.#url} is incomplete, or not from Leat: ${text.slice(0, 200)}`);
+    if (ok) throw new LeatError("no_answer", `The answer of ${source} is incomplete, or not from Leat: ${text.slice(0, 200)}`);
     const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
-    throw new LeatError(code, `Leat at ${this.#url} has answered ${status}: ${message}`, { status, position, oldest });
+    throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, { status, position, oldest });
   }
 
   async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<[Response, string]> {
@@ -95,7 +119,7 @@ export class Connection {
     signal?.addEventListener("abort", abort);
     try {
       const init = { method: method ?? (body ? "POST" : "GET"), headers: this.#headers, body, signal: attempt.signal };
-      const response = await this.#fetch(url, init);
+      const response = await this.#fetchAsSent(url, init);
       return [response, await response.text()];
     } catch (cause) {
       signal?.throwIfAborted();
@@ -105,6 +129,17 @@ export class Connection {
       clearTimeout(timer);
       signal?.removeEventListener("abort", abort);
     }
+  }
+
+  /** Follows only those redirects that keep the method. */
+  async #fetchAsSent(url: string, init: RequestInit & { method: string }): Promise<Response> {
+    if (init.method === "GET") return this.#fetch(url, init);
+    const response = await this.#fetch(url, { ...init, redirect: "manual" });
+    // Browsers hide the status of a redirect.
+    const isMoved = response.type === "opaqueredirect" || isRedirect(response.status);
+    if (!isMoved || dropsMethod(init.method, response.status)) return response;
+    await response.body?.cancel();
+    return this.#fetch(url, init);
   }
 }
 
@@ -131,6 +166,11 @@ function hasNotConnected(failure: unknown): boolean {
 
 export function isTemporary(error: unknown): boolean {
   return error instanceof LeatError && isTemporaryFailure(error);
+}
+
+/** The query of a URL can have a link. */
+function withoutQuery(url: string): string {
+  return url.replace(/\?.*/s, "");
 }
 
 function parseObject(text: string): { code?: string; message?: string; position?: number; oldest?: number } | null {

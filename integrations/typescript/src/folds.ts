@@ -1,171 +1,262 @@
 // Brings the states of models up to date, and caches and saves them.
 
-import type { Connection } from "./connection.js";
-import { hasCode, isUnknownField } from "./errors.js";
-import { decodeState, encodeState } from "./models.js";
+import { Cache } from "./cache.js";
+import type { Connection, Limits } from "./connection.js";
+import { encodeState } from "./encoding.js";
+import { hasCode, isUnknownField, LeatError } from "./errors.js";
+import { Fold } from "./fold.js";
+import type { Folded, Snapshot } from "./fold.js";
+import { identify, NO_SAMPLE, reproduces } from "./identity.js";
+import type { Identity, Sample } from "./identity.js";
+import { isCapacity } from "./models.js";
 import type { AnyModel } from "./models.js";
 import { START } from "./reader.js";
-import type { Page, Reader } from "./reader.js";
-import type { Cursor, Options } from "./types.js";
+import type { Found, Page, Reader } from "./reader.js";
+import type { Options } from "./types.js";
+import type { Warnings } from "./warnings.js";
 
 /** Events after which a state is saved again. */
 const SAVE_AFTER_EVENTS = 10;
+/** A long fold saves its progress after this many pages, or this time. */
+const SAVE_AFTER_PAGES = 5;
+const SAVE_AFTER_MS = 5_000;
 const STATE_BYTES_MAX = 1 << 20;
-const CACHE_STATES_MAX = 10_000;
-const CACHE_CHARACTERS_MAX = 16 << 20;
-/** Times that a fold begins again. Erasures and expiring events can change the edition all the time. */
-const RESTARTS_MAX = 3;
+/** Attempts that end when the edition changes. Erasures and expiring events can change it all the time. */
+const STRICT_ATTEMPTS = 2;
 /** The errors of a read whose cursor does not fit the stream any more. */
 const CURSOR_CODES = ["other_history", "beyond_end", "events_gone"];
 
-/** A state as JSON, so that no caller can change it. */
-type Snapshot = {
-  json: string;
-  cursor: Cursor;
-  /** A state without an edition must not be kept. */
-  edition: string | undefined;
-  /** Events since the state was last saved. */
-  unsaved: number;
-};
-
-/** The state of a model up to a cursor. Each call of `state` returns a new copy. */
-export type Folded = Snapshot & { model: AnyModel; state(): unknown };
-
-/** Where an attempt begins, unless the cache has a state. */
+/** Where an attempt begins, unless the client has a state. */
 type Origin = "saved state" | "first event";
 
-type FoldOptions = {
-  signal?: AbortSignal;
+/** The `data` of a saved state. */
+type Saved = { state: unknown; sample: Sample; timestamp: number };
+
+export type FoldOptions = Limits & {
   /** The state may miss what other processes have appended within this time. */
   maxAgeMs?: number;
-  /** Only the events below this position are folded. Such a state must not be kept. */
+  /** Only the events below this position are folded. */
   before?: number;
 };
 
+type Client = { connection: Connection; reader: Reader; warnings: Warnings; options: Options<"deliver">; path: string };
+
 /** The states of the models of one client. */
 export class Folds {
-  readonly #connection: Connection;
-  readonly #reader: Reader;
-  readonly #options: Options<"deliver">;
-  readonly #path: string;
-  readonly #cache = new Cache();
+  readonly #client: Client;
+  #cache = new Cache();
 
-  constructor(connection: Connection, reader: Reader, options: Options<"deliver">, path: string) {
-    this.#connection = connection;
-    this.#reader = reader;
-    this.#options = options;
-    this.#path = path;
-  }
-
-  /** Identifies a model among those of the stream. */
-  keyOf(model: AnyModel): string {
-    return JSON.stringify([this.#savedName(model), model.query]);
+  constructor(client: Client) {
+    this.#client = client;
   }
 
   /** Folds the events that follow a cached state, a saved state, or the start of the stream. */
-  async read(model: AnyModel, options: FoldOptions): Promise<Folded> {
-    const key = this.keyOf(model);
-    const cached = this.#cache.get(key);
-    const isUsable = cached && (cached.cursor.position ?? -1) < (options.before ?? Infinity);
-    let start: Snapshot | Origin = isUsable ? cached : "saved state";
-    for (let restarts = 0; ; restarts++) {
-      // The last attempt cannot ask for another one.
-      const isLast = restarts === RESTARTS_MAX;
-      const result: Snapshot | Origin = await this.#attempt(model, isLast ? "first event" : start, isLast ? "go on" : "restart", options);
-      if (typeof result === "object") return { ...result, model, state: () => decodeState(model, result.json) };
-      if (start === cached) this.#cache.delete(key);
-      start = result;
-    }
+  read(model: AnyModel, options: FoldOptions): Promise<Folded> {
+    const identity = identify(model, this.#client.options);
+    const cached = this.#cache.get(identity.key);
+    const isEarlyEnough = cached && (cached.cursor.position ?? -1) < (options.before ?? Infinity);
+    const isUsable = isEarlyEnough && this.#reproduces(identity, cached.sample);
+    return this.#read(identity, isUsable ? cached : "saved state", options);
+  }
+
+  /** Folds the events that follow a state of the same call. */
+  advance(folded: Folded, options: FoldOptions): Promise<Folded> {
+    const isUsable = folded.edition !== undefined && !folded.flaw;
+    return this.#read(folded.identity, isUsable ? folded : "saved state", options);
   }
 
   /** Caches a state at once, and saves it if that spares other clients enough events. It does not fail. */
-  async keep({ model, json, cursor, edition, unsaved }: Folded, signal: AbortSignal | undefined): Promise<void> {
-    if (edition === undefined || cursor.position === null) return;
-    const shouldSave = unsaved >= SAVE_AFTER_EVENTS && new Blob([json]).size <= STATE_BYTES_MAX;
-    this.#cache.set(this.keyOf(model), { json, cursor, edition, unsaved: shouldSave ? 0 : unsaved });
+  async keep(folded: Folded, signal: AbortSignal | undefined): Promise<void> {
+    const { connection, options, path } = this.#client;
+    const { identity, json, sample, timestamp, cursor, edition, unsaved } = folded;
+    if (!this.#cacheIfSound(folded) || unsaved < SAVE_AFTER_EVENTS) return;
+    const data: Saved = { state: JSON.parse(json), sample, timestamp };
+    if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return;
+    this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
     // A link can only read.
-    if (!shouldSave || this.#options.link) return;
-    const body = JSON.stringify({ name: this.#savedName(model), query: model.query, position: cursor.position, edition, data: JSON.parse(json) });
-    await this.#connection.sendOptional({ method: "PUT", path: `${this.#path}/state`, parameters: { basin: this.#options.basin }, body, signal });
+    if (options.link) return;
+    const { savedName: name, model } = identity;
+    const body = JSON.stringify({ name, query: model.query, position: cursor.position, edition, data });
+    const parameters = { basin: options.basin };
+    await connection.sendOptional({ method: "PUT", path: `${path}/state`, parameters, body, signal });
   }
 
-  /** Clients that treat erased or lost events differently get different states from the same events. */
-  #savedName({ name, codec }: AnyModel): string {
-    const { erased = "error", lost = "error" } = this.#options;
-    return `${name};${erased};${lost};${codec ? "codec" : "json"}`;
-  }
-
-  /** Returns the state, or the origin of the next attempt. `onChange` says what happens if the edition changes between two pages. */
-  async #attempt(model: AnyModel, start: Snapshot | Origin, onChange: "restart" | "go on", options: FoldOptions): Promise<Snapshot | Origin> {
-    const { signal, maxAgeMs, before = Infinity } = options;
-    const cached = typeof start === "object" ? start : undefined;
-    let cursor = cached?.cursor ?? START;
-    let edition = cached?.edition;
-    let unsaved = cached?.unsaved ?? 0;
-    let state: unknown;
-    for (let isFirstPage = true; ; isFirstPage = false) {
-      // Leat returns a saved state only to a read without bounds.
-      const range = isFirstPage && start === "saved state" ? { state: this.#savedName(model) } : { before: options.before };
-      let page: Page;
-      try {
-        page = await this.#reader.page(model.query, cursor, { ...range, signal, maxAgeMs });
-      } catch (error) {
-        if (onChange === "go on") throw error;
-        if (isUnknownField(error, "state")) return "first event";
-        if (cursor !== START && CURSOR_CODES.some((code) => hasCode(error, code))) return "saved state";
-        throw error;
-      }
-      if (isFirstPage && !cached) edition = page.edition;
-      if (page.edition !== edition) {
-        if (onChange === "restart") return "saved state";
-        edition = undefined;
-      }
-      if (isFirstPage) {
-        if (page.state && page.state.position >= before) return "first event";
-        const json = cached?.json ?? (page.state && JSON.stringify(page.state.data));
-        try {
-          state = decodeState(model, json ?? encodeState(model, model.initial));
-        } catch (error) {
-          // A fold from the first event shows whether the model is at fault.
-          if (json !== undefined) return "first event";
-          throw error;
-        }
-      }
-      const events = page.events.filter(({ position }) => position < before);
-      for (const event of this.#reader.accepted(events)) state = model.apply(state, event);
-      unsaved += events.length;
-      cursor = { position: page.head, history: page.history };
-      const hasReachedBound = (page.head ?? -1) + 1 >= before;
-      if (!page.has_more || hasReachedBound) return { json: encodeState(model, state), cursor, edition, unsaved };
+  /** Drops the saved states of the stream. That changes its edition, so other clients drop their cached ones. */
+  async drop(signal: AbortSignal | undefined): Promise<void> {
+    const { connection, options, path } = this.#client;
+    this.#cache = new Cache();
+    try {
+      await connection.call({ method: "DELETE", path: `${path}/state`, parameters: { basin: options.basin }, signal });
+    } catch (cause) {
+      if (!(cause instanceof LeatError && cause.status === 405)) throw cause;
+      const message = "This release of Leat cannot drop states. Upgrade it to 0.1.5 or later, or change codeVersion.";
+      throw new LeatError("not_supported", message, { status: cause.status, cause });
     }
+  }
+
+  async #read(identity: Identity, first: Snapshot | Origin, options: FoldOptions): Promise<Folded> {
+    let start = first;
+    for (let attempts = 0; attempts < STRICT_ATTEMPTS; attempts++) {
+      const outcome = await this.#attempt(identity, start, "restart", options);
+      if (outcome instanceof Fold) return outcome.result();
+      start = outcome;
+    }
+    return this.#readAcrossEditions(identity, options);
+  }
+
+  /**
+   * Folds from the first event, whatever the editions are, until a fold finds the events of the one before unchanged.
+   *
+   * An erasure is final, so these events were the same at the moment between the two folds.
+   */
+  #readAcrossEditions(identity: Identity, options: FoldOptions): Promise<Folded> {
+    const { connection, reader } = this.#client;
+    let earlier: Fold | undefined;
+    const attempt = async () => {
+      const fold = await this.#attempt(identity, "first event", "go on", options);
+      if (!(fold instanceof Fold)) throw reader.otherEdition();
+      if (!fold.hasSeveralEditions) return fold.result();
+      if (earlier && fold.confirms(earlier)) return earlier.result();
+      earlier = fold;
+      throw reader.otherEdition();
+    };
+    const isUnconfirmed = (error: unknown) => hasCode(error, "other_edition");
+    return connection.retry(attempt, isUnconfirmed, options.signal, () => options.waitedMs ?? 0);
+  }
+
+  /** Returns the finished fold, or the origin of the next attempt. `onChange` says what another edition causes. */
+  async #attempt(
+    identity: Identity,
+    start: Snapshot | Origin,
+    onChange: "restart" | "go on",
+    options: FoldOptions,
+  ): Promise<Fold | Origin> {
+    const isCached = typeof start === "object";
+    const state = start === "saved state" ? identity.savedName : undefined;
+    let page = await this.#page(identity, isCached ? start.cursor : START, state, options);
+    if (typeof page === "string") return page;
+    const fold = this.#begin(identity, isCached ? start : undefined, page, options);
+    if (!fold) return "first event";
+    let lastSave = { pages: 0, atMs: performance.now() };
+    for (let pages = 1; ; pages++) {
+      if (!fold.hasEditionOf(page)) {
+        this.#cache.delete(identity.key);
+        if (onChange === "restart") return "saved state";
+      }
+      fold.apply(page, this.#accepted(identity, page.events));
+      if (!page.has_more) return fold;
+      // A call that is aborted leaves its progress to the next one.
+      const progress = options.before === undefined ? progressOf(fold) : undefined;
+      const isSaveDue = pages - lastSave.pages >= SAVE_AFTER_PAGES || performance.now() - lastSave.atMs > SAVE_AFTER_MS;
+      if (progress && isSaveDue) {
+        await this.keep(progress, options.signal);
+        lastSave = { pages, atMs: performance.now() };
+      } else if (progress) {
+        this.#cacheIfSound(progress);
+      }
+      page = await this.#page(identity, fold.cursor, undefined, options);
+      if (typeof page === "string") return page;
+    }
+  }
+
+  /** Returns the page after a cursor, or the origin of the next attempt. `state` is the name of a saved state. */
+  async #page(
+    { model, key }: Identity,
+    cursor: Snapshot["cursor"],
+    state: string | undefined,
+    options: FoldOptions,
+  ): Promise<Page | Origin> {
+    // Leat returns a saved state only to a read without bounds.
+    const range = state === undefined ? {} : { state, before: undefined };
+    try {
+      const page = await this.#client.reader.page(model.query, cursor, { ...options, ...range, mayBeginLate: true });
+      if (page.oldest > 0 && model.from !== "oldest") throw this.#eventsGone(model, page.oldest);
+      return cutBefore(page, options.before ?? Infinity);
+    } catch (error) {
+      if (state !== undefined && isUnknownField(error, "state")) return "first event";
+      if (cursor.position === null && cursor.history === null) throw error;
+      if (!CURSOR_CODES.some((code) => hasCode(error, code))) throw error;
+      this.#cache.delete(key);
+      return "saved state";
+    }
+  }
+
+  /** Begins a fold for its first page, unless the cached or saved state is of no use. */
+  #begin(identity: Identity, cached: Snapshot | undefined, page: Page, { before }: FoldOptions): Fold | undefined {
+    const start = { cursor: START, edition: page.edition, unsaved: 0 };
+    if (!cached && !page.state) {
+      this.#checkInitial(identity);
+      return new Fold(identity, { ...start, json: identity.initialJson, sample: NO_SAMPLE, timestamp: 0 });
+    }
+    try {
+      if (cached) return new Fold(identity, cached);
+      const { position, data } = page.state as { position: number; data: Saved };
+      const { state, sample, timestamp } = data;
+      if (position >= (before ?? Infinity) || !this.#reproduces(identity, sample)) return undefined;
+      return new Fold(identity, { ...start, json: JSON.stringify(state), sample, timestamp });
+    } catch {
+      // A fold from the first event shows whether the model is at fault.
+      return undefined;
+    }
+  }
+
+  /** Returns whether the state was cached. */
+  #cacheIfSound({ identity, json, sample, timestamp, cursor, edition, unsaved, flaw }: Folded): boolean {
+    if (flaw === "lossy codec") {
+      const fact = "has a codec that does not bring its state back, so its events are folded again in each call.";
+      this.#warn("lossy codec", identity, `${fact} decode(encode(state)) must equal the state.`);
+    }
+    if (flaw || edition === undefined || cursor.position === null) return false;
+    this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved });
+    return true;
+  }
+
+  #accepted(identity: Identity, events: Found[]): Found[] {
+    const { model, erased } = identity;
+    if (erased === "skip" && !model.erased && isCapacity(model) && events.some((event) => event.erased)) {
+      const fact = 'frees the unit of an erased event, because the client has the option erased: "skip".';
+      const remedy = 'To count it, use { ...capacity(…), erased: "deliver" }. With "skip" there, this warning ends.';
+      this.#warn("skipped unit", identity, `${fact} ${remedy}`);
+    }
+    return this.#client.reader.accepted(events, erased);
+  }
+
+  #reproduces(identity: Identity, sample: Sample): boolean {
+    if (reproduces(identity, sample)) return true;
+    const fact = "gets another state from the same events than before, so they are folded again.";
+    const remedy = "Put the values that apply captures into the name, and change codeVersion with code that it calls.";
+    this.#warn("other results", identity, `${fact} ${remedy}`);
+    return false;
+  }
+
+  #checkInitial(identity: Identity): void {
+    if (encodeState(identity.model, identity.model.initial) === identity.initialJson) return;
+    const fact = "has one object in several places of initial. Each place begins with a copy of its own.";
+    this.#warn("shared initial", identity, fact);
+  }
+
+  #warn(kind: Parameters<Warnings["once"]>[0], { model }: Identity, text: string): void {
+    this.#client.warnings.once(kind, `The model ${JSON.stringify(model.name)} ${text}`);
+  }
+
+  #eventsGone({ name }: AnyModel, oldest: number): LeatError {
+    const remedy = `If the model ${JSON.stringify(name)} is right without them, give it the field from: "oldest".`;
+    return this.#client.reader.eventsGone(oldest, remedy);
   }
 }
 
-/** The states that were kept most recently. */
-class Cache {
-  /** The oldest entry comes first. */
-  readonly #snapshots = new Map<string, Snapshot>();
-  #characters = 0;
-
-  get(key: string): Snapshot | undefined {
-    return this.#snapshots.get(key);
+/** The state so far, unless it is not JSON, which only the last state of a fold must be. */
+function progressOf(fold: Fold): Folded | undefined {
+  try {
+    return fold.result();
+  } catch {
+    return undefined;
   }
+}
 
-  set(key: string, snapshot: Snapshot): void {
-    this.delete(key);
-    const characters = key.length + snapshot.json.length;
-    if (characters > CACHE_CHARACTERS_MAX) return;
-    this.#snapshots.set(key, snapshot);
-    this.#characters += characters;
-    for (const oldest of this.#snapshots.keys()) {
-      if (this.#snapshots.size <= CACHE_STATES_MAX && this.#characters <= CACHE_CHARACTERS_MAX) break;
-      this.delete(oldest);
-    }
-  }
-
-  delete(key: string): void {
-    const snapshot = this.#snapshots.get(key);
-    if (snapshot) this.#characters -= key.length + snapshot.json.length;
-    this.#snapshots.delete(key);
-  }
+/** The part of a page below a position. */
+function cutBefore(page: Page, before: number): Page {
+  if ((page.head ?? -1) + 1 < before) return page;
+  const events = page.events.filter(({ position }) => position < before);
+  return { ...page, events, head: before > 0 ? before - 1 : null, has_more: false };
 }

@@ -1,10 +1,11 @@
 // Reads pages of events, and checks that they leave no gap.
 
 import { isAbort } from "./connection.js";
-import type { Connection, Request } from "./connection.js";
+import type { Connection, Limits, Request } from "./connection.js";
 import { checkWholeNumber, LeatError } from "./errors.js";
 import { queryOfLink } from "./links.js";
-import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, ReadOptions, StoredEvent } from "./types.js";
+import { unmark } from "./tags.js";
+import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, StoredEvent } from "./types.js";
 
 export const START: Cursor = { position: null, history: null };
 const PAGE_EVENTS_MAX = 1_000;
@@ -13,7 +14,7 @@ const URL_QUERY_BYTES_MAX = 6_000;
 
 export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true };
 /** A batch with its erased and lost events. */
-export type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
+type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
 
 export type Page<E extends AnyEvent = AnyEvent> = {
   state?: { position: number; data: unknown };
@@ -27,8 +28,9 @@ export type Page<E extends AnyEvent = AnyEvent> = {
   warning?: string;
 };
 
-type PageOptions = {
-  signal?: AbortSignal;
+type PageOptions = Limits & {
+  /** A read without a position may miss events that have expired or were trimmed. */
+  mayBeginLate?: boolean;
   waitSecs?: number;
   /** The page may miss what other processes have appended within this time. */
   maxAgeMs?: number;
@@ -56,9 +58,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Returns all matches after a cursor. */
-  async all(query: Query, options: ReadOptions, maxAgeMs?: number): Promise<FoundBatch<E>> {
+  async all(query: Query, after: Cursor | undefined, options: PageOptions): Promise<FoundBatch<E>> {
     const all: FoundBatch<E> = { events: [], cursor: START };
-    for await (const { events, cursor } of this.pages(query, options, { maxAgeMs })) {
+    for await (const { events, cursor } of this.pages(query, after, options)) {
       all.events.push(...events);
       all.cursor = cursor;
     }
@@ -66,11 +68,12 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Yields at least one page. With `waitSecs`, it does not end. */
-  async *pages(query: Query, { after, signal }: ReadOptions, { waitSecs, maxAgeMs }: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
+  async *pages(query: Query, after: Cursor | undefined, options: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
+    const { waitSecs } = options;
     let cursor = checkCursor(after);
     // The first request does not wait, so that a wrong cursor is noticed at once.
     for (let wait: number | undefined; ; wait = waitSecs) {
-      const page = await this.page(query, cursor, { signal, waitSecs: wait, maxAgeMs });
+      const page = await this.page(query, cursor, { ...options, waitSecs: wait });
       cursor = { position: page.head, history: page.history };
       yield { events: page.events, cursor: { ...cursor } };
       if (!page.has_more && !waitSecs) return;
@@ -80,7 +83,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   /** Returns the page that follows a cursor. */
   async page(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
     const page = await this.#fetchPage(query, cursor, options);
-    this.#checkContinues(page, cursor);
+    if (!options.mayBeginLate || cursor.position !== null) this.#checkContinues(page, cursor);
     return page;
   }
 
@@ -115,22 +118,24 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Leaves out the erased and lost events that the user skips, and throws at those that the user does not expect. */
-  accepted(events: Found<E>[]): Found<E>[] {
-    return events.filter((event) => this.#accepts(event));
+  accepted(events: Found<E>[], onErased = this.#options.erased): Found<E>[] {
+    return events.filter((event) => this.#accepts(event, onErased));
   }
 
   async #fetchPage(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
     const answer = await this.#connection.call<Page<E>>(this.#request(query, cursor, options)).catch((error: unknown) => {
       throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
     });
+    answer.body.events.forEach(unmark);
     return answer.body;
   }
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
-  #request(given: Query, { position, history }: Cursor, { signal, waitSecs, maxAgeMs, state, before, backwards, limit }: PageOptions): Request {
+  #request(given: Query, { position, history }: Cursor, options: PageOptions): Request {
+    const { signal, waitedMs, waitSecs, maxAgeMs, state, before, backwards, limit } = options;
     const range = { after: position, history, before, backwards: backwards && "true", limit };
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state };
-    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal };
+    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs };
     const query = given?.length === 0 ? this.#queryOfLink : given;
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
@@ -146,7 +151,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
     if (isOtherHistory || error.code === "other_history") return this.otherHistory();
     if (error.code === "beyond_end") return this.#beyondEnd(cursor);
-    if (error.code === "events_gone" && error.oldest !== undefined) return this.#eventsGone(error.oldest, cursor.history);
+    if (error.code === "events_gone" && error.oldest !== undefined) return this.#gapBefore(error.oldest, cursor.history);
     return error;
   }
 
@@ -154,28 +159,39 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   #checkContinues({ head, oldest, history }: Page<E>, cursor: Cursor): void {
     const position = cursor.position ?? -1;
     if (position > (head ?? -1)) throw this.#beyondEnd(cursor);
-    if (oldest > position + 1) throw this.#eventsGone(oldest, history);
+    if (oldest > position + 1) throw this.#gapBefore(oldest, history);
   }
 
   otherHistory(): LeatError {
     return new LeatError("other_history", `${this.#name} was deleted, restored or recovered, or the cursor is from another stream. Read from the start.`);
   }
 
+  otherEdition(): LeatError {
+    const fact = `Events of ${this.#name} have been erased or have expired during each attempt to read them.`;
+    return new LeatError("other_edition", `${fact} Repeat the call when that has ended, or raise timeoutMs.`);
+  }
+
+  eventsGone(oldest: number, remedy: string): LeatError {
+    const fact = `The first ${oldest} events of ${this.#name} have expired or were trimmed.`;
+    return new LeatError("events_gone", `${fact} ${remedy}`, { oldest });
+  }
+
   #beyondEnd({ position }: Cursor): LeatError {
     return new LeatError("beyond_end", `Position ${position} is beyond the end of ${this.#name}.`);
   }
 
-  #eventsGone(oldest: number, history: string | null): LeatError {
-    const remedy = `To go on without them, read after ${JSON.stringify({ position: oldest - 1, history })}.`;
-    return new LeatError("events_gone", `The first ${oldest} events of ${this.#name} have expired or were trimmed. ${remedy}`, { oldest });
+  #gapBefore(oldest: number, history: string | null): LeatError {
+    const cursor = JSON.stringify({ position: oldest - 1, history });
+    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`);
   }
 
   /** Throws for an event without its content, unless the user wants it delivered or skipped. */
-  #accepts({ erased, lost, position }: Found<E>): boolean {
+  #accepts({ erased, lost, position }: Found<E>, onErased: Options<"deliver">["erased"]): boolean {
     if (!erased && !lost) return true;
     const kind = lost ? "lost" : "erased";
-    if (this.#options[kind] === "deliver") return true;
-    if (this.#options[kind] === "skip") return false;
+    const treatment = lost ? this.#options.lost : onErased;
+    if (treatment === "deliver") return true;
+    if (treatment === "skip") return false;
     const remedy = lost
       ? 'To go on without lost events, set the option lost: "skip".'
       : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';

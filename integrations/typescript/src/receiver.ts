@@ -6,6 +6,7 @@ import type { Delivery, HandlerOptions, ReceiveOptions, SqsMessage, WebhookReque
 import { checkOptions, hasCode, LeatError } from "./errors.js";
 import type { Found, Reader } from "./reader.js";
 import { Signatures } from "./signatures.js";
+import { unmark } from "./tags.js";
 import type { Options } from "./types.js";
 
 type Sent = Found & { reference?: true; expired?: number };
@@ -68,6 +69,7 @@ export class Receiver {
       const name = JSON.stringify(envelope.subscription_id);
       throw new LeatError("bad_delivery", `The subscription ${name} does not have the format "events". Delete it, and create it with subscribe.`);
     }
+    envelope.events.forEach(unmark);
     return envelope;
   }
 

@@ -2,6 +2,7 @@
 
 import { fromBase64 } from "./bytes.js";
 import { LeatError } from "./errors.js";
+import { COMMAND_PREFIX, withCommandTag } from "./tags.js";
 import type { AnyEvent, Appended, NewEvent, QueryItem, StoredEvent } from "./types.js";
 
 type Stored = StoredEvent & { erased?: true };
@@ -30,13 +31,13 @@ export class CommandId {
   constructor(id: string, streamName: string) {
     if (typeof id !== "string" || id === "") throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
     this.#id = id;
-    this.#tag = `command:${id}`;
+    this.#tag = COMMAND_PREFIX + id;
     this.#streamName = streamName;
     this.item = { tags: [this.#tag] };
   }
 
   tagged<E extends AnyEvent>(events: readonly NewEvent<E>[]): NewEvent<E>[] {
-    return events.map((event) => ({ ...event, tags: [this.#tag].concat(event.tags ?? []) }));
+    return events.map((event) => withCommandTag(event, this.#tag));
   }
 
   /** The command that has used the id, if it is among these events. */
@@ -71,7 +72,15 @@ function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
 
 /** Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no data to compare. */
 function areSameEvents(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
-  return decided.length === stored.length && decided.every((event, index) => isSameEvent(event, stored[index]!));
+  const isStored = (event: NewEvent, index: number) => isSameEvent(event, withoutCopies(stored[index]!, event));
+  return decided.length === stored.length && decided.every(isStored);
+}
+
+/** Releases up to 0.1.4 have stored the tags of other commands that a decision had copied. */
+function withoutCopies(stored: Stored, { tags = [] }: NewEvent): Stored {
+  const isFromEarlierRelease = stored.tags[0] === tags.at(-1);
+  const isCopy = (tag: string) => tag.startsWith(COMMAND_PREFIX) && !tags.includes(tag);
+  return isFromEarlierRelease ? { ...stored, tags: stored.tags.filter((tag) => !isCopy(tag)) } : stored;
 }
 
 export function isSameEvent(decided: NewEvent, stored: Stored): boolean {

@@ -13,6 +13,8 @@ export type RetryOptions = {
   timeoutMs: number;
   /** Time that the first attempt may take before `timeoutMs` begins. By default, `timeoutMs` begins when that attempt fails. */
   waitMs?: number;
+  /** Returns the part of `timeoutMs` that the caller has already used. */
+  spentMs?: () => number;
   mayRepeat: (error: unknown) => boolean;
   stop?: AbortSignal;
   /** Ends a pause early. Unlike `stop`, it leaves the choice of the error to the operation. */
@@ -26,8 +28,17 @@ export function isTemporaryFailure({ status, code }: Failure): boolean {
 
 /** Whether the request may have an effect, although it has failed. */
 export function isIndefiniteFailure({ status, code }: Failure): boolean {
-  const isRefused = status !== undefined && status >= 400 && status < 500;
+  const isRefused = status !== undefined && status >= 300 && status < 500;
   return !isRefused && code !== "server_draining";
+}
+
+export function isRedirect(status: number): boolean {
+  return [301, 302, 303, 307, 308].includes(status);
+}
+
+/** Whether `fetch` would follow this answer with a GET, and so turn a write into a read. */
+export function dropsMethod(method: string, status: number): boolean {
+  return status === 303 || (method === "POST" && (status === 301 || status === 302));
 }
 
 /** The time limit of one attempt, which Leat may hold for `waitMs`. */
@@ -37,7 +48,7 @@ export function attemptMs(timeoutMs: number, waitMs: number): number {
 
 /** Repeats a failing operation after growing pauses. */
 export async function retry<Result>(operation: () => Promise<Result>, options: RetryOptions): Promise<Result> {
-  const { timeoutMs, waitMs = Infinity, mayRepeat, stop, wake } = options;
+  const { timeoutMs, waitMs = Infinity, spentMs, mayRepeat, stop, wake } = options;
   const waitEnd = performance.now() + waitMs;
   let deadline: number | undefined;
   for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
@@ -46,7 +57,7 @@ export async function retry<Result>(operation: () => Promise<Result>, options: R
     } catch (error) {
       stop?.throwIfAborted();
       const now = performance.now();
-      deadline ??= Math.min(now, waitEnd) + timeoutMs;
+      deadline ??= Math.min(now, waitEnd) + Math.max(timeoutMs - (spentMs?.() ?? 0), 0);
       if (!mayRepeat(error) || now > deadline) throw error;
     }
     await pause(pauseMs * (0.5 + Math.random()), wake);

@@ -1,34 +1,35 @@
 // One stream of events: reads, appends, commands, subscriptions and erasures.
 
 import { Command } from "./command.js";
-import { Connection, isAbort, isIndefinite } from "./connection.js";
+import { Connection } from "./connection.js";
 import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHandler } from "./deliveries.js";
 import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./deliveries.js";
 import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
 import { erase } from "./erasure.js";
-import { checkArray, hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
+import { checkArray, hasCode } from "./errors.js";
+import type { LeatError } from "./errors.js";
 import { Folds } from "./folds.js";
 import { sqsHandler, WebhookHandlers } from "./handlers.js";
 import { createLink } from "./links.js";
 import { checkModel, isModel } from "./models.js";
-import { checkCursor, Reader, START } from "./reader.js";
-import type { Found, FoundBatch, Page } from "./reader.js";
+import { Reader, START } from "./reader.js";
+import type { Found, Page } from "./reader.js";
 import { Receiver, subscriptionsOf } from "./receiver.js";
-import { appended, CommandId } from "./repeats.js";
+import { CommandId } from "./repeats.js";
 import { Subscriptions } from "./subscriptions.js";
+import { hasCopiedTag, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
 import { Turns } from "./turns.js";
 import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
 import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
 import type { ReadEvent, ReadOptions } from "./types.js";
+import { Warnings } from "./warnings.js";
+import { withFirstId, Writer } from "./writer.js";
 
 const FOREVER = { retention_policy: { infinite: {} } };
 /** Gateways end a request after about 30 seconds. */
 const WAIT_SECS = 20;
-const REQUEST_BYTES_MAX = 2 << 20;
 /** The retention of a stream for which nobody has chosen one. */
 const BUILT_IN_RETENTION_SECS = 604_800;
-
-type Receipt = { first: number; last: number; warning?: string };
 
 /** A client of one stream, whose events have the type `E`. It keeps the states of models, and has nothing to close. */
 export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> {
@@ -36,25 +37,37 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #reader: Reader<E>;
+  readonly #writer: Writer;
   readonly #folds: Folds;
   readonly #subscriptions: Subscriptions;
   readonly #receiver: Receiver;
-  readonly #turns = new Turns();
-  #hasWarned = false;
+  readonly #turns: Turns;
+  readonly #warnings = new Warnings();
 
   constructor(options: Options<OnErased>) {
-    const { basin, stream, erased = "error", lost = "error" } = options;
+    const { basin, stream, erased = "error", lost = "error", codeVersion = "" } = options;
     for (const [name, value] of Object.entries({ basin, stream })) {
       // A URL cannot have dots as a part of its path.
       if (typeof value !== "string" || /^\.{0,2}$/.test(value)) throw new TypeError(`${JSON.stringify(value)} cannot be the name of a ${name}.`);
     }
     if (!["error", "deliver", "skip"].includes(erased)) throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
     if (!["error", "skip"].includes(lost)) throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
+    if (typeof codeVersion !== "string") {
+      throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
+    }
     this.#connection = new Connection(options);
     this.#options = { ...options };
     this.#path = `streams/${encodeURIComponent(stream)}`;
     this.#reader = new Reader(this.#connection, this.#options, this.#path);
-    this.#folds = new Folds(this.#connection, this.#reader, this.#options, this.#path);
+    this.#writer = new Writer(this.#connection, this.#warnings, this.#options, this.#path);
+    this.#folds = new Folds({
+      connection: this.#connection,
+      reader: this.#reader,
+      warnings: this.#warnings,
+      options: this.#options,
+      path: this.#path,
+    });
+    this.#turns = new Turns(this.#connection.timeoutMs);
     this.#subscriptions = new Subscriptions(this.#connection, this.#options);
     this.#receiver = new Receiver(this.#connection, this.#reader, this.#options);
   }
@@ -71,17 +84,20 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const config = await this.#connection.call<{ retention_policy: { age?: number } }>({ path: this.#path, parameters: { basin } });
     const { age } = config.body.retention_policy;
     if (!age || (age === BUILT_IN_RETENTION_SECS && (await this.#awaitsFirstEvent()))) return;
-    this.#warnOnce(`The stream ${this.#name} deletes events after ${age} seconds: set its retention_policy to {"infinite":{}}.`);
+    const remedy = 'set its retention_policy to {"infinite":{}}';
+    this.#warnings.once("retention", `The stream ${this.#name} deletes events after ${age} seconds: ${remedy}.`);
   }
 
   /** Returns all events that match, and the cursor for a condition or for the next read. */
   async read(query: Query<E["type"]> = [], options: ReadOptions = {}): Promise<Batch<E, OnErased>> {
-    const { events, cursor } = await this.#reader.all(query, options);
+    this.#checkTags(query);
+    const { events, cursor } = await this.#reader.all(query, options.after, { signal: options.signal });
     return { events: this.#accepted(events), cursor };
   }
 
   /** Returns the newest `limit` events that match, the newest first, and the cursor for a condition. */
   async readBackwards(query: Query<E["type"]> = [], options: BackwardsOptions = {}): Promise<Batch<E, OnErased>> {
+    this.#checkTags(query);
     const { events, cursor } = await this.#reader.backwards(query, options);
     return { events: events as ReadEvent<E, OnErased>[], cursor };
   }
@@ -93,11 +109,16 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /** Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has saved. */
-  async state<State>(model: Model<State, E, OnErased>, { signal }: { signal?: AbortSignal } = {}): Promise<State> {
-    const checked = checkModel(model);
-    const folded = await this.#folds.read(checked, { signal });
-    await this.#folds.keep(folded, signal);
+  async state<State>(model: Model<State, E, OnErased>, options: { signal?: AbortSignal } = {}): Promise<State> {
+    this.#checkOptions("state", options, ["signal"]);
+    const folded = await this.#folds.read(checkModel(model), { signal: options.signal });
+    await this.#folds.keep(folded, options.signal);
     return folded.state() as State;
+  }
+
+  /** Drops all saved states of the stream. Each client then folds its models again, beginning with its next read. */
+  dropStates({ signal }: { signal?: AbortSignal } = {}): Promise<void> {
+    return this.#folds.drop(signal);
   }
 
   /** Yields the events that match in batches of up to 1,000, and ends at the end of the stream. */
@@ -121,34 +142,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    */
   async append(events: readonly NewEvent<E>[], options?: AppendOptions<E["type"]>): Promise<Appended> {
     checkArray(events, "events");
-    const condition = conditionOf(options);
-    const { position, history } = checkCursor(condition?.after);
-    // Leat recognises a repeat by the id of its first event.
-    const id = events[0]?.id ?? randomUuid();
-    const body = JSON.stringify({
-      events: events.map((event, index) => (index === 0 ? { ...event, id } : event)),
-      condition: condition && { fail_if_events_match: condition.failIfEventsMatch, after: position, history },
-    });
-    // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
-    if (new Blob([body]).size > REQUEST_BYTES_MAX) throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
-    let mayBeStored = false;
-    const note = (error: unknown, signal: AbortSignal | undefined) => {
-      // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
-      const isSettled = hasCode(error, "condition_failed") || hasCode(error, "id_in_use");
-      mayBeStored = isAbort(error, signal) || (!isSettled && (mayBeStored || isIndefinite(error)));
-    };
-    const request = { path: `${this.#path}/events`, parameters: { basin: this.#options.basin }, body, expects: "last" };
-    // A random id can only be found again by another attempt of this call.
-    const hasOwnId = id === events[0]?.id;
-    const send = async (signal?: AbortSignal): Promise<Appended> => {
-      const answer = this.#connection.call<Receipt>({ ...request, signal }, (error) => note(error, signal));
-      const { body: receipt, headers } = await answer.catch((error: unknown) => {
-        throw mayBeStored ? new UnknownOutcomeError(error, () => send()) : error;
-      });
-      if (receipt.warning) this.#warnOnce(`Leat warns about the stream ${this.#name}: ${receipt.warning}`);
-      return appended(receipt.first, receipt.last, hasOwnId && headers.get("leat-repeat") === "true" ? "repeat" : "new");
-    };
-    return send(options?.signal);
+    const identified = withFirstId(events.map(withoutCopiedTags));
+    return this.#writer.append(identified, conditionOf(options), { signal: options?.signal });
   }
 
   /**
@@ -175,16 +170,28 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * tags and data, or the call fails with `id_in_use`.
    */
   decide(query: Query<E["type"]>, decision: Decision<ReadEvent<E, OnErased>[], E>, options?: DecideOptions): Promise<Appended | undefined>;
-  async decide(subject: unknown, decision: Decision<never, E>, { commandId, signal }: DecideOptions = {}): Promise<Appended | undefined> {
+  async decide(
+    subject: unknown,
+    decision: Decision<never, E>,
+    options: DecideOptions = {},
+  ): Promise<Appended | undefined> {
+    this.#checkOptions("decide", options, ["commandId", "signal"]);
+    const { commandId, signal } = options;
     const id = commandId === undefined ? undefined : new CommandId(commandId, this.#name);
     const decideOn = async (input: unknown) => {
       const decided = await decision(input as never);
       checkArray(decided, "The result of a decision");
-      return id ? id.tagged(decided) : decided;
+      const events = decided.map(withoutCopiedTags);
+      return id ? id.tagged(events) : events;
     };
-    if (Array.isArray(subject)) return this.#decideOnEvents(subject, decideOn, id, signal);
-    const append = (events: readonly NewEvent[], options: AppendOptions) => this.append(events as NewEvent<E>[], options);
-    const client = { connection: this.#connection, reader: this.#reader, folds: this.#folds, turns: this.#turns, append };
+    if (Array.isArray(subject)) return this.#decideOnEvents(subject.map(withoutCopiedTag), decideOn, id, signal);
+    const client = {
+      connection: this.#connection,
+      reader: this.#reader,
+      writer: this.#writer,
+      folds: this.#folds,
+      turns: this.#turns,
+    };
     return new Command(client, { subject, decideOn, id, signal }).run();
   }
 
@@ -267,9 +274,14 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const boundary = id && query.length > 0 ? [...query, id.item] : query;
     // A decision that changes its argument must not change that of the next attempt.
     const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events));
-    let known: FoundBatch<E> = { events: [], cursor: START };
+    let known = { events: [] as Found<E>[], cursor: START };
+    const adviseModel = (error: unknown) => {
+      const oldest = hasCode(error, "events_gone") ? (error as LeatError).oldest : undefined;
+      if (oldest === undefined) throw error;
+      throw this.#reader.eventsGone(oldest, 'To decide without them, use a model that has the field from: "oldest".');
+    };
     const attempt = async () => {
-      const { events, cursor } = await this.#reader.all(boundary, { after: known.cursor, signal });
+      const { events, cursor } = await this.#reader.all(boundary, known.cursor, { signal }).catch(adviseModel);
       known = { events: known.events.concat(events), cursor };
       const earlier = id?.findIn(events);
       if (earlier) {
@@ -278,7 +290,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
         return earlier.confirm(decideOn(before));
       }
       const decided = await decideOn(this.#accepted(known.events));
-      return decided.length > 0 ? this.append(decided, { failIfEventsMatch: boundary, after: cursor, signal }) : undefined;
+      if (decided.length === 0) return undefined;
+      const condition = { failIfEventsMatch: boundary, after: cursor };
+      return this.#writer.appendDecided(withFirstId(decided), condition, 0, { signal });
     };
     return this.#connection.retry(attempt, (error) => hasCode(error, "condition_failed"), signal);
   }
@@ -302,15 +316,28 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return page?.body.head === null && page.body.warning !== undefined;
   }
 
-  #warnOnce(message: string): void {
-    if (!this.#hasWarned) console.warn(message);
-    this.#hasWarned = true;
+  /** Releases up to 0.1.4 have ignored other options, so they are no error. */
+  #checkOptions(method: string, options: object, known: readonly string[]): void {
+    const unknown = Object.keys(options).find((name) => !known.includes(name));
+    if (unknown === undefined) return;
+    const message = `${method} ignores the option ${JSON.stringify(unknown)}. It has only ${known.join(" and ")}.`;
+    this.#warnings.once("unknown option", message);
+  }
+
+  /** Unlike a decision, a read can mean the events of one command on one entity, so its query stays as it is. */
+  #checkTags(query: Query): void {
+    const item = Array.isArray(query) ? query.find(hasCopiedTag) : undefined;
+    if (!item) return;
+    const fact = `The query ${JSON.stringify(item)} matches only the events of one command.`;
+    this.#warnings.once("copied tag", `${fact} If you have copied the tags of an event, leave its last one out.`);
   }
 
   /** Yields only pages that advance. */
   async *#batches(query: Query, options: ReadOptions, waitSecs: number | undefined): AsyncGenerator<Batch<E, OnErased>, void> {
-    let position = options.after?.position ?? null;
-    for await (const { events, cursor } of this.#reader.pages(query, options, { waitSecs })) {
+    this.#checkTags(query);
+    const { after, signal } = options;
+    let position = after?.position ?? null;
+    for await (const { events, cursor } of this.#reader.pages(query, after, { signal, waitSecs })) {
       if (cursor.position === position) continue;
       position = cursor.position;
       yield { events: this.#accepted(events), cursor };
@@ -323,14 +350,4 @@ function conditionOf(options: AppendOptions | undefined): Condition | undefined 
   if (options === undefined || Object.keys(options).join() === "signal") return undefined;
   checkArray(options.failIfEventsMatch, "failIfEventsMatch");
   return options as Condition;
-}
-
-/** Browsers have `crypto.randomUUID` only on secure pages, so this function makes the same kind of id. */
-function randomUuid(): string {
-  const bytes = crypto.getRandomValues(new Uint8Array(16));
-  // These bits are the version and the variant.
-  bytes[6] = 0x40 | (bytes[6]! & 0x0f);
-  bytes[8] = 0x80 | (bytes[8]! & 0x3f);
-  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 }

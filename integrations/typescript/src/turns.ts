@@ -1,71 +1,101 @@
 // Lets the commands of one client on a model wait for each other.
+//
+// A turn only spares conflicts, so no wait is without end. In workerd, the commands belong to different requests. There
+// each must have a timer of its own, must not touch that of another, and can vanish without ending its turn.
 
-type Waiter = { resolve(): void; reject(error: unknown): void };
+/** A command loses its turn after this part of the time limit, and has as much left when it stops waiting. */
+const HOLD_SHARE = 1 / 6;
+/** No command is done in less, however short the time limit is. */
+const HOLD_MS_MIN = 100;
 
-/** The right to decide on some models. */
+/** A command that waits. It looks at the queue again at `dueMs`, unless it has vanished. */
+type Waiter = { dueMs: number; wake(): void };
+
+/** The waiters are in the order of their arrival. */
+type Queue = { holder: Waiter; heldSinceMs: number; waiters: Set<Waiter> };
+
 export type Turn = {
   hasWaited: boolean;
   /** Lets the next commands begin. Further calls do nothing. */
   end(): void;
-  /** Fails the commands that wait for this turn. */
-  failWaiters(error: unknown): void;
 };
 
 export class Turns {
-  /** A key is present while a command has its turn. The waiters are in the order of their arrival. */
-  readonly #queues = new Map<string, Set<Waiter>>();
+  /** A key is present while a command has its turn. */
+  readonly #queues = new Map<string, Queue>();
+  readonly #holdMsMax: number;
+  readonly #waitMsMax: number;
 
-  async take(keys: readonly string[], signal: AbortSignal | undefined): Promise<Turn> {
-    const held: string[] = [];
-    const end = () => held.splice(0).forEach((key) => this.#passOn(key));
-    const failWaiters = (error: unknown) => held.forEach((key) => this.#queues.get(key)?.forEach((waiter) => waiter.reject(error)));
+  constructor(timeoutMs: number) {
+    this.#holdMsMax = Math.max(HOLD_SHARE * timeoutMs, HOLD_MS_MIN);
+    this.#waitMsMax = Math.max(timeoutMs - this.#holdMsMax, HOLD_MS_MIN);
+  }
+
+  /** A command that has run since `startMs` waits only for so long, and then goes on without the turns it lacks. */
+  async take(keys: readonly string[], startMs: number, signal: AbortSignal | undefined): Promise<Turn> {
+    const deadlineMs = startMs + this.#waitMsMax;
+    const waiter: Waiter = { dueMs: 0, wake() {} };
+    const end = () => keys.forEach((key) => this.#leave(key, waiter));
     let hasWaited = false;
     try {
-      // With one order for all commands, no two can wait for each other.
+      // With one order for all commands, no two wait for each other.
       for (const key of [...new Set(keys)].sort()) {
         signal?.throwIfAborted();
-        const queue = this.#queues.get(key);
-        if (queue) {
+        while (!this.#tryToTake(key, waiter, deadlineMs)) {
           hasWaited = true;
-          await waitIn(queue, signal);
-        } else {
-          this.#queues.set(key, new Set());
+          await sleep(waiter, signal);
+          signal?.throwIfAborted();
         }
-        held.push(key);
       }
     } catch (error) {
       end();
       throw error;
     }
-    return { hasWaited, end, failWaiters };
+    return { hasWaited, end };
   }
 
-  #passOn(key: string): void {
-    const [next] = this.#queues.get(key) ?? [];
-    if (next) next.resolve();
-    else this.#queues.delete(key);
+  /** Returns whether the wait for this key is over. Otherwise the waiter is in its queue. */
+  #tryToTake(key: string, waiter: Waiter, deadlineMs: number): boolean {
+    const nowMs = performance.now();
+    const queue = this.#queues.get(key);
+    if (queue?.holder === waiter) return true;
+    if (!queue || nowMs >= queue.heldSinceMs + this.#holdMsMax) {
+      queue?.waiters.delete(waiter);
+      this.#queues.set(key, { holder: waiter, heldSinceMs: nowMs, waiters: queue?.waiters ?? new Set() });
+      return true;
+    }
+    if (nowMs >= deadlineMs) {
+      queue.waiters.delete(waiter);
+      return true;
+    }
+    waiter.dueMs = Math.min(queue.heldSinceMs + this.#holdMsMax, deadlineMs);
+    queue.waiters.add(waiter);
+    return false;
+  }
+
+  #leave(key: string, leaving: Waiter): void {
+    const queue = this.#queues.get(key);
+    queue?.waiters.delete(leaving);
+    if (queue?.holder !== leaving) return;
+    const nowMs = performance.now();
+    for (const next of queue.waiters) {
+      queue.waiters.delete(next);
+      // An overdue waiter has vanished, or is about to join the queue again.
+      if (next.dueMs < nowMs) continue;
+      this.#queues.set(key, { holder: next, heldSinceMs: nowMs, waiters: queue.waiters });
+      next.wake();
+      return;
+    }
+    this.#queues.delete(key);
   }
 }
 
-/** A waiter leaves its queue at the moment at which it is resolved or rejected, so no turn goes to one that has given up. */
-function waitIn(queue: Set<Waiter>, signal: AbortSignal | undefined): Promise<void> {
-  return new Promise((resolve, reject) => {
-    const abort = () => waiter.reject(signal?.reason);
-    const leave = () => {
-      queue.delete(waiter);
-      signal?.removeEventListener("abort", abort);
-    };
-    const waiter: Waiter = {
-      resolve() {
-        leave();
-        resolve();
-      },
-      reject(error) {
-        leave();
-        reject(error);
-      },
-    };
-    queue.add(waiter);
-    signal?.addEventListener("abort", abort);
-  });
+/** Ends when the waiter is due or woken, or when the signal aborts. */
+async function sleep(waiter: Waiter, signal: AbortSignal | undefined): Promise<void> {
+  const woken = new Promise<void>((resolve) => (waiter.wake = () => resolve()));
+  const timer = setTimeout(waiter.wake, Math.ceil(waiter.dueMs - performance.now()));
+  signal?.addEventListener("abort", waiter.wake);
+  await woken;
+  clearTimeout(timer);
+  signal?.removeEventListener("abort", waiter.wake);
 }

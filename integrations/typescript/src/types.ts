@@ -38,7 +38,10 @@ export type Model<State, E extends AnyEvent = AnyEvent, OnErased extends "delive
 
 /** A model whose queries name the types `Type`, and which applies events of the type `Event`. */
 export type Fold<State, Type extends string, Event> = {
-  /** Stands for `initial`, `apply` and `codec`. **Change it when you change them,** or states that the former code has saved are used. */
+  /**
+   * Models share a state only if they have the same name, query, `initial` and text of their functions. Put the values
+   * that `apply` captures into the name, unless the query has them.
+   */
   name: string;
   query: Query<Type>;
   initial: State;
@@ -56,6 +59,10 @@ export type Fold<State, Type extends string, Event> = {
   counts?: { uses: QueryItem<Type>; left: (state: State) => number };
   /** Converts a state that is not plain JSON, such as a `Map`. A saved state for which `decode` throws is ignored. */
   codec?: { encode(state: State): unknown; decode(json: unknown): State };
+  /** Whether the model fails at an erased event, gets it, or skips it. Default: the option of the client. */
+  erased?: "error" | "deliver" | "skip";
+  /** With `oldest`, the model does without events that have expired or were trimmed. Default: `start`, which fails. */
+  from?: "start" | "oldest";
 };
 
 /** A model for each field of `States`. */
@@ -97,7 +104,7 @@ export type BackwardsOptions = ReadOptions & {
 };
 
 export type DecideOptions = {
-  /** Of all commands with this id, only one appends. Its events get the tag `command:{commandId}`. A repeat must decide the same events. */
+  /** Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. A repeat must decide the same events. */
   commandId?: string;
   /** If it aborts after the append was sent, the call fails with an `UnknownOutcomeError`. */
   signal?: AbortSignal;
@@ -112,8 +119,13 @@ export type Options<OnErased extends "deliver" = never> = {
   accessToken?: string;
   /** Replaces the token in a browser. The client can then only read the events of the link's query. */
   link?: string;
-  /** A failing request is repeated for this long, and one attempt may take half of it. Default: 30,000. */
+  /**
+   * A failing request is repeated for this long, and one attempt may take half of it. The time for which a command has
+   * waited for others counts. Default: 30,000.
+   */
   timeoutMs?: number;
+  /** Stands for the code that models call, such as the id of a deployment. States of another version are not used. */
+  codeVersion?: string;
   /** Whether a read throws at an erased event, delivers it, or skips it. `deliver` must also be a type argument. Default: `error`. */
   erased?: "error" | "skip" | OnErased;
   /** Whether a read throws at the placeholder of a repair, or skips it. Default: `error`. */

@@ -171,7 +171,7 @@ test("a command that has waited refuses only on a current state", async () => {
   assert.deepEqual(sent.map(({ parameters }) => parameters.has("max_age_ms")), [false, true, false]);
 });
 
-test("a waiting command ends with its signal, and with an outage that the command before it meets", async () => {
+test("a waiting command ends with its signal, or when its own time is over", async () => {
   const { stream, options } = await setUp();
   const held = gate();
   const stop = new AbortController();

@@ -122,11 +122,13 @@ export class Log {
       entry.event = { ...entry.event, data: undefined, data_base64: undefined, metadata: { "leat-erased": "true" }, erased: true };
       entry.bytes = bytesOf(entry.event);
     }
-    if (entries.length > 0) {
-      this.#edition = randomId();
-      this.#states.clear();
-    }
+    if (entries.length > 0) this.dropStates();
     return numbers;
+  }
+
+  dropStates(): void {
+    this.#edition &&= randomId();
+    this.#states.clear();
   }
 
   #page({ query, after, before = Infinity, isBackwards, limit = BATCH_EVENTS_MAX, state: stateName }: Read): Page {

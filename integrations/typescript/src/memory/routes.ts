@@ -66,6 +66,9 @@ export class Routes {
       case "PUT streams/*/state":
         this.#log(basin, name).saveState(body);
         return new Response(null, { status: 204 });
+      case "DELETE streams/*/state":
+        this.#log(basin, name).dropStates();
+        return new Response(null, { status: 204 });
       case "POST streams/*/erase":
         return Response.json(this.#log(basin, name).erase(body));
       case "POST links":

@@ -1,0 +1,38 @@
+// The states that a client has kept most recently.
+
+import type { Snapshot } from "./fold.js";
+
+const STATES_MAX = 10_000;
+const CHARACTERS_MAX = 16 << 20;
+
+export class Cache {
+  /** The oldest entry comes first. */
+  readonly #snapshots = new Map<string, Snapshot>();
+  #characters = 0;
+
+  get(key: string): Snapshot | undefined {
+    return this.#snapshots.get(key);
+  }
+
+  set(key: string, snapshot: Snapshot): void {
+    this.delete(key);
+    const characters = charactersOf(key, snapshot);
+    if (characters > CHARACTERS_MAX) return;
+    this.#snapshots.set(key, snapshot);
+    this.#characters += characters;
+    for (const oldest of this.#snapshots.keys()) {
+      if (this.#snapshots.size <= STATES_MAX && this.#characters <= CHARACTERS_MAX) break;
+      this.delete(oldest);
+    }
+  }
+
+  delete(key: string): void {
+    const snapshot = this.#snapshots.get(key);
+    if (snapshot) this.#characters -= charactersOf(key, snapshot);
+    this.#snapshots.delete(key);
+  }
+}
+
+function charactersOf(key: string, { json, sample }: Snapshot): number {
+  return sample.events.reduce((sum, event) => sum + event.length, key.length + json.length);
+}

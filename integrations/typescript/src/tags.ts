@@ -1,0 +1,54 @@
+// Keeps the tag of a command out of the events and decisions of others.
+//
+// Programs copy `event.tags` into new events and queries, and may have tags that begin with `command:` themselves. So
+// an event names the client's tag in its metadata. Reads remove that mark, and remember the tag.
+
+import type { AnyEvent, NewEvent, QueryItem } from "./types.js";
+
+export const COMMAND_PREFIX = "command:";
+const MARK = "client-tag";
+const REMEMBERED_TAGS_MAX = 10_000;
+
+/** All clients share these, because a program can copy tags from one stream to another. The oldest comes first. */
+const remembered = new Set<string>();
+
+/** Adds the tag of a command after those of the user. */
+export function withCommandTag<E extends AnyEvent>(event: NewEvent<E>, tag: string): NewEvent<E> {
+  return { ...event, tags: [event.tags ?? [], tag].flat(), metadata: { ...event.metadata, [MARK]: tag } };
+}
+
+/** Takes the mark out of an event that Leat has sent. */
+export function unmark(event: NewEvent): void {
+  const { [MARK]: tag, ...metadata } = event.metadata ?? {};
+  if (tag === undefined || !event.tags?.includes(tag)) return;
+  if (Object.keys(metadata).length > 0) event.metadata = metadata;
+  else delete event.metadata;
+  remembered.delete(tag);
+  remembered.add(tag);
+  const [oldest = ""] = remembered;
+  if (remembered.size > REMEMBERED_TAGS_MAX) remembered.delete(oldest);
+}
+
+/** The event without the tags of other commands. */
+export function withoutCopiedTags<E extends AnyEvent>(event: NewEvent<E>): NewEvent<E> {
+  const tags = event?.tags;
+  return Array.isArray(tags) && tags.some(isRemembered) ? { ...event, tags: usersTags(tags) } : event;
+}
+
+/** Whether an item has the tag of a command beside other tags. An item that has it alone asks for that command. */
+export function hasCopiedTag(item: QueryItem): boolean {
+  const tags = item?.tags;
+  return Array.isArray(tags) && tags.some(isRemembered) && !tags.every(isRemembered);
+}
+
+export function withoutCopiedTag(item: QueryItem): QueryItem {
+  return hasCopiedTag(item) ? { ...item, tags: usersTags(item.tags ?? []) } : item;
+}
+
+function usersTags(tags: readonly string[]): string[] {
+  return tags.filter((tag) => !isRemembered(tag));
+}
+
+function isRemembered(tag: string): boolean {
+  return remembered.has(tag);
+}

@@ -1,0 +1,19 @@
+// Logs each kind of warning of a client once.
+
+type Kind =
+  | "retention"
+  | "other results"
+  | "lossy codec"
+  | "shared initial"
+  | "skipped unit"
+  | "copied tag"
+  | "unknown option";
+
+export class Warnings {
+  readonly #logged = new Set<Kind>();
+
+  once(kind: Kind, message: string): void {
+    if (!this.#logged.has(kind)) console.warn(message);
+    this.#logged.add(kind);
+  }
+}

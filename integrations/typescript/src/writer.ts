@@ -1,0 +1,106 @@
+// Appends events at most once, and reports an unknown outcome as unknown.
+
+import { isAbort, isIndefinite } from "./connection.js";
+import type { Connection, Limits } from "./connection.js";
+import { hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
+import { checkCursor } from "./reader.js";
+import { appended } from "./repeats.js";
+import type { Appended, Condition, Cursor, NewEvent, Options } from "./types.js";
+import type { Warnings } from "./warnings.js";
+
+const REQUEST_BYTES_MAX = 2 << 20;
+
+type Receipt = { first: number; last: number; warning?: string };
+
+/** The events of an append, of which the first has an id. Leat recognises a repeat by that id. */
+export type Identified = {
+  events: readonly NewEvent[];
+  /** Whether the user has chosen the id. A random one can only be found again by another attempt of the same call. */
+  hasOwnId: boolean;
+};
+
+export class Writer {
+  readonly #connection: Connection;
+  readonly #warnings: Warnings;
+  readonly #options: Options<"deliver">;
+  readonly #path: string;
+
+  constructor(connection: Connection, warnings: Warnings, options: Options<"deliver">, path: string) {
+    this.#connection = connection;
+    this.#warnings = warnings;
+    this.#options = options;
+    this.#path = path;
+  }
+
+  async append({ events, hasOwnId }: Identified, condition: Condition | undefined, limits: Limits): Promise<Appended> {
+    const { position, history } = checkCursor(condition?.after);
+    const body = JSON.stringify({
+      events,
+      condition: condition && { fail_if_events_match: condition.failIfEventsMatch, after: position, history },
+    });
+    // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
+    if (new Blob([body]).size > REQUEST_BYTES_MAX) {
+      throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
+    }
+    let mayBeStored = false;
+    const note = (error: unknown, signal: AbortSignal | undefined) => {
+      // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
+      const isSettled = hasCode(error, "condition_failed") || hasCode(error, "id_in_use");
+      mayBeStored = isAbort(error, signal) || (!isSettled && (mayBeStored || isIndefinite(error)));
+    };
+    const { basin, stream } = this.#options;
+    const request = { path: `${this.#path}/events`, parameters: { basin }, body, expects: "last" };
+    const send = async ({ signal, waitedMs }: Limits): Promise<Appended> => {
+      const answer = this.#connection.call<Receipt>({ ...request, signal, waitedMs }, (error) => note(error, signal));
+      const { body: receipt, headers } = await answer.catch((error: unknown) => {
+        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : error;
+      });
+      const { first, last, warning } = receipt;
+      if (warning) this.#warnings.once("retention", `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`);
+      return appended(first, last, hasOwnId && headers.get("leat-repeat") === "true" ? "repeat" : "new");
+    };
+    return send(limits);
+  }
+
+  /**
+   * Appends the events of a decision. `oldest` is the first position that the stream still has.
+   *
+   * Leat looks for an id only after the cursor of a condition, and a later command has a later cursor. So events with
+   * the user's own id first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
+   */
+  async appendDecided(
+    identified: Identified,
+    condition: Condition & { after: Cursor },
+    oldest: number,
+    limits: Limits,
+  ): Promise<Appended> {
+    const { position, history } = condition.after;
+    if (identified.hasOwnId && position !== null && position >= oldest) {
+      const anyEvent = { failIfEventsMatch: [], after: { position: oldest > 0 ? oldest - 1 : null, history } };
+      try {
+        return await this.append(identified, anyEvent, limits);
+      } catch (error) {
+        const later = error instanceof LeatError && error.code === "events_gone" ? (error.oldest ?? 0) : 0;
+        if (later > oldest) return this.appendDecided(identified, condition, later, limits);
+        if (!hasCode(error, "condition_failed")) throw error;
+      }
+    }
+    return this.append(identified, condition, limits);
+  }
+}
+
+export function withFirstId(events: readonly NewEvent[]): Identified {
+  const id = events[0]?.id ?? randomUuid();
+  const hasOwnId = id === events[0]?.id;
+  return { events: events.map((event, index) => (index === 0 ? { ...event, id } : event)), hasOwnId };
+}
+
+/** Browsers have `crypto.randomUUID` only on secure pages, so this function makes the same kind of id. */
+function randomUuid(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  // These bits are the version and the variant.
+  bytes[6] = 0x40 | (bytes[6]! & 0x0f);
+  bytes[8] = 0x80 | (bytes[8]! & 0x3f);
+  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+}
