@@ -114,11 +114,12 @@ export class Command {
     this.#checkOneHistory([...states, ...searched]);
     for (const folded of states) this.#saves.push(this.#client.folds.keep(folded, this.#call.signal));
 
-    // A condition catches what has happened between the reads, unless it is narrower. No condition checks a refusal.
-    if (this.#isNarrowed) states = await this.#align(states);
+    // A condition catches appends between the reads, unless it is narrower. It misses erasures, and a refusal has none.
+    const alignsFirst = this.#isNarrowed || !haveOneEdition(states);
+    if (alignsFirst) states = await this.#align(states);
     let verdict = await this.#judge(states);
     if (verdict.kind !== "approval" && maxAgeMs !== undefined) return this.#decide(turn, undefined);
-    if (verdict.kind !== "approval" && !this.#isNarrowed) {
+    if (verdict.kind !== "approval" && !alignsFirst) {
       const aligned = await this.#align(states);
       if (!areEqual(aligned, states)) verdict = await this.#judge(aligned);
       states = aligned;
