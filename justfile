@@ -113,11 +113,11 @@ bench-event-stores *args: _event-stores
 # Measure commands on long and busy entities, on a simulated S3 and beside UmaDB and PostgreSQL; needs Linux, Python and PostgreSQL
 bench-commands *args: _event-stores
     cargo build --release
-    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/eventsourcing "$target/event-stores/bin/python" benches/peer/commands.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/python "$target/event-stores/bin/python" benches/peer/commands.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
 
 _event-stores:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"
-    "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet umadb==0.7.8 'eventsourcing[postgres]==9.5.6'
+    "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet umadb==0.7.8 httpx2==2.18.2 'eventsourcing[postgres]==9.5.6'
 
 # Measure the delay and cost of a feed on a simulated S3; needs Linux and Python
 bench-feed *args:

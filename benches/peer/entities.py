@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 from functions import TOKEN
 from leat_events import Event, EventStream, LeatError, Model, capacity
-from leat_events.transport import Transport
+from leat_events.api import Api
 from servers import BASIN, LoadError, Server
 from tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE
 
@@ -121,13 +121,13 @@ def check_count(found: int, expected: int) -> None:
 def recorded_requests() -> Iterator[list[object]]:
     """Collects the HTTP requests of all clients of this process, also the repeated ones."""
     requests: list[object] = []
-    exchange = Transport.exchange
+    exchange = Api.exchange
 
-    def record(transport: Transport, request: Any, stop: threading.Event | None = None) -> Any:
+    def record(api: Api, request: Any, stop: threading.Event | None = None) -> Any:
         requests.append(request)
-        return exchange(transport, request, stop)
+        return exchange(api, request, stop)
 
-    with patch.object(Transport, "exchange", record):
+    with patch.object(Api, "exchange", record):
         yield requests
 
 

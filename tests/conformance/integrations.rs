@@ -32,6 +32,11 @@ fn eventsourcing_works_with_a_server() {
 }
 
 #[test]
+fn the_python_client_works_with_a_server() {
+    test("python", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}
+
+#[test]
 fn the_typescript_client_works_with_a_server() {
     test("typescript", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }

@@ -10,6 +10,7 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 from eventsourcing.utils import Environment, EnvType, strtobool
+
 from leat_events.transport import URL
 
 from .basins import create_basin

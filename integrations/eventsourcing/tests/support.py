@@ -5,11 +5,9 @@ import os
 import re
 import select
 import socket
-from contextlib import contextmanager, suppress
-from http.client import HTTPConnection
+from contextlib import suppress
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from threading import Thread
-from typing import NamedTuple
 from unittest import TestCase
 from unittest.mock import patch
 from urllib.parse import quote, urlsplit
@@ -18,8 +16,6 @@ from uuid import uuid4
 
 from eventsourcing.persistence import InfrastructureFactory, StoredEvent
 from eventsourcing.utils import Environment
-from leat_events import EventStream, LeatError, MemoryStore
-from leat_events.transport import Transport
 
 URL = os.environ["LEAT_URL"]
 EVENTS = "leat_eventsourcing.events"
@@ -87,77 +83,3 @@ def exchange(leat, data):
     """Sends the rest of a request, and waits for the response."""
     leat.sendall(data)
     assert leat.recv(1 << 16).startswith(b"HTTP/1.1 ")
-
-
-class ClientCase(LeatCase):
-    store = URL
-
-    def setUp(self):
-        super().setUp()
-        self.stream = self.new_stream()
-        self.stream.set_up()
-
-    def new_stream(self, url=None, name="shop", **options):
-        return self.enterContext(EventStream(url or self.store, self.basin, name, **{"token": os.environ["LEAT_TOKEN"], **options}))
-
-    def assert_fails(self, code, function, *arguments, **options):
-        with self.assertRaises(LeatError) as raised:
-            function(*arguments, **options)
-        self.assertEqual(raised.exception.code, code)
-        return raised.exception
-
-
-def needs_leat(test):
-    """Marks a test of the network, or of something that the store in memory does not have."""
-    test.needs_leat = True
-    return test
-
-
-class InMemory:
-    """Runs the tests of a `ClientCase` against the store in memory, so that it cannot drift away from Leat."""
-
-    def __init_subclass__(cls):
-        super().__init_subclass__()
-        for name in dir(cls):
-            if hasattr(getattr(cls, name), "needs_leat"):
-                setattr(cls, name, None)
-
-    def setUp(self):
-        self.store = MemoryStore()
-        super().setUp()
-
-
-class Sent(NamedTuple):
-    method: str
-    target: str
-    body: dict | None
-
-
-@contextmanager
-def recorded_requests(before=lambda _: None):
-    """Yields a list that gets each request of this process, also to a store in memory. `before` sees a request before it is sent."""
-    requests = []
-
-    def recording(send):
-        def record(receiver, method, target, body=None, *arguments, **options):
-            sent = Sent(method, target, body and json.loads(body))
-            requests.append(sent)
-            before(sent)
-            return send(receiver, method, target, body, *arguments, **options)
-
-        return record
-
-    with (
-        patch.object(HTTPConnection, "request", recording(HTTPConnection.request)),
-        patch.object(MemoryStore, "answer", recording(MemoryStore.answer)),
-    ):
-        yield requests
-
-
-def attempts(count):
-    """Replaces the timeout by a number of attempts."""
-    return patch.object(Transport, "attempts", lambda _: iter([None] * count))
-
-
-def positions(batch):
-    return [event.position for event in batch.events]

@@ -1,9 +1,7 @@
 """Events and snapshots of aggregates, also with lost requests and responses."""
 
 import multiprocessing
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from itertools import product
 
 from eventsourcing.persistence import (
@@ -111,24 +109,6 @@ class BothModules:
         faulty = self.faulty(lambda send: (send(), call("DELETE", f"streams/{self.stream}?basin={self.basin}")))
         self.assertEqual(faulty.select_events("a"), events(1))
         self.assertRaises(UnknownOutcomeError, faulty.insert_events, events(2))
-
-    def test_connections_that_have_gone_silent_cost_one_attempt(self):
-        factory = self.new_factory(LEAT_URL=self.proxy())
-        recorder, proxy = factory.aggregate_recorder(), self.proxy_server
-        for count, action in enumerate([lambda: recorder.insert_events(events(1)), lambda: recorder.select_events("a")], 1):
-            with ExitStack() as lent:
-                for _ in range(3):
-                    connection = lent.enter_context(factory._client.connections.use(None))
-                    connection.request("GET", "/health")
-                    connection.getresponse().read()
-                    # Only the silent connections get a short timeout.
-                    connection.sock.settimeout(0.05)
-            proxy.silent |= proxy.connections
-            action()
-            while len(proxy.swallowed) < count:
-                time.sleep(0.01)
-            self.assertEqual(len(proxy.swallowed), count)
-        self.assertEqual(recorder.select_events("a"), events(1))
 
     def test_a_state_comes_back_byte_for_byte(self):
         json = [b'{ "data" : 1.10,"a":"\\u00fc\xc3\xbc","a":1e400}', b' {"a":\n1}\r\n', b'",\\"data\\":"', b'"\\ud800"', b"null", b"9" * 5_000]

@@ -1,7 +1,9 @@
-"""A client for the events of Leat. It needs only the standard library, except for the signatures of webhooks."""
+"""A client for the events of Leat, with and without asyncio."""
 
+from .async_stream import AsyncEventStream
 from .deliveries import Delivery, Gap
-from .errors import LeatError, UnknownOutcomeError
+from .errors import LeatError, UnknownOutcomeError, unknown_outcome
+from .event_types import EventTypes, event_type
 from .events import (
     Appended,
     Batch,
@@ -13,6 +15,7 @@ from .events import (
     Query,
     QueryItem,
     StoredEvent,
+    TypedQuery,
 )
 from .memory import MemoryStore
 from .models import Model, capacity
@@ -20,6 +23,7 @@ from .stream import EventStream
 
 __all__ = [
     "Appended",
+    "AsyncEventStream",
     "Batch",
     "Condition",
     "Cursor",
@@ -27,6 +31,7 @@ __all__ = [
     "Erasure",
     "Event",
     "EventStream",
+    "EventTypes",
     "Gap",
     "LeatError",
     "Link",
@@ -35,6 +40,9 @@ __all__ = [
     "Query",
     "QueryItem",
     "StoredEvent",
+    "TypedQuery",
     "UnknownOutcomeError",
     "capacity",
+    "event_type",
+    "unknown_outcome",
 ]

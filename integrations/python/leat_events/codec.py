@@ -36,7 +36,9 @@ class Codec:
                 return {key: self.encode(element, f"{path}[{key!r}]") for key, element in value.items()}
             return {"$dict": [self.encode(list(pair), path) for pair in value.items()]}
         if not is_supported(kind):
-            raise TypeError(f"{path} is the {kind.__name__} {value!r:.80}. Use another type, or give the model encode and decode")
+            raise TypeError(
+                f"{path} is the {kind.__name__} {value!r:.80}. Use another type, or give the model encode and decode"
+            )
         if self._classes.get(kind.__name__) is not kind:
             raise TypeError(f"{path} has the unknown class {kind.__name__}. Give the model classes=[{kind.__name__}]")
         if isinstance(value, Enum):
@@ -44,7 +46,9 @@ class Codec:
         names = [field.name for field in fields(value)]
         if others := getattr(value, "__dict__", {}).keys() - names:
             raise TypeError(f"{path} has the attributes {sorted(others)}, which are no fields of {kind.__name__}")
-        return {"$class": [kind.__name__, {name: self.encode(getattr(value, name), f"{path}.{name}") for name in names}]}
+        return {
+            "$class": [kind.__name__, {name: self.encode(getattr(value, name), f"{path}.{name}") for name in names}]
+        }
 
     def decode(self, value: Any) -> Any:
         if isinstance(value, list):
@@ -80,7 +84,9 @@ class Codec:
         if not is_supported(kind) or self._classes.get(kind.__name__) is kind:
             return
         if kind.__name__ in self._classes:
-            raise TypeError(f"Two classes of a state have the name {kind.__name__}. Rename one, or give the model encode and decode")
+            raise TypeError(
+                f"Two classes of a state have the name {kind.__name__}. Rename one, or give the model encode and decode"
+            )
         self._classes[kind.__name__] = kind
         for annotation in annotations_of(kind):
             self._learn(annotation)

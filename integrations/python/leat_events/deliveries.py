@@ -7,11 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from .api import Json
 from .errors import LeatError
 from .events import Cursor, StoredEvent, check_choice
 from .routes import ERASED_CHOICES, LOST_CHOICES, Routes
 from .subscriptions import check_name
-from .transport import Json
 
 Body = bytes | bytearray | memoryview | str
 
@@ -49,7 +49,13 @@ class Reception:
     """What a receiver expects of a delivery."""
 
     def __init__(
-        self, routes: Routes, subscription: str | Sequence[str], *, erased: str | None, lost: str | None, on_expired: OnExpired | None
+        self,
+        routes: Routes,
+        subscription: str | Sequence[str],
+        *,
+        erased: str | None,
+        lost: str | None,
+        on_expired: OnExpired | None,
     ) -> None:
         if on_expired is not None and not callable(on_expired):
             raise TypeError(f"on_expired must be a function, but is {on_expired!r}")
@@ -60,33 +66,37 @@ class Reception:
         self._lost = check_choice(lost or routes.lost, LOST_CHOICES, "lost")
         self._on_expired = on_expired
 
-    def delivery_of(self, body: bytes) -> Delivery:
+    async def delivery_of(self, body: bytes) -> Delivery:
         envelope = parse_envelope(body)
         name = envelope["subscription_id"]
         if envelope["basin"] != self._routes.basin or name not in self._names:
             fact = f"The delivery is from the subscription {name!r} of {envelope['basin']!r}"
             raise LeatError(f"{fact}, and not from {self._names} of {self._routes.basin!r}", code="other_subscription")
-        found = [self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
+        found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
         events = list(self._routes.accepted(present, erased=self._erased, lost=self._lost))
         for event in found:
             if "expired" in event:
-                self._report(Gap(name, event["position"], event["expired"]))
+                await self._report(Gap(name, event["position"], event["expired"]))
         return Delivery(events, name, envelope.get("resent", False))
 
-    def _report(self, gap: Gap) -> None:
+    async def _report(self, gap: Gap) -> None:
         if self._on_expired is None:
-            fact = f"{gap.count} events up to position {gap.position} of {self._routes.name!r} were gone before their delivery"
+            events = f"{gap.count} events up to position {gap.position} of {self._routes.name!r}"
+            fact = f"{events} were gone before their delivery"
             remedy = "To go on without them, pass a function as on_expired"
-            raise LeatError(f"{fact}. {remedy}", answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone")
-        self._on_expired(gap)
+            raise LeatError(
+                f"{fact}. {remedy}", answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone"
+            )
+        await self._routes.api.runtime.result(self._on_expired(gap), "on_expired")
 
-    def _resolve(self, reference: Json) -> Json:
+    async def _resolve(self, reference: Json) -> Json:
         """Reads an event that was too large to be sent."""
         position = reference["position"]
         gone = {"position": position, "expired": 1}
         try:
-            page = next(self._routes.pages([{}], Cursor(position - 1 if position else None, None), before=position + 1))
+            after = Cursor(position - 1 if position else None, None)
+            page = await self._routes.kept_page([{}], after, before=position + 1)
         except LeatError as error:
             if error.code == "events_gone":
                 return gone
@@ -108,7 +118,9 @@ def parse_envelope(body: bytes) -> Json:
     envelope = parsed if isinstance(parsed, dict) else {}
     if not {"subscription_id", "basin"} <= envelope.keys() or not isinstance(envelope.get("events"), list):
         raise LeatError("The body is not a delivery of a subscription of Leat", code="bad_delivery")
-    if not all(isinstance(event, dict) and {"position", "type", "tags"} <= event.keys() for event in envelope["events"]):
+    if not all(
+        isinstance(event, dict) and {"position", "type", "tags"} <= event.keys() for event in envelope["events"]
+    ):
         fact = f"The subscription {envelope['subscription_id']!r} does not send events"
         raise LeatError(f'{fact}. Create it with subscribe, or with "format":"events"', code="bad_delivery")
     return envelope
@@ -121,7 +133,9 @@ def signed_body(request: Headers, body: Body | None) -> tuple[str | None, bytes]
     if body is not None:
         return signature_in(request), bytes_of(body)
     if not isinstance(request, Mapping) or not request.keys() & {"headers", "multiValueHeaders"}:
-        raise TypeError("receive needs headers and a body, or the Lambda event of an HTTP request. For SQS, call receive_sqs")
+        raise TypeError(
+            "receive needs headers and a body, or the Lambda event of an HTTP request. For SQS, call receive_sqs"
+        )
     # A load balancer sends only one of these two fields.
     repeated = request.get("multiValueHeaders") or {}
     headers = request.get("headers") or {name: ",".join(values) for name, values in repeated.items()}
@@ -148,7 +162,8 @@ def message_body(message: Mapping[str, Any] | str) -> bytes:
     # The object of a resource of boto3 has attributes instead.
     elif hasattr(message, "body"):
         return bytes_of(message.body)
-    raise TypeError('receive_sqs needs one message with its body, such as an element of event["Records"] or of response["Messages"]')
+    examples = 'an element of event["Records"] or of response["Messages"]'
+    raise TypeError(f"receive_sqs needs one message with its body, such as {examples}")
 
 
 def bytes_of(body: Body) -> bytes:

@@ -2,21 +2,26 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from .events import Appended
+
+# The attribute of an exception that has interrupted an append.
+ATTACHED = "leat_unknown_outcome"
 
 
 class LeatError(Exception):
     """A request has failed, or a read is incomplete. If an append raises this, it has stored nothing."""
 
-    def __init__(self, message: str, status: int | None = None, answer: dict[str, Any] | None = None, *, code: str | None = None) -> None:
+    def __init__(
+        self, message: str, status: int | None = None, answer: dict[str, Any] | None = None, *, code: str | None = None
+    ) -> None:
         super().__init__(message)
         self.status = status
         """The HTTP status, if the error is an answer."""
         self.answer = answer or {}
         self.code: str = code or self.answer.get("code") or ("no_answer" if status is None else "gateway")
-        """A code of Leat such as `condition_failed`, or one of the client such as `event_erased`, `bad_signature` or `no_answer`."""
+        """A code of Leat such as `condition_failed`, or one of the client such as `event_erased` or `no_answer`."""
         self.position: int | None = self.answer.get("position")
         """The event that has caused the error, if there is one."""
         self.oldest: int | None = self.answer.get("oldest")
@@ -30,16 +35,57 @@ class NotSentError(LeatError):
     """No connection could be opened."""
 
 
+class PendingAppend(NamedTuple):
+    """An append as it is sent."""
+
+    basin: str
+    stream: str
+    body: bytes
+    has_own_id: bool
+    """Whether the caller has chosen the id. A random one can only be found again by an attempt of the same call."""
+
+
 class UnknownOutcomeError(Exception):
     """The events of an append may or may not be stored, and may still be stored later."""
 
-    def __init__(self, message: str, repeat: Callable[[], Appended]) -> None:
+    def __init__(
+        self, message: str, repeat: Callable[[], Appended] | None = None, pending: PendingAppend | None = None
+    ) -> None:
         super().__init__(message)
         self._repeat = repeat
+        self.pending = pending
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """The connections of the client stay in their process."""
+        return type(self), (str(self), None, self.pending)
 
     def repeat(self) -> Appended:
-        """Sends the same append again. Its events are stored at most once."""
+        """Sends the same append again with the blocking client that has sent it. Its events are stored at most once."""
+        if self._repeat is None:
+            fact = "This error is from an AsyncEventStream or from another process"
+            raise TypeError(f"{fact}. Pass it to the method repeat of a client")
         return self._repeat()
+
+    def attach_to(self, interruption: BaseException) -> None:
+        """`asyncio.timeout` and task groups need the very exception that has ended a call, so that is not replaced."""
+        interruption.add_note(str(self))
+        vars(interruption)[ATTACHED] = self
+
+
+def unknown_outcome(error: BaseException) -> UnknownOutcomeError | None:
+    """Tells whether the call that has ended with this error may have stored its events.
+
+    It takes any error, such as a `CancelledError`, or the `TimeoutError` that `asyncio.timeout` makes of that.
+    """
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        found = vars(cause).get(ATTACHED, cause)
+        if isinstance(found, UnknownOutcomeError):
+            return found
+        seen.add(id(cause))
+        cause = cause.__cause__
+    return None
 
 
 @contextmanager
@@ -49,7 +95,8 @@ def needing_field(field: str, feature: str) -> Iterator[None]:
         yield
     except LeatError as error:
         if error.status == 400 and f"unknown field `{field}`" in str(error):
-            raise LeatError(f"This release of Leat cannot {feature}. Upgrade it to 0.1.4 or later", 400, code="not_supported") from error
+            message = f"This release of Leat cannot {feature}. Upgrade it to 0.1.4 or later"
+            raise LeatError(message, 400, code="not_supported") from error
         raise
 
 

@@ -3,10 +3,20 @@
 import json
 import math
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
-from typing import Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, cast
+
+# The type of the data of events. Python has defaults for type variables from 3.13 on, and only checkers need them.
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    D = TypeVar("D", default=Any)
+else:
+    from typing import TypeVar
+
+    D = TypeVar("D")
 
 
 class QueryItem(TypedDict, total=False):
@@ -38,8 +48,10 @@ class Event:
         check_names(self.tags, "The tags of an event")
 
 
-@dataclass(frozen=True, kw_only=True)
-class StoredEvent(Event):
+@dataclass(frozen=True)
+class StoredEvent(Event, Generic[D]):
+    data: D = field(default=cast(Any, None))
+    _: KW_ONLY
     position: int
     timestamp: int
     """Milliseconds since 1970."""
@@ -47,6 +59,17 @@ class StoredEvent(Event):
     """Whether the data and metadata were erased."""
     stream: str | None = None
     """In a feed, the stream from which the event comes."""
+
+
+@dataclass(frozen=True)
+class TypedQuery(Generic[D]):
+    """A query whose events have instances of classes as their data. `EventTypes.query` makes one."""
+
+    items: Query
+    decode: Callable[[StoredEvent], StoredEvent[D]]
+
+
+AnyQuery = Query | TypedQuery[Any]
 
 
 class Cursor(NamedTuple):
@@ -59,15 +82,15 @@ class Cursor(NamedTuple):
 START = Cursor(None, None)
 
 
-class Batch(NamedTuple):
-    events: list[StoredEvent]
+class Batch(NamedTuple, Generic[D]):
+    events: list[StoredEvent[D]]
     cursor: Cursor
 
 
 class Condition(NamedTuple):
     """No event after the cursor may match. Without a cursor, no event at all may match."""
 
-    fail_if_events_match: Query
+    fail_if_events_match: AnyQuery
     after: Cursor | None = None
 
 
@@ -94,12 +117,12 @@ class Erasure:
     types: Mapping[str, int]
     """In a dry run by a token that may read, the number of events of each type."""
     other_tags: Mapping[str, int]
-    """In such a dry run, the number of events for each tag that the query does not name. These entities would lose data, too."""
+    """In such a dry run, the number of events for each tag that the query does not name. They would lose data, too."""
 
 
 @dataclass(frozen=True)
 class Link:
-    """Lets a browser read the events of a query. The first four fields are the options of the client for TypeScript."""
+    """Lets a browser read the events of a query. The first four fields are options of the client for TypeScript."""
 
     url: str
     basin: str
@@ -125,10 +148,12 @@ def encode_event(event: Event) -> dict[str, Any]:
 
 
 def decode_event(found: dict[str, Any]) -> StoredEvent:
-    return StoredEvent(
-        found["type"] or "",
-        found["tags"],
-        b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
+    # A long read would spend most of its time in the `__init__` of the frozen class.
+    event: StoredEvent = object.__new__(StoredEvent)
+    vars(event).update(
+        type=found["type"] or "",
+        tags=found["tags"],
+        data=b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
         id=found.get("id"),
         metadata=found.get("metadata", {}),
         position=found["position"],
@@ -136,6 +161,7 @@ def decode_event(found: dict[str, Any]) -> StoredEvent:
         erased=found.get("erased", False),
         stream=found.get("stream"),
     )
+    return event
 
 
 def matches(item: QueryItem, event: Event) -> bool:
@@ -145,7 +171,7 @@ def matches(item: QueryItem, event: Event) -> bool:
 
 
 def comparable(data: Any) -> str | bytes:
-    """A value that is equal for equal data. Leat returns bytes that are JSON as that JSON, and no data for empty bytes."""
+    """A value that is equal for equal data. Leat returns bytes that are JSON as JSON, and no data for empty bytes."""
     if isinstance(data, bytes):
         try:
             data = json.loads(data.decode() or "null")
@@ -162,8 +188,19 @@ def is_same_event(sent: Event, stored: StoredEvent) -> bool:
     return stored.erased or comparable(sent.data) == comparable(stored.data)
 
 
-def normal_query(query: Query) -> list[QueryItem]:
+def typed(query: Query | TypedQuery[D]) -> TypedQuery[D]:
+    """A checked copy of either kind of query."""
+    return TypedQuery(normal_query(query), query.decode if isinstance(query, TypedQuery) else unchanged)
+
+
+def unchanged(event: StoredEvent) -> StoredEvent:
+    return event
+
+
+def normal_query(query: AnyQuery) -> list[QueryItem]:
     """A checked copy with at least one item, in which items with the same meaning are equal."""
+    if isinstance(query, TypedQuery):
+        query = query.items
     if not isinstance(query, list | tuple):
         raise TypeError(f'A query must be a list such as [{{"tags": ["a"]}}], but is {query!r}')
     return [normal_item(item) for item in query] or [{}]

@@ -3,14 +3,14 @@
 import json
 from collections import OrderedDict
 from dataclasses import dataclass, replace
-from threading import Lock
 from typing import Any
 
+from .api import Json, compact
 from .errors import LeatError
 from .events import START, Cursor
 from .models import Model
 from .routes import Routes, count_up_to, cursor_of
-from .transport import Json, compact
+from .runtime import GUARD
 
 SAVE_AFTER_EVENTS = 10
 STATE_BYTES_MAX = 1 << 20
@@ -47,16 +47,15 @@ class StateCache:
     """The states that were used most recently."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
         self._states = OrderedDict[str, Folded]()
         self._bytes = 0
 
     def get(self, key: str) -> Folded | None:
-        with self._lock:
+        with GUARD:
             return self._states.get(key)
 
     def put(self, key: str, folded: Folded) -> None:
-        with self._lock:
+        with GUARD:
             self._remove(key)
             self._states[key] = folded
             self._bytes += size_of(key, folded)
@@ -64,7 +63,7 @@ class StateCache:
                 self._remove(next(iter(self._states)))
 
     def remove(self, key: str) -> None:
-        with self._lock:
+        with GUARD:
             self._remove(key)
 
     def _remove(self, key: str) -> None:
@@ -83,17 +82,19 @@ class States:
     def key_of(self, model: Model[Any]) -> str:
         return compact([self._saved_name(model), model.query])
 
-    def current(self, model: Model[Any], max_age_ms: int | None = None) -> Folded:
+    async def current(self, model: Model[Any], max_age_ms: int | None = None) -> Folded:
         """The state with all events, except perhaps those that other processes have appended within `max_age_ms`."""
-        folded = self._fold(model, self._cache.get(self.key_of(model)), max_age_ms, None)
-        self._keep(model, folded)
+        folded = await self._fold(model, self._cache.get(self.key_of(model)), max_age_ms, None)
+        await self._keep(model, folded)
         return folded
 
-    def before(self, model: Model[Any], position: int) -> Folded:
+    async def before(self, model: Model[Any], position: int) -> Folded:
         """The state with the events before a position."""
-        return self._fold(model, None, None, position)
+        return await self._fold(model, None, None, position)
 
-    def _fold(self, model: Model[Any], cached: Folded | None, max_age_ms: int | None, before: int | None) -> Folded:
+    async def _fold(
+        self, model: Model[Any], cached: Folded | None, max_age_ms: int | None, before: int | None
+    ) -> Folded:
         saved_name: str | None = self._saved_name(model)
         for _ in range(RESTARTS_MAX):
             try:
@@ -101,9 +102,9 @@ class States:
                 if cached:
                     fold.resume(cached)
                 else:
-                    fold.begin(self._first_page(model, saved_name, max_age_ms))
+                    fold.begin(await self._first_page(model, saved_name, max_age_ms))
                 while fold.has_more:
-                    page = fold.next_page()
+                    page = await fold.next_page()
                     if not fold.has_edition_of(page):
                         raise OtherEditionError
                     fold.apply(page)
@@ -120,26 +121,26 @@ class States:
                 cached = None
         # This result is as good as that of a read without states. It has no edition if that changes again.
         fold = Fold(self._routes, model, max_age_ms, before)
-        fold.begin(self._first_page(model, None, max_age_ms))
+        fold.begin(await self._first_page(model, None, max_age_ms))
         while fold.has_more:
-            fold.apply(fold.next_page())
+            fold.apply(await fold.next_page())
         return fold.result()
 
-    def _first_page(self, model: Model[Any], saved_name: str | None, max_age_ms: int | None) -> Json:
+    async def _first_page(self, model: Model[Any], saved_name: str | None, max_age_ms: int | None) -> Json:
         if saved_name and self._server_has_states:
             try:
-                return self._routes.page(model.query, START, state=saved_name, max_age_ms=max_age_ms)
+                return await self._routes.page(model.query, START, state=saved_name, max_age_ms=max_age_ms)
             except LeatError as error:
                 # Releases up to 0.1.3 refuse the parameter.
                 if error.status != 400 or "`state`" not in str(error):
                     raise
                 self._server_has_states = False
-        page = self._routes.page(model.query, START, max_age_ms=max_age_ms)
+        page = await self._routes.page(model.query, START, max_age_ms=max_age_ms)
         if page.get("edition"):
             self._server_has_states = True
         return page
 
-    def _keep(self, model: Model[Any], folded: Folded) -> None:
+    async def _keep(self, model: Model[Any], folded: Folded) -> None:
         """Puts a state into the cache, and saves it if that spares other processes enough events."""
         if folded.edition is None or folded.cursor.position is None:
             return
@@ -148,7 +149,7 @@ class States:
         if should_save:
             question = {"name": self._saved_name(model), "query": model.query}
             answer = {"position": folded.cursor.position, "edition": folded.edition, "data": json.loads(folded.json)}
-            self._routes.save_state(question | answer)
+            await self._routes.save_state(question | answer)
 
     def _saved_name(self, model: Model[Any]) -> str:
         """The name also has all else on which the JSON of a state depends."""
@@ -188,10 +189,8 @@ class Fold:
         self._edition = cached.edition
         self._unsaved = cached.unsaved
 
-    def next_page(self) -> Json:
-        page = self._routes.page(self._model.query, self._cursor, max_age_ms=self._max_age_ms)
-        self._routes.check_kept(page, self._cursor)
-        return page
+    async def next_page(self) -> Json:
+        return await self._routes.kept_page(self._model.query, self._cursor, max_age_ms=self._max_age_ms)
 
     def has_edition_of(self, page: Json) -> bool:
         return page.get("edition") == self._edition

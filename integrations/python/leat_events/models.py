@@ -2,17 +2,22 @@
 
 import json
 from collections.abc import Callable, Iterable, Sequence
+from inspect import iscoroutinefunction
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from .codec import Codec
 from .events import (
+    AnyQuery,
+    D,
     Event,
     Query,
     QueryItem,
     StoredEvent,
+    TypedQuery,
     matches,
     normal_item,
     normal_query,
+    typed,
 )
 
 S = TypeVar("S")
@@ -34,11 +39,11 @@ class Model(Generic[S]):
     def __init__(
         self,
         name: str,
-        query: Query,
+        query: Query | TypedQuery[D],
         initial: S,
-        apply: Callable[[S, StoredEvent], S],
+        apply: Callable[[S, StoredEvent[D]], S],
         *,
-        conflicts: Query | None = None,
+        conflicts: AnyQuery | None = None,
         uses: QueryItem | None = None,
         left: Callable[[S], int] | None = None,
         classes: Sequence[type] = (),
@@ -47,14 +52,15 @@ class Model(Generic[S]):
     ) -> None:
         """`apply` returns the state after an event, and may change the state that it gets.
 
-        `name` stands for `initial`, `apply`, `encode` and `decode`. **Change it when you change them,** or states that the former code
-        has saved are used.
+        `name` stands for `initial`, `apply`, `encode` and `decode`. **Change it when you change them,** or states that
+        the former code has saved are used.
 
         Only events that match `conflicts` fail a decision. By default, that is the query.
 
-        Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take units then do not
-        fail each other as long as there are enough. `uses` must be an item of the query, and the only one that matches these events.
-        A decision may only ask whether enough is left, and its events must not contain anything that was derived from the count.
+        Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take
+        units then do not fail each other as long as there are enough. `uses` must be an item of the query, and the only
+        one that matches these events. A decision may only ask whether enough is left, and its events must not contain
+        anything that was derived from the count.
 
         `classes` are the dataclasses and enums of a state that neither the class of `initial` nor its annotations name.
         """
@@ -64,14 +70,19 @@ class Model(Generic[S]):
             raise TypeError(f"The model {name!r} needs both uses and left, or neither")
         if (encode is None) != (decode is None):
             raise TypeError(f"The model {name!r} needs both encode and decode, or neither")
+        if any(map(iscoroutinefunction, (apply, left, encode, decode))):
+            raise TypeError(f"The functions of the model {name!r} must not be asynchronous")
         self.name = name
         self.query = normal_query(query)
-        self._apply = apply
+        self._decode_event: Callable[[StoredEvent], StoredEvent] = typed(query).decode
+        self._apply: Callable[[S, StoredEvent], S] = apply
         self._conflicts = self.query if conflicts is None else normal_query(conflicts)
         self.is_narrowed = conflicts is not None
         self._uses = None if uses is None else normal_item(uses)
         if self._uses is not None and not (self._uses in self.query and self._uses in self._conflicts):
-            raise ValueError(f"uses must be an item of the query and of the conflicts of the model {name!r}, but is {uses!r}")
+            raise ValueError(
+                f"uses must be an item of the query and of the conflicts of the model {name!r}, but is {uses!r}"
+            )
         self._left = left
         self._codec = Codec([type(initial), *classes] if encode is None else classes)
         self._encode = encode
@@ -86,7 +97,7 @@ class Model(Generic[S]):
 
     def fold(self, state: S, events: Iterable[StoredEvent]) -> S:
         for event in events:
-            state = self._apply(state, event)
+            state = self._apply(state, self._decode_event(event))
             if state is None and not self._may_be_none:
                 raise TypeError(f"apply of the model {self.name!r} must return the state, but has returned None")
         return state
@@ -97,9 +108,13 @@ class Model(Generic[S]):
             encoded = self._codec.encode(state if self._encode is None else self._encode(state))
             text = json.dumps(encoded, separators=(",", ":"))
             if self.has_own_encoding and self.from_json(text) != state:
-                raise TypeError("decode(encode(state)) does not equal the state. Both must keep all of it, and its class needs __eq__")
+                raise TypeError(
+                    "decode(encode(state)) does not equal the state. Both must keep all of it, and it needs __eq__"
+                )
         except TypeError as error:
-            raise TypeError(f"The state of the model {self.name!r} does not survive the way through JSON: {error}") from error
+            raise TypeError(
+                f"The state of the model {self.name!r} does not survive the way through JSON: {error}"
+            ) from error
         return text
 
     def from_json(self, text: str) -> S:
@@ -108,7 +123,7 @@ class Model(Generic[S]):
         return state
 
     def conflicts_of(self, state_json: str, events: Sequence[Event]) -> list[Conflict]:
-        """The items of the condition for events that were decided on a state. Their tolerances may exceed the limit of Leat."""
+        """The items of the condition for events that were decided on a state. Tolerances may exceed the limit."""
         spare = 0
         if self._uses is not None and self._left is not None:
             taken = sum(matches(self._uses, event) for event in events)
@@ -122,7 +137,12 @@ class Model(Generic[S]):
 
 
 def capacity(total: int, uses: QueryItem) -> Model[int]:
-    """A resource of `total` units, of which each event that matches `uses` takes one. The state is the number of units that are left."""
+    """A resource of `total` units, of which each event that matches `uses` takes one.
+
+    The state is the number of units that are left.
+    """
     if not isinstance(total, int) or total < 0:
         raise ValueError(f"A capacity must be an int of at least 0, but is {total!r}")
-    return Model(f"leat-capacity-{total}", [uses], total, lambda left, _: max(0, left - 1), uses=uses, left=lambda left: left)
+    return Model(
+        f"leat-capacity-{total}", [uses], total, lambda left, _: max(0, left - 1), uses=uses, left=lambda left: left
+    )

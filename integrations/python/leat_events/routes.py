@@ -1,35 +1,14 @@
 """The requests for one stream of events, and checks of their answers."""
 
-import json
 import logging
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
-from uuid import uuid4
 
-from .errors import LeatError, UnknownOutcomeError, is_indefinite, needing_field
-from .events import (
-    Appended,
-    Cursor,
-    Erasure,
-    Event,
-    Link,
-    Query,
-    StoredEvent,
-    decode_event,
-    encode_event,
-)
-from .transport import (
-    FOREVER,
-    REQUEST_BYTES_MAX,
-    Append,
-    Json,
-    Request,
-    Transport,
-    compact,
-    fits_url,
-    read_request,
-    route_of,
-)
+from .api import FOREVER, REQUEST_BYTES_MAX, Api, Append, Json, Request, compact, fits_url, read_request, route_of
+from .errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, needing_field
+from .events import Appended, Cursor, Erasure, Event, Link, Query, StoredEvent, decode_event, encode_event
+from .runtime import finish
 
 log = logging.getLogger("leat_events")
 
@@ -38,8 +17,8 @@ LOST_CHOICES = ("error", "skip")
 
 
 class Routes:
-    def __init__(self, transport: Transport, basin: str, name: str, *, erased: str, lost: str) -> None:
-        self.transport = transport
+    def __init__(self, api: Api, basin: str, name: str, *, erased: str, lost: str) -> None:
+        self.api = api
         self.name = name
         self.erased = erased
         self.lost = lost
@@ -47,21 +26,21 @@ class Routes:
         self._path = f"streams/{quote(name, safe='')}"
         self._has_warned = False
 
-    def set_up(self) -> None:
+    async def set_up(self) -> None:
         basin = Request("POST", "basins", body={"basin": self.basin, "config": {"default_stream_config": FOREVER}})
         stream = Request("POST", "streams", {"basin": self.basin}, {"stream": self.name, "config": FOREVER})
         for request in [basin, stream]:
             try:
-                self.transport.call(request)
+                await self.api.call(request)
             except LeatError as error:
                 if error.code != "resource_already_exists":
                     raise
 
-    def page(self, query: Query, after: Cursor, **options: object) -> Json:
+    async def page(self, query: Query, after: Cursor, **options: object) -> Json:
         """Reads one page. The options are further parameters of the request."""
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
         try:
-            page = self.transport.call(read_request(f"{self._path}/events", parameters, query))
+            page = await self.api.call(read_request(f"{self._path}/events", parameters, query))
         except LeatError as error:
             # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
             if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
@@ -73,15 +52,11 @@ class Routes:
             raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")
         return page
 
-    def pages(self, query: Query, after: Cursor, **options: object) -> Iterator[Json]:
-        """Yields at least one page, and ends at the end of the stream."""
-        while True:
-            page = self.page(query, after, **options)
-            self.check_kept(page, after)
-            yield page
-            if not page["has_more"]:
-                return
-            after = cursor_of(page)
+    async def kept_page(self, query: Query, after: Cursor, **options: object) -> Json:
+        """Reads one page forwards, and fails if events before it are gone."""
+        page = await self.page(query, after, **options)
+        self.check_kept(page, after)
+        return page
 
     def check_kept(self, page: Json, after: Cursor) -> None:
         """Leat accepts a read from the start although events are gone."""
@@ -91,7 +66,9 @@ class Routes:
             remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
             raise LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
 
-    def accepted(self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None) -> Iterator[StoredEvent]:
+    def accepted(
+        self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None
+    ) -> Iterator[StoredEvent]:
         """Raises an error at an event without its content, unless the user wants it delivered or skipped."""
         erased = erased or self.erased
         lost = lost or self.lost
@@ -102,67 +79,85 @@ class Routes:
             elif not found.get("erased") or erased == "deliver":
                 yield decode_event(found)
             elif erased == "error":
-                remedy = 'To get its type and tags, pass erased="deliver", and test event.erased. To go on without it, pass erased="skip"'
+                remedy = (
+                    'To get its type and tags, pass erased="deliver", and test event.erased. '
+                    'To go on without it, pass erased="skip"'
+                )
                 raise self._without_content(found, "erased", f"Your state may depend on it. {remedy}")
 
-    def append(self, events: Sequence[Event], condition: Json | None) -> Appended:
+    async def append(self, events: Sequence[Event], condition: Json | None) -> Appended:
         if not events:
             raise ValueError("An append needs at least one event")
         batch = [encode_event(event) for event in events]
         # Leat recognises a repeat by this id.
-        batch[0].setdefault("id", uuid4().hex)
-        text = compact({"events": batch, "condition": condition})
+        batch[0].setdefault("id", os.urandom(16).hex())
+        # A later repeat sends the same bytes, also if the caller has changed its objects.
+        body = compact({"events": batch, "condition": condition}).encode()
         # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
-        if len(text.encode()) > REQUEST_BYTES_MAX:
+        if len(body) > REQUEST_BYTES_MAX:
             raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
-        # A later repeat must send the same data, also if the caller has changed its objects.
-        body = json.loads(text)
-        append = Append(self.transport, Request("POST", f"{self._path}/events", {"basin": self.basin}, body, expects="last"))
-        # A random id can only be found again by another attempt of this call.
-        has_own_id = events[0].id is not None
+        pending = PendingAppend(self.basin, self.name, body, has_own_id=events[0].id is not None)
+        return await self._send(pending, may_be_stored=False)
 
-        def send() -> Appended:
-            try:
-                receipt, headers = append.send()
-            except LeatError as error:
-                if append.may_be_stored:
-                    raise UnknownOutcomeError(f"The append to {self.name!r} may or may not be stored. {error}", send) from error
-                raise
-            if "warning" in receipt and not self._has_warned:
-                self._has_warned = True
-                log.warning("Leat warns about the stream %r of %s: %s", self.name, self.basin, receipt["warning"])
-            return Appended(receipt["first"], receipt["last"], has_own_id and headers.get("leat-repeat") == "true")
+    async def repeat(self, pending: PendingAppend) -> Appended:
+        if (pending.basin, pending.stream) != (self.basin, self.name):
+            fact = f"The append was for {pending.stream!r} of {pending.basin!r}"
+            raise ValueError(f"{fact}, and this is a client of {self.name!r} of {self.basin!r}")
+        return await self._send(pending, may_be_stored=True)
 
-        return send()
+    async def _send(self, pending: PendingAppend, *, may_be_stored: bool) -> Appended:
+        request = Request("POST", f"{self._path}/events", {"basin": self.basin}, pending.body, expects="last")
+        append = Append(self.api, lambda: self.api.exchange(request), may_be_stored=may_be_stored)
+        try:
+            receipt, headers = await append.send()
+        except LeatError as error:
+            if append.may_be_stored:
+                raise self._unknown_outcome(pending, str(error)) from error
+            raise
+        except BaseException as interruption:
+            if append.may_be_stored:
+                cause = f"The call was ended by {type(interruption).__name__}"
+                self._unknown_outcome(pending, cause).attach_to(interruption)
+            raise
+        if "warning" in receipt and not self._has_warned:
+            self._has_warned = True
+            log.warning("Leat warns about the stream %r of %s: %s", self.name, self.basin, receipt["warning"])
+        return Appended(receipt["first"], receipt["last"], pending.has_own_id and headers.get("leat-repeat") == "true")
 
-    def save_state(self, body: Json) -> None:
+    def _unknown_outcome(self, pending: PendingAppend, cause: str) -> UnknownOutcomeError:
+        message = f"The append to {self.name!r} may or may not be stored. {cause}"
+        if self.api.runtime.is_async:
+            return UnknownOutcomeError(message, None, pending)
+        return UnknownOutcomeError(message, lambda: finish(self.repeat(pending)), pending)
+
+    async def save_state(self, body: Json) -> None:
         """Tries once. Without the state, reads only take longer."""
         try:
-            self.transport.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
+            await self.api.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
         except (LeatError, UnicodeEncodeError) as error:
             log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
 
-    def erase(self, body: Json) -> Erasure:
-        """Sends the request until the erasure is complete. A dry run is sent once, because another would begin at the start again."""
+    async def erase(self, body: Json) -> Erasure:
+        """Sends the request until the erasure is complete. A dry run is sent once, because another would begin anew."""
         request = Request("POST", f"{self._path}/erase", {"basin": self.basin}, body, expects="is_complete")
         if body["dry_run"]:
-            return erasure_of(self.transport.call(request))
-        erasing = Erasing(self.transport, request)
+            return erasure_of(await self.api.call(request))
+        erasing = Erasing(self.api, request)
         try:
-            return erasure_of(erasing.finish())
+            return erasure_of(await erasing.finish())
         except LeatError as error:
             if not erasing.may_have_begun:
                 raise
             fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
             raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
 
-    def link(self, query: Query, expires_in: int) -> Link:
+    async def link(self, query: Query, expires_in: int) -> Link:
         body = {"basin": self.basin, "stream": self.name, "query": query, "expires_in": expires_in}
         with needing_field("query", "limit a link to a query"):
-            answer = self.transport.call(Request("POST", "links", body=body, expects="link"))
+            answer = await self.api.call(Request("POST", "links", body=body, expects="link"))
         # A server without a token ignores links, and would show all events if the address lacked the query.
         parameters = {"basin": self.basin, "query": compact(query) if fits_url(query) else None, "link": answer["link"]}
-        url = self.transport.url
+        url = self.api.url
         events_url = url + route_of(Request("GET", f"{self._path}/events", parameters))
         return Link(url, self.basin, self.name, answer["link"], answer["expires_at"], events_url)
 
@@ -174,32 +169,32 @@ class Routes:
 class Erasing:
     """The requests of one erasure."""
 
-    def __init__(self, transport: Transport, request: Request) -> None:
-        self._transport = transport
+    def __init__(self, api: Api, request: Request) -> None:
+        self._api = api
         self._request = request
         self.may_have_begun = False
 
-    def finish(self) -> Json:
+    async def finish(self) -> Json:
         """The timeout begins again whenever the erasure has advanced."""
-        progress = self._transport.retry(self._attempt)
+        progress = await self._api.retry(self._attempt)
         while not progress["is_complete"]:
-            progress = self._advance_from(progress["searched"])
+            progress = await self._advance_from(progress["searched"])
         return progress
 
-    def _advance_from(self, searched: int) -> Json:
-        for _ in self._transport.attempts():
-            progress = self._transport.retry(self._attempt)
+    async def _advance_from(self, searched: int) -> Json:
+        for seconds in self._api.pauses():
+            await self._api.pause(seconds)
+            progress = await self._api.retry(self._attempt)
             # The number can also fall, because a repair makes Leat begin again.
             if progress["is_complete"] or progress["searched"] != searched:
                 return progress
         raise LeatError(f"It stays at {searched} searched positions")
 
-    def _attempt(self) -> Json:
+    async def _attempt(self) -> Json:
         try:
-            progress = self._transport.send(self._request)
+            progress = await self._api.send(self._request)
         except LeatError as error:
-            # Closing the client can end a request that was already sent.
-            self.may_have_begun |= is_indefinite(error) or error.code == "closed"
+            self.may_have_begun |= is_indefinite(error)
             raise
         self.may_have_begun = True
         return progress

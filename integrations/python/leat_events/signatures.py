@@ -4,11 +4,11 @@ import re
 import time
 from base64 import urlsafe_b64decode
 from collections.abc import Iterator
-from contextlib import contextmanager
-from threading import Lock
+from contextlib import ExitStack, contextmanager
 
+from .api import Api, Request
 from .errors import LeatError
-from .transport import Request, Transport
+from .turns import Turns
 
 SIGNATURE = re.compile(r"t=([0-9]{1,12}),kid=([\w-]{1,200}),ed25519=([\w-]{86})", re.ASCII)
 # Largest difference between the time of a signature and this clock.
@@ -20,17 +20,17 @@ LOAD_PAUSE_SECONDS = 5
 
 
 class Signatures:
-    """Any number of threads may share it."""
+    """Any number of threads or tasks may share it."""
 
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
-        self._lock = Lock()
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._turns = Turns(api.runtime)
         self._keys: dict[str, bytes] = {}
         self._loaded_at = 0.0
         self._attempted_at = 0.0
         self._failure: LeatError | None = None
 
-    def check(self, header: str | None, body: bytes) -> None:
+    async def check(self, header: str | None, body: bytes) -> None:
         with needing_cryptography():
             from cryptography.exceptions import InvalidSignature
             from cryptography.hazmat.primitives.asymmetric import ed25519
@@ -38,27 +38,28 @@ class Signatures:
         age = round(time.time()) - int(seconds)
         if abs(age) > SIGNATURE_AGE_SECONDS_MAX:
             raise refused(f"its signature is {abs(age)} seconds {'old' if age > 0 else 'ahead'}. Check the clocks")
-        key = ed25519.Ed25519PublicKey.from_public_bytes(self._key(key_id))
+        key = ed25519.Ed25519PublicKey.from_public_bytes(await self._key(key_id))
         try:
             key.verify(decode(signature), f"{seconds}.".encode() + body)
         except InvalidSignature:
             raise refused("its signature does not fit its body. Pass the body exactly as it has arrived") from None
 
-    def _key(self, key_id: str) -> bytes:
+    async def _key(self, key_id: str) -> bytes:
         if is_recent(self._loaded_at, KEYS_AGE_SECONDS_MAX) and (key := self._keys.get(key_id)):
             return key
-        with self._lock:
+        with ExitStack() as turn:
+            await self._turns.take(["keys"], turn, self._api.timeout)
             if not is_recent(self._attempted_at, LOAD_PAUSE_SECONDS):
-                self._load()
+                await self._load()
             if self._failure:
                 raise LeatError(f"The keys for signatures cannot be loaded. {self._failure}", code=self._failure.code)
             if key_id not in self._keys:
                 raise refused(f"Leat does not publish its key {key_id}")
             return self._keys[key_id]
 
-    def _load(self) -> None:
+    async def _load(self) -> None:
         try:
-            answer = self._transport.call(Request("GET", "stream/__ds/jwks.json", expects="keys"))
+            answer = await self._api.call(Request("GET", "stream/__ds/jwks.json", expects="keys"))
         except LeatError as error:
             self._failure = error
         else:
@@ -74,7 +75,7 @@ def needing_cryptography() -> Iterator[None]:
     try:
         yield
     except ImportError as error:
-        remedy = "Install it, or leat-eventsourcing with the extra [webhooks]"
+        remedy = "Install it, or leat-events with the extra [webhooks]"
         raise ImportError(f"The signature of a webhook needs the package cryptography. {remedy}") from error
 
 

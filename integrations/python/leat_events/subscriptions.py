@@ -4,10 +4,10 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote
 
+from .api import Json, Request, compact
 from .errors import LeatError, needing_field
 from .events import Query, QueryItem, normal_query
 from .routes import Routes, log
-from .transport import Json, Request, compact
 
 NAME = r"[A-Za-z0-9_:-][A-Za-z0-9_.:-]{0,127}"
 # Another process can create or delete a subscription between two requests.
@@ -40,18 +40,19 @@ class Settings:
 
 class Subscription:
     def __init__(self, routes: Routes, name: str) -> None:
-        self._transport = routes.transport
+        self._api = routes.api
         self._stream = routes.name
         self._name = check_name(name)
         self._path = f"basins/{quote(routes.basin, safe='')}/subscriptions/{name}"
 
-    def ensure(self, wanted: Settings) -> None:
-        for _ in self._transport.attempts():
+    async def ensure(self, wanted: Settings) -> None:
+        for seconds in self._api.pauses():
+            await self._api.pause(seconds)
             try:
-                if found := self._find():
-                    self._change(found, wanted)
+                if found := await self._find():
+                    await self._change(found, wanted)
                 else:
-                    self._create(wanted)
+                    await self._create(wanted)
                 return
             except LeatError as error:
                 if error.code not in RACES:
@@ -59,13 +60,13 @@ class Subscription:
                 last = error
         raise last
 
-    def delete(self) -> None:
-        if self._find():
-            self._transport.call(Request("DELETE", self._path))
+    async def delete(self) -> None:
+        if await self._find():
+            await self._api.call(Request("DELETE", self._path))
 
-    def _find(self) -> Json | None:
+    async def _find(self) -> Json | None:
         try:
-            found = self._transport.call(Request("GET", self._path, expects="position"))
+            found = await self._api.call(Request("GET", self._path, expects="position"))
         except LeatError as error:
             if error.code == "subscription_not_found":
                 return None
@@ -73,28 +74,32 @@ class Subscription:
         # All streams of a basin share the names of subscriptions.
         if found.get("stream") != self._stream:
             followed = f"the stream {found['stream']!r}" if found.get("stream") else "the feed"
-            raise LeatError(f"The subscription {self._name!r} follows {followed}, not {self._stream!r}", code="other_subscription")
+            raise LeatError(
+                f"The subscription {self._name!r} follows {followed}, not {self._stream!r}", code="other_subscription"
+            )
         return found
 
-    def _create(self, wanted: Settings) -> None:
+    async def _create(self, wanted: Settings) -> None:
         body = {field: value for field, value in vars(wanted).items() if value is not None}
+        body |= {"format": "events", "stream": self._stream}
         if {} in wanted.query:
             del body["query"]
         with needing_field("format", "send events to a subscription"):
-            self._transport.call(Request("PUT", self._path, body={"format": "events", "stream": self._stream, **body}, expects="position"))
+            await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
-    def _change(self, found: Json, wanted: Settings) -> None:
+    async def _change(self, found: Json, wanted: Settings) -> None:
         if difference := fixed_difference(found, wanted):
             position = found["position"]
             fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
-            remedy = f"Choose a new name, or call unsubscribe and then subscribe with start={position}, which is its position now"
+            remedy = f"Choose a new name, or unsubscribe and then subscribe with start={position}, its position now"
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
         # Resuming would let a trial restore call the real receivers, and would overrule an operator.
         if found.get("status") == "paused":
-            log.warning("The subscription %r is paused, as after a restore. It sends nothing until you resume it in the console", self._name)
+            remedy = "It sends nothing until you resume it in the console"
+            log.warning("The subscription %r is paused, as after a restore. %s", self._name, remedy)
         # Even an empty change costs a write, and ends the pause after a failed call.
         if changes := changes_to(found, wanted):
-            self._transport.call(Request("PATCH", self._path, body=changes, expects="position"))
+            await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
 
 
 def fixed_difference(found: Json, wanted: Settings) -> str | None:

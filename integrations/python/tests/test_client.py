@@ -1,16 +1,22 @@
 """Reads and appends of `leat_events`."""
 
 import json
-import os
-import select
+import pickle
 import socket
-import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
-from tempfile import TemporaryDirectory
+
+from support import (
+    URL,
+    ClientCase,
+    attempts,
+    call,
+    everywhere,
+    needs_leat,
+    positions,
+    recorded_requests,
+)
 
 import leat_events
 from leat_events import (
@@ -21,44 +27,21 @@ from leat_events import (
     EventStream,
     UnknownOutcomeError,
 )
-from support import (
-    URL,
-    ClientCase,
-    InMemory,
-    attempts,
-    call,
-    needs_leat,
-    positions,
-    recorded_requests,
-)
 
 A = [{"tags": ["a"]}]
 
 
+@everywhere
 class Client(ClientCase):
-    @needs_leat
-    def test_the_client_works_with_only_the_standard_library(self):
-        folder = self.enterContext(TemporaryDirectory())
-        Path(folder, "leat_events").symlink_to(Path(leat_events.__file__).parent)
-        program = f"""
-import importlib.util, os
-from leat_events import Event, EventStream, capacity
-stream = EventStream({URL!r}, {self.basin!r}, "shop", token=os.environ["LEAT_TOKEN"])
-seats = capacity(3, {{"types": ["booked"]}})
-stream.decide(seats, lambda _: [Event("booked")])
-print(importlib.util.find_spec("eventsourcing"), stream.state(seats))
-try:
-    stream.receive({{}}, b"", subscription="mails")
-except ImportError as error:
-    print("extra [webhooks]" in str(error))
-"""
-        output = subprocess.check_output([sys.executable, "-S", "-c", program], env={**os.environ, "PYTHONPATH": folder}, cwd=folder)
-        self.assertEqual(output, b"None 2\nTrue\n")
-
     def test_events_come_back_as_they_were_appended(self):
         data = [{"ü": [1, 2.5, None], "data": 1 << 70}, "text", 0, False, b"\xff", None]
-        self.assertEqual(self.stream.append([Event("t", ["a", "b +&"], one, metadata={"by": "me"}) for one in data]), Appended(0, 5))
-        found = [(event.type, event.tags, event.data, event.metadata) for event in self.stream.read([{"tags": ["b +&"]}]).events]
+        self.assertEqual(
+            self.stream.append([Event("t", ["a", "b +&"], one, metadata={"by": "me"}) for one in data]), Appended(0, 5)
+        )
+        found = [
+            (event.type, event.tags, event.data, event.metadata)
+            for event in self.stream.read([{"tags": ["b +&"]}]).events
+        ]
         self.assertEqual(found, [("t", ["a", "b +&"], one, {"by": "me"}) for one in data])
 
     def test_a_condition_fails_only_for_a_match_after_its_cursor(self):
@@ -66,8 +49,12 @@ except ImportError as error:
         self.stream.append([Event("t", ["b"])])
         self.stream.append([Event("t", ["a"])], Condition(A, empty))
         for condition in [Condition(A, empty), Condition(A)]:
-            self.assertEqual(self.assert_fails("condition_failed", self.stream.append, [Event("t")], condition).position, 1)
-        self.assertEqual(self.stream.append([Event("t")], Condition(A, self.stream.read(A, limit=1, backwards=True).cursor)).first, 2)
+            self.assertEqual(
+                self.assert_fails("condition_failed", self.stream.append, [Event("t")], condition).position, 1
+            )
+        self.assertEqual(
+            self.stream.append([Event("t")], Condition(A, self.stream.read(A, limit=1, backwards=True).cursor)).first, 2
+        )
 
     def test_reads_cover_several_pages_in_both_directions(self):
         self.assertIsNone(self.stream.last(A))
@@ -161,7 +148,13 @@ except ImportError as error:
         with attempts(1), self.assertRaises(UnknownOutcomeError) as raised:
             self.new_stream(self.proxy(lambda send: send())).append([Event("t", data=data)])
         data["n"] = 2
-        self.assertEqual(raised.exception.repeat(), Appended(0, 0))
+        if self.client is EventStream:
+            self.assertEqual(raised.exception.repeat(), Appended(0, 0))
+        # A pool of processes passes errors in this way.
+        copy = pickle.loads(pickle.dumps(raised.exception))
+        self.assertEqual((str(copy), self.stream.repeat(copy)), (str(raised.exception), Appended(0, 0)))
+        self.assertRaisesRegex(TypeError, "method repeat of a client", copy.repeat)
+        self.assertRaisesRegex(ValueError, "was for 'shop'", self.new_stream(name="other").repeat, copy)
         self.assertEqual([event.data for event in self.stream.read().events], [{"n": 1}])
 
     @needs_leat
@@ -170,18 +163,9 @@ except ImportError as error:
         port = self.enterContext(socket.socket())
         port.bind(("127.0.0.1", 0))
         with attempts(2):
-            self.assert_fails("no_answer", self.new_stream(f"http://127.0.0.1:{port.getsockname()[1]}").append, [Event("t")])
-
-    @needs_leat
-    def test_a_connection_that_the_server_has_closed_is_not_used(self):
-        stream = self.new_stream(self.proxy())
-        stream.read()
-        with stream._routes.transport.connections.use(None) as idle:
-            for connection in self.proxy_server.connections:
-                connection.request.shutdown(socket.SHUT_WR)
-            select.select([idle.sock], [], [])
-        with attempts(1):
-            self.assertEqual(stream.append([Event("t")]), Appended(0, 0))
+            self.assert_fails(
+                "no_answer", self.new_stream(f"http://127.0.0.1:{port.getsockname()[1]}").append, [Event("t")]
+            )
 
     def test_a_repeat_needs_the_same_ids_types_tags_and_data(self):
         first, second = Event("t", ["a", "b"], {"x": 1, "y": 2}, id="x"), Event("t", id="y")
@@ -189,7 +173,12 @@ except ImportError as error:
         same = Event("t", ["b", "a"], b'{"y": 2, "x": 1}', id="x", metadata={"attempt": "2"})
         self.assertEqual(self.stream.append([same, second], Condition(A)), Appended(0, 1))
         self.assertEqual(self.stream.append([same], Condition(A)), Appended(0, 0))
-        for events in [[replace(first, data=1)], [replace(first, tags=["a"])], [first, Event("t", id="z")], [first, second, second]]:
+        for events in [
+            [replace(first, data=1)],
+            [replace(first, tags=["a"])],
+            [first, Event("t", id="z")],
+            [first, second, second],
+        ]:
             self.assertEqual(self.assert_fails("id_in_use", self.stream.append, events).position, 0)
         self.stream.erase(A)
         self.assertTrue(self.stream.append([replace(first, data=1)]).is_repeat)
@@ -269,7 +258,3 @@ except ImportError as error:
         ]:
             self.assertRaisesRegex(error, text, action)
         self.assertEqual(self.stream.read().events, [])
-
-
-class ClientInMemory(InMemory, Client):
-    pass

@@ -7,10 +7,11 @@ from unittest.mock import patch
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
+from support import ClientCase, attempts, call, everywhere, needs_leat
+
 from leat_events import Erasure, Event, LeatError
+from leat_events.api import Api
 from leat_events.errors import NotSentError
-from leat_events.transport import Transport
-from support import ClientCase, InMemory, attempts, call, needs_leat
 
 BOB = [{"tags": ["account:7"]}]
 
@@ -22,16 +23,16 @@ def unfinished(searched):
 @contextmanager
 def first_answers(*answers):
     """These answers or errors come before those of the store."""
-    left, send = list(answers), Transport.send
+    left, send = list(answers), Api.send
 
-    def answer(transport, *arguments):
+    async def answer(api, *arguments):
         if not left:
-            return send(transport, *arguments)
+            return await send(api, *arguments)
         if isinstance(left[0], Exception):
             raise left.pop(0)
         return left.pop(0)
 
-    with patch.object(Transport, "send", answer):
+    with patch.object(Api, "send", answer):
         yield
 
 
@@ -39,15 +40,25 @@ class Bank(ClientCase):
     def setUp(self):
         super().setUp()
         registered = Event("registered", ["account:7"], "Bob", id="r", metadata={"ip": "10.0.0.7"})
-        self.stream.append([registered, Event("transferred", ["account:3", "account:7"], 70), Event("registered", ["account:3"], "Ann")])
+        self.stream.append(
+            [
+                registered,
+                Event("transferred", ["account:3", "account:7"], 70),
+                Event("registered", ["account:3"], "Ann"),
+            ]
+        )
 
     def data(self):
         return [event.data for event in self.new_stream(erased="deliver").read().events]
 
 
+@everywhere
 class Erasures(Bank):
     def test_a_dry_run_shows_whom_an_erasure_concerns(self):
-        self.assertEqual(self.stream.erase(BOB, dry_run=True), Erasure(2, 0, True, {"registered": 1, "transferred": 1}, {"account:3": 1}))
+        self.assertEqual(
+            self.stream.erase(BOB, dry_run=True),
+            Erasure(2, 0, True, {"registered": 1, "transferred": 1}, {"account:3": 1}),
+        )
         self.assertEqual(self.data(), ["Bob", 70, "Ann"])
         self.stream.append([Event(f"type-{n}") for n in range(100)])
         cut = self.stream.erase([], dry_run=True)
@@ -55,7 +66,9 @@ class Erasures(Bank):
 
     def test_an_erasure_removes_data_and_metadata_once(self):
         query = [{"types": ["registered"], "tags": ["account:7"]}]
-        self.assertEqual([self.stream.erase(query) for _ in range(2)], [Erasure(1, 0, True, {}, {}), Erasure(0, 0, True, {}, {})])
+        self.assertEqual(
+            [self.stream.erase(query) for _ in range(2)], [Erasure(1, 0, True, {}, {}), Erasure(0, 0, True, {}, {})]
+        )
         self.assertEqual(self.data(), [None, 70, "Ann"])
         left = self.new_stream(erased="deliver").last(query)
         self.assertEqual((left.erased, left.id, left.metadata), (True, "r", {"leat-erased": "true"}))
@@ -70,7 +83,11 @@ class Erasures(Bank):
             (TypeError, "either a query or positions", self.stream.erase),
             (TypeError, "either a query or positions", lambda: self.stream.erase(BOB, positions=[0])),
             (TypeError, "True or False", lambda: self.stream.erase(BOB, dry_run=None)),
-            (TypeError, "item of a query", lambda: self.stream.erase([{"tags": ["account:7"], "type": ["registered"]}])),
+            (
+                TypeError,
+                "item of a query",
+                lambda: self.stream.erase([{"tags": ["account:7"], "type": ["registered"]}]),
+            ),
             (ValueError, "position must be", lambda: self.stream.erase(positions=[-1])),
             (LeatError, "no position 3", lambda: self.stream.erase(positions=[0, 3])),
             (LeatError, "got 0", lambda: self.stream.erase(positions=[])),
@@ -79,7 +96,10 @@ class Erasures(Bank):
         self.assertEqual(self.data(), ["Bob", 70, "Ann"])
 
     def test_an_erasure_goes_on_for_as_long_as_it_advances(self):
-        with attempts(2), first_answers(unfinished(0), unfinished(1), LeatError("down", 503), unfinished(1), unfinished(2)):
+        with (
+            attempts(2),
+            first_answers(unfinished(0), unfinished(1), LeatError("down", 503), unfinished(1), unfinished(2)),
+        ):
             self.assertTrue(self.stream.erase(BOB).is_complete)
         self.assertEqual(self.data(), [None, None, "Ann"])
 
@@ -108,6 +128,7 @@ class Erasures(Bank):
         self.assert_fails("permission_denied", self.new_stream(token=token).erase, BOB)
 
 
+@everywhere
 class Links(Bank):
     def test_a_link_has_its_stream_and_its_end(self):
         link = self.stream.link(BOB, expires_in=timedelta(days=30))
@@ -136,11 +157,3 @@ class Links(Bank):
     def test_a_release_without_such_links_is_named(self):
         with first_answers(LeatError("body: unknown field `query`, expected one of `basin`", 400)):
             self.assert_fails("not_supported", self.stream.link, BOB)
-
-
-class ErasuresInMemory(InMemory, Erasures):
-    pass
-
-
-class LinksInMemory(InMemory, Links):
-    pass

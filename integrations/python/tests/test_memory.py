@@ -8,8 +8,9 @@ from pathlib import Path
 from random import Random
 from unittest import TestCase
 
-from leat_events import Condition, Cursor, Event, LeatError, MemoryStore
 from support import ClientCase
+
+from leat_events import Condition, Cursor, Event, LeatError, MemoryStore
 
 TYPES = ["a", "b", "c"]
 TAGS = ["x", "y", "z"]
@@ -17,7 +18,7 @@ DATA = [None, 1, {"k": [1.5, "ü"]}, b"", b"\xff", b"[1]", b" 1", b"null", b"NaN
 
 
 def outcome(stream, seed, tail):
-    """Makes the call that the seed chooses. Its result has neither times nor the history, which differ between stores."""
+    """Makes the call of the seed. Its result has no times and no history, as those differ between stores."""
     random = Random(seed)
     some = lambda names: random.sample(names, random.randint(0, 2))
     query = [{"types": some(TYPES), "tags": some(TAGS)} for _ in range(random.randint(1, 2))]
@@ -32,7 +33,13 @@ def outcome(stream, seed, tail):
                 return [vars(appended) for appended in appends]
             case "read":
                 before = random.choice([None, random.randint(0, tail + 1)])
-                batch = stream.read(query, after=cursor, before=before, limit=random.choice([None, 1, 3]), backwards=random.random() < 0.5)
+                batch = stream.read(
+                    query,
+                    after=cursor,
+                    before=before,
+                    limit=random.choice([None, 1, 3]),
+                    backwards=random.random() < 0.5,
+                )
                 return [replace(event, timestamp=0) for event in batch.events], batch.cursor.position
             case "erase":
                 return stream.erase(query, dry_run=random.random() < 0.5)

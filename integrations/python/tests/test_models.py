@@ -2,16 +2,17 @@
 
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import Enum
 from threading import Barrier
 from unittest.mock import patch
 
+from support import ClientCase, call, everywhere, methods, needs_leat, recorded_requests
+
 from leat_events import Appended, Event, Model, capacity
-from leat_events.commands import Turn
-from support import ClientCase, InMemory, call, needs_leat, recorded_requests
+from leat_events.turns import Turns
 
 A = [{"tags": ["a"]}]
 BOOKED = {"types": ["booked"], "tags": ["show"]}
@@ -48,10 +49,19 @@ def add(*amounts, tag="a"):
     return [Event("added", [tag], amount) for amount in amounts]
 
 
-def methods(requests):
-    return [request.method for request in requests]
+@contextmanager
+def as_if_after_waiting():
+    take = Turns.take
+
+    async def take_and_claim_a_wait(*arguments):
+        await take(*arguments)
+        return True
+
+    with patch.object(Turns, "take", take_and_claim_a_wait):
+        yield
 
 
+@everywhere
 class Models(ClientCase):
     def setUp(self):
         super().setUp()
@@ -115,17 +125,29 @@ class Models(ClientCase):
         for show, (rivals, seen) in enumerate([(2, [(4,)]), (3, [(4,), (1,)])]):
             booking = Event("booked", [f"show:{show}"])
             self.stream.append([booking])
-            decision = self.overtaken([booking] * rivals, lambda free, booking=booking: [booking] * 2 if free >= 2 else [])
+            decision = self.overtaken(
+                [booking] * rivals, lambda free, booking=booking: [booking] * 2 if free >= 2 else []
+            )
             appended = self.stream.decide(capacity(5, {"tags": booking.tags}), decision)
             self.assertEqual((self.seen, appended is not None), (seen, rivals == 2))
 
     def test_only_used_resources_share_the_tolerance(self):
         self.stream.append([BOOKING])
-        hall = Model("hall", [BOOKED, {"types": ["closed"]}], 9_000, lambda left, _: left - 1, uses=BOOKED, left=lambda left: left)
+        hall = Model(
+            "hall",
+            [BOOKED, {"types": ["closed"]}],
+            9_000,
+            lambda left, _: left - 1,
+            uses=BOOKED,
+            left=lambda left: left,
+        )
         models = [hall, capacity(9_000, {"tags": ["a"]}), capacity(9_000, {"tags": ["unused"]})]
         with recorded_requests() as requests:
             self.stream.decide(models, lambda *_: [BOOKING, *add(1)])
-        self.assertEqual([item.get("tolerate") for item in requests[-1].body["condition"]["fail_if_events_match"]], [500, None, 500, None])
+        self.assertEqual(
+            [item.get("tolerate") for item in requests[-1].body["condition"]["fail_if_events_match"]],
+            [500, None, 500, None],
+        )
 
     def test_a_narrower_condition_lets_other_events_pass_and_the_state_gets_them(self):
         wallet = self.total_of("a", conflicts=[{"types": ["taken"], "tags": ["a"]}])
@@ -143,16 +165,13 @@ class Models(ClientCase):
 
     def test_a_command_that_has_waited_refuses_only_after_a_current_read(self):
         for decision in [lambda _: [], lambda _: buy(0)]:
-            take = Turn.take
-            # The command believes that it has waited.
-            with patch.object(Turn, "take", lambda turn, take=take: take(turn) or True), recorded_requests() as requests, suppress(SoldOutError):
+            with as_if_after_waiting(), recorded_requests() as requests, suppress(SoldOutError):
                 self.assertIsNone(self.stream.decide(self.total, decision))
             self.assertEqual(["max_age_ms" in request.target for request in requests], [True, False])
 
     def test_a_command_with_a_narrower_condition_reads_the_current_state_after_it_has_waited(self):
         wallet = self.total_of("a", conflicts=[{"types": ["taken"], "tags": ["a"]}])
-        take = Turn.take
-        with patch.object(Turn, "take", lambda turn: take(turn) or True), recorded_requests() as requests:
+        with as_if_after_waiting(), recorded_requests() as requests:
             self.stream.decide(wallet, lambda _: add(1))
         self.assertEqual(["max_age_ms" in request.target for request in requests], [False, False])
 
@@ -161,7 +180,9 @@ class Models(ClientCase):
         skipping, delivering = self.new_stream(erased="skip"), self.new_stream(erased="deliver")
         self.assertEqual([stream.state(self.total) for stream in (self.stream, skipping, delivering)], [111] * 3)
         self.stream.erase(positions=[0])
-        self.assertEqual([stream.state(self.total) for stream in (self.new_stream(erased="skip"), skipping, delivering)], [11] * 3)
+        self.assertEqual(
+            [stream.state(self.total) for stream in (self.new_stream(erased="skip"), skipping, delivering)], [11] * 3
+        )
         # The states that the others have saved meanwhile do not hide the erasure.
         for stream in [self.stream, self.new_stream()]:
             self.assert_fails("event_erased", stream.state, self.total)
@@ -170,7 +191,9 @@ class Models(ClientCase):
         for _ in range(2):
             self.stream.append(add(*[1] * 600))
         skipping, victims = self.new_stream(erased="skip"), iter(range(1_200))
-        with recorded_requests(lambda request: "after=" in request.target and self.stream.erase(positions=[next(victims)])) as requests:
+        with recorded_requests(
+            lambda request: "after=" in request.target and self.stream.erase(positions=[next(victims)])
+        ) as requests:
             self.assertEqual(skipping.state(self.total), 1_197)
         self.assertEqual((methods(requests).count("GET"), methods(requests).count("PUT")), (8, 0))
         self.assertEqual(skipping.state(self.total), 1_196)
@@ -211,7 +234,9 @@ class Models(ClientCase):
             ("money", Decimal(0), Decimal("1.10"), {"encode": str, "decode": Decimal}),
         ]:
             self.stream.state(Model(name, A, initial, lambda *_, state=state: state, **options))
-            loaded = self.new_stream().state(Model(name, A, initial, lambda *_: self.fail("the state was not saved"), **options))
+            loaded = self.new_stream().state(
+                Model(name, A, initial, lambda *_: self.fail("the state was not saved"), **options)
+            )
             self.assertEqual(repr(loaded), repr(state))
 
     def test_a_state_that_would_change_is_refused(self):
@@ -223,8 +248,12 @@ class Models(ClientCase):
             (r"classes=\[Cart\]", [Cart()]),
             ("must return the state", None),
         ]:
-            self.assertRaisesRegex(TypeError, text, self.stream.state, Model("bad", A, 0, lambda *_, state=state: state))
-        self.assertRaisesRegex(TypeError, "does not equal", Model, "lossy", A, Decimal("0.5"), max, encode=int, decode=Decimal)
+            self.assertRaisesRegex(
+                TypeError, text, self.stream.state, Model("bad", A, 0, lambda *_, state=state: state)
+            )
+        self.assertRaisesRegex(
+            TypeError, "does not equal", Model, "lossy", A, Decimal("0.5"), max, encode=int, decode=Decimal
+        )
 
     def test_a_saved_state_of_another_shape_is_ignored(self):
         self.stream.append(add(*[1] * 10))
@@ -252,7 +281,9 @@ class Models(ClientCase):
         self.stream.append(add(*[1] * 20))
         self.assertEqual(self.stream.decide(self.total, add, command_id="c"), first)
         for other in [lambda _: add(1), lambda _: [], lambda _: buy(0)]:
-            self.assertEqual(self.assert_fails("id_in_use", self.stream.decide, self.total, other, command_id="c").position, 20)
+            self.assertEqual(
+                self.assert_fails("id_in_use", self.stream.decide, self.total, other, command_id="c").position, 20
+            )
         self.assertEqual(self.stream.state(self.total), 60)
 
     def test_simultaneous_buyers_with_one_command_id_get_one_seat(self):
@@ -270,11 +301,11 @@ class Models(ClientCase):
             (TypeError, "needs a Model", lambda: self.stream.decide(A, add)),
             (TypeError, "result of a decision", lambda: self.stream.decide(self.total, lambda _: None)),
             (ValueError, "command_id must be", lambda: self.stream.decide(self.total, add, command_id="")),
-            (RuntimeError, "must not call decide", lambda: self.stream.decide(self.total, lambda _: self.stream.decide(self.total, add))),
+            (
+                RuntimeError,
+                "must not call decide",
+                lambda: self.stream.decide(self.total, lambda _: self.stream.decide(self.total, add)),
+            ),
         ]:
             self.assertRaisesRegex(error, text, action)
         self.assertEqual(self.stream.decide(self.total, add), Appended(0, 0))
-
-
-class ModelsInMemory(InMemory, Models):
-    pass

@@ -16,14 +16,23 @@ from types import SimpleNamespace
 from unittest import SkipTest
 from unittest.mock import patch
 
+from support import (
+    WAIT_SECONDS,
+    ClientCase,
+    InMemory,
+    call,
+    methods,
+    needs_leat,
+    on_both_clients,
+    positions,
+    recorded_requests,
+)
+
 from leat_events import Delivery, Event, Gap, LeatError
-from leat_events.transport import Transport
-from support import ClientCase, InMemory, call, needs_leat, positions, recorded_requests
+from leat_events.api import Api
 
 PAID = [{"types": ["paid"]}]
 PAYMENT = Event("paid", ["order:1"], {"by": "Zoë"}, metadata={"trace": "7"})
-# A test fails after this time instead of hanging.
-WAIT_SECONDS = 120
 
 
 class Receiver(BaseHTTPRequestHandler):
@@ -77,7 +86,9 @@ def leat_that_may_call(url):
     }
     command = [os.environ["LEAT_BINARY"], "serve", "--store", "memory:", "--listen", "127.0.0.1:0"]
     with subprocess.Popen(command, env=settings, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as leat:
-        addresses = (found for line in leat.stdout for found in re.findall(r"http://127\.0\.0\.1:\d+", line) if found != url)
+        addresses = (
+            found for line in leat.stdout for found in re.findall(r"http://127\.0\.0\.1:\d+", line) if found != url
+        )
         address = next(addresses)
         # A full pipe would stop the server.
         reader = Thread(target=leat.stdout.read)
@@ -89,10 +100,6 @@ def leat_that_may_call(url):
             reader.join()
 
 
-def methods(requests):
-    return [request.method for request in requests]
-
-
 def signed_at(headers):
     return int(re.match(r"t=(\d+)", headers["webhook-signature"])[1])
 
@@ -101,6 +108,7 @@ def clock_at(seconds):
     return patch("leat_events.signatures.time", SimpleNamespace(time=lambda: seconds))
 
 
+@on_both_clients
 class Subscriptions(ClientCase):
     @classmethod
     def setUpClass(cls):
@@ -191,7 +199,9 @@ class Subscriptions(ClientCase):
 
     def test_a_process_that_loses_the_race_to_subscribe_changes_the_subscription(self):
         rivals = [self.new_stream()]
-        overtake = lambda request: request.method == "PUT" and rivals and rivals.pop().subscribe("mails", url=self.url, delay=60)
+        overtake = lambda request: (
+            request.method == "PUT" and rivals and rivals.pop().subscribe("mails", url=self.url, delay=60)
+        )
         with recorded_requests(overtake) as requests:
             self.stream.subscribe("mails", url=self.url)
         self.assertEqual(methods(requests), ["GET", "PUT", "GET", "PUT", "GET", "PATCH"])
@@ -233,7 +243,9 @@ class Subscriptions(ClientCase):
     @needs_leat
     def test_a_subscription_of_records_is_named(self):
         call("PUT", f"basins/{self.basin}/subscriptions/mails", {"stream": "shop", "url": self.url}, self.store)
-        self.assertIn("records", str(self.assert_fails("other_subscription", self.stream.subscribe, "mails", url=self.url)))
+        self.assertIn(
+            "records", str(self.assert_fails("other_subscription", self.stream.subscribe, "mails", url=self.url))
+        )
         self.stream.append([PAYMENT])
         self.assert_fails("bad_delivery", self.received)
 
@@ -272,7 +284,13 @@ class Subscriptions(ClientCase):
             ({b"webhook-signature": signature.encode()}, bytearray(body)),
             ({"HTTP_WEBHOOK_SIGNATURE": signature}, body),
             ({"headers": headers, "body": body.decode(), "isBase64Encoded": False},),
-            ({"multiValueHeaders": {"Webhook-Signature": [signature]}, "body": b64encode(body).decode(), "isBase64Encoded": True},),
+            (
+                {
+                    "multiValueHeaders": {"Webhook-Signature": [signature]},
+                    "body": b64encode(body).decode(),
+                    "isBase64Encoded": True,
+                },
+            ),
         ]:
             self.assertEqual(receiver.receive(*arguments, subscription=["other", "mails"]).events[0].data, PAYMENT.data)
         for text, arguments in [
@@ -297,7 +315,10 @@ class Subscriptions(ClientCase):
         ]:
             with clock_at(now):
                 given = {"webhook-signature": header} if header else {}
-                self.assertIn(text, str(self.assert_fails("bad_signature", self.stream.receive, given, content, subscription="mails")))
+                self.assertIn(
+                    text,
+                    str(self.assert_fails("bad_signature", self.stream.receive, given, content, subscription="mails")),
+                )
         with clock_at(seconds + 300):
             self.assertEqual(positions(self.stream.receive(headers, body, subscription="mails")), [0])
 
@@ -328,11 +349,13 @@ class Subscriptions(ClientCase):
 
     def test_an_outage_of_the_keys_is_no_bad_signature_and_ends(self):
         headers, body = self.signed_call()
-        with clock_at(signed_at(headers)), patch.object(Transport, "call", side_effect=LeatError("silent")) as load:
+        with clock_at(signed_at(headers)), patch.object(Api, "call", side_effect=LeatError("silent")) as load:
             for _ in range(2):
                 self.assert_fails("no_answer", self.stream.receive, headers, body, subscription="mails")
         with clock_at(signed_at(headers) + 5):
-            self.assertEqual((positions(self.stream.receive(headers, body, subscription="mails")), load.call_count), ([0], 1))
+            self.assertEqual(
+                (positions(self.stream.receive(headers, body, subscription="mails")), load.call_count), ([0], 1)
+            )
 
     def test_a_message_is_taken_in_the_forms_of_boto3_and_of_lambda(self):
         body = self.message({"position": 3, "timestamp": 1, "type": "paid", "tags": []}, resent=True)["body"]
@@ -340,7 +363,9 @@ class Subscriptions(ClientCase):
             delivery = self.stream.receive_sqs(message, subscription="mails")
             self.assertEqual((positions(delivery), delivery.is_resent), ([3], True))
         self.assertEqual(self.stream.receive_sqs(self.message(), subscription="mails").events, [])
-        self.assertRaisesRegex(TypeError, "one message", self.stream.receive_sqs, {"Records": [{"body": body}]}, subscription="mails")
+        self.assertRaisesRegex(
+            TypeError, "one message", self.stream.receive_sqs, {"Records": [{"body": body}]}, subscription="mails"
+        )
         for other in ["", "hello", "[]", "{}", self.message(7)]:
             self.assert_fails("bad_delivery", self.stream.receive_sqs, other, subscription="mails")
 
@@ -364,11 +389,15 @@ class Subscriptions(ClientCase):
         self.stream.erase(positions=[0])
         self.stream.subscribe("mails", url=self.url, start=0)
         request = self.next_call()
-        self.assertIn('erased="skip"', str(self.assert_fails("event_erased", self.stream.receive, *request, subscription="mails")))
+        self.assertIn(
+            'erased="skip"', str(self.assert_fails("event_erased", self.stream.receive, *request, subscription="mails"))
+        )
         self.assertEqual(positions(self.stream.receive(*request, subscription="mails", erased="skip")), [1])
         delivered = self.new_stream(erased="deliver").receive(*request, subscription="mails")
         self.assertEqual([event.erased for event in delivered.events], [True, False])
-        self.assertRaisesRegex(ValueError, "erased must be", self.stream.receive, *request, subscription="mails", erased="yes")
+        self.assertRaisesRegex(
+            ValueError, "erased must be", self.stream.receive, *request, subscription="mails", erased="yes"
+        )
 
     def call_stream(self, method, route="", body=None):
         return call(method, f"streams/shop{route}?basin={self.basin}", body, self.store)
@@ -413,12 +442,16 @@ class Subscriptions(ClientCase):
         self.stream.subscribe("mails", url=self.url, query=PAID, start=1)
         request = self.next_call()
         gaps = []
-        for receive, arguments, name in [(self.stream.receive, request, "mails"), (self.stream.receive_sqs, [reference], "jobs")]:
+        for receive, arguments, name in [
+            (self.stream.receive, request, "mails"),
+            (self.stream.receive_sqs, [reference], "jobs"),
+        ]:
             self.assert_fails("events_gone", receive, *arguments, subscription=name, erased="skip", lost="skip")
             self.assertEqual(receive(*arguments, subscription=name, on_expired=gaps.append).events, [])
         self.assertEqual(gaps, [Gap("mails", 2, 2), Gap("jobs", 0, 1)])
 
 
+@on_both_clients
 class SubscriptionsInMemory(InMemory, Subscriptions):
     url = "https://shop.example/hooks"
 
@@ -461,14 +494,22 @@ class SubscriptionsInMemory(InMemory, Subscriptions):
     def test_a_response_that_is_a_failure_acknowledges_nothing(self):
         self.stream.subscribe("mails", url=self.url)
         self.stream.append([PAYMENT])
-        for response in [SimpleNamespace(status_code=500), {"statusCode": 401}, {"batchItemFailures": [{"itemIdentifier": "a"}]}]:
-            self.assertRaisesRegex(RuntimeError, "failure", self.store.deliver, "mails", lambda *_, response=response: response)
+        for response in [
+            SimpleNamespace(status_code=500),
+            {"statusCode": 401},
+            {"batchItemFailures": [{"itemIdentifier": "a"}]},
+        ]:
+            self.assertRaisesRegex(
+                RuntimeError, "failure", self.store.deliver, "mails", lambda *_, response=response: response
+            )
         self.assertEqual(self.store.deliver("mails", lambda *_: SimpleNamespace(status_code=204)), 1)
 
     def test_a_handler_that_feeds_itself_forever_and_a_wrong_name_are_errors(self):
         self.stream.subscribe("jobs", queue="jobs")
         self.stream.append([PAYMENT])
-        self.assertRaisesRegex(RuntimeError, "keeps appending", self.store.deliver, "jobs", lambda _: self.stream.append([PAYMENT]))
+        self.assertRaisesRegex(
+            RuntimeError, "keeps appending", self.store.deliver, "jobs", lambda _: self.stream.append([PAYMENT])
+        )
         self.assertRaisesRegex(ValueError, "subscribe first", self.store.deliver, "job", len)
 
     def test_a_new_key_is_accepted(self):

@@ -282,7 +282,7 @@ await step("the programs for curl and the clients for events work, with a token"
   const installed = `${folder}/node_modules/leat-events`
   await cp(`${integrations}/typescript/package.json`, `${installed}/package.json`)
   await run(tsc, ["--project", `${integrations}/typescript`, "--outDir", `${installed}/dist`])
-  process.env.PYTHONPATH = `${integrations}/eventsourcing`
+  process.env.PYTHONPATH = `${integrations}/python`
   process.env.LEAT_TOKEN = root
   await press("Copy as…")
   for (const text of await runPrograms(page, python, folder)) assert.match(text, /^(?!.*orders).*fees/s)

@@ -110,7 +110,7 @@ class FromPostgres(InEmptyFolder):
         self.dump("bank_events")
         self.import_dump("python-bank")
 
-        self.enterContext(patch.object(sys, "path", [*sys.path, str(ROOT / "integrations/eventsourcing")]))
+        self.enterContext(patch.object(sys, "path", [*sys.path, str(ROOT / "integrations/python"), str(ROOT / "integrations/eventsourcing")]))
         with Bank({"PERSISTENCE_MODULE": "leat_eventsourcing.events", "LEAT_URL": self.serve(), "LEAT_BASIN": "python-bank"}) as new:
             self.assertEqual((len(notifications), new.recorder.select_notifications(1, 100)), (6, notifications))
             self.assertEqual([new.repository.get(account.id) for account in accounts], accounts)

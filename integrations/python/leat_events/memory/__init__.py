@@ -1,5 +1,5 @@
 """A store in memory for unit tests. It answers the requests that the client would send to Leat."""
 
-from .store import MemoryStore, MemoryTransport
+from .store import MemorySender, MemoryStore
 
-__all__ = ["MemoryStore", "MemoryTransport"]
+__all__ = ["MemorySender", "MemoryStore"]

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from ..api import NAME_BYTES_MAX, Json, compact
 from ..events import Event, QueryItem
-from ..transport import NAME_BYTES_MAX, Json, compact
 
 BATCH_BYTES_MAX = 1 << 20
 TAGS_MAX = 100
@@ -54,7 +54,9 @@ def checked_event(given: Json) -> Event:
     """The event of an append, with its data as a read returns it."""
     metadata = given.get("metadata", {})
     if not all(isinstance(text, str) for text in [given["type"], given.get("id", ""), *metadata.values()]):
-        raise RefusalError(400, "bad_json", "the type and id of an event, and the values of its metadata, must be strings")
+        raise RefusalError(
+            400, "bad_json", "the type and id of an event, and the values of its metadata, must be strings"
+        )
     check_count(len(given["tags"]), 0, TAGS_MAX, "the tags of an event")
     check_name(given["type"], "a type")
     for tag in given["tags"]:
@@ -85,7 +87,11 @@ def depth_of(data: Any) -> int:
     level = [data]
     while containers := [value for value in level if isinstance(value, list | dict)]:
         depth += 1
-        level = [value for container in containers for value in (container.values() if isinstance(container, dict) else container)]
+        level = [
+            value
+            for container in containers
+            for value in (container.values() if isinstance(container, dict) else container)
+        ]
     return depth
 
 

@@ -7,12 +7,12 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
-from http.client import HTTPMessage
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from ..errors import LeatError
+from ..api import Json
+from ..connections import Message, Response
 from ..events import milliseconds
-from ..transport import Json, Request, Response, Transport
+from ..runtime import Blocking, Runtime, Signal, finish
 from .limits import RefusalError, check_count, check_query
 from .stream import MemoryStream
 from .subscriptions import MemorySubscription, Signer
@@ -24,41 +24,53 @@ OWN_CALLS_MAX = 1_000
 
 
 class MemoryStore:
-    """Stands in for Leat in unit tests: pass it to `EventStream` instead of the URL. Any number of clients and threads may share it.
+    """Stands in for Leat in unit tests: pass it to a client instead of the URL.
 
-    It has no tokens, feeds, expiry or parking. Only `advance` moves its clock.
+    Any number of clients, threads and tasks may share it. It has no tokens, feeds, expiry or parking. Only `advance`
+    moves its clock.
     """
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._lock = threading.Lock()
         self._now_ms = int(time.time() * 1_000)
         self._last_timestamp = 0
         self._basins: dict[str, dict[str, MemoryStream]] = {}
         self._subscriptions: dict[tuple[str, str], MemorySubscription] = {}
+        self.followers: set[Signal] = set()
+        """Each append sets these signals."""
 
     def advance(self, duration: timedelta | float) -> None:
         """Moves the clock for delays and timestamps forward. A number means seconds."""
-        with self._changed:
+        with self._lock:
             self._now_ms += milliseconds(duration, "The duration")
 
     def deliver(self, subscription: str, handler: Callable[..., object]) -> int:
         """Calls the handler until no event of the subscription is due, and returns the number of calls.
 
-        For a `url`, the call is `handler(headers, body)`. For a `queue`, it is `handler(message)`, with a record as Lambda passes it.
-        If the handler raises an error or returns a response that is a failure, this method raises an error. The next `deliver` then
-        brings the same events again.
+        For a `url`, the call is `handler(headers, body)`. For a `queue`, it is `handler(message)`, with a record as
+        Lambda passes it. If the handler raises an error or returns a response that is a failure, this method raises an
+        error. The next `deliver` then brings the same events again.
         """
-        with self._changed:
+        return finish(self._deliver_all(subscription, handler, Blocking()))
+
+    async def deliver_async(self, subscription: str, handler: Callable[..., object]) -> int:
+        """Does what `deliver` does, with a handler that may be a coroutine function."""
+        from ..async_runtime import Asyncio
+
+        return await self._deliver_all(subscription, handler, Asyncio())
+
+    async def _deliver_all(self, subscription: str, handler: Callable[..., object], runtime: Runtime) -> int:
+        with self._lock:
             named = [found for (_, name), found in self._subscriptions.items() if name == subscription]
         if not named:
             raise ValueError(f"No subscription is named {subscription!r}. Call subscribe first")
-        return sum(self._deliver(found, handler) for found in named)
+        return sum([await self._deliver(found, handler, runtime) for found in named])
 
-    def _deliver(self, subscription: MemorySubscription, handler: Callable[..., object]) -> int:
-        with self._changed:
+    async def _deliver(self, subscription: MemorySubscription, handler: Callable[..., object], runtime: Runtime) -> int:
+        with self._lock:
             calls_max = subscription.count_waiting() + OWN_CALLS_MAX
         for calls in range(calls_max):
-            with self._changed:
+            with self._lock:
                 call = subscription.next_call(self._now_ms)
                 if call is None:
                     return calls
@@ -67,61 +79,59 @@ class MemoryStore:
             if signed:
                 result = handler(subscription.settings.get("headers", {}) | signed, body)
             else:
-                result = handler({"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body})
+                result = handler(
+                    {"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body}
+                )
+            result = await runtime.result(result, "The handler")
             if is_failure(result):
                 raise RuntimeError(f"The handler has answered with a failure: {result!r}")
-            with self._changed:
+            with self._lock:
                 subscription.position = max(subscription.position, call.next_position)
-        raise RuntimeError(f"The handler was called {calls_max} times, because it keeps appending events that its subscription gets")
+        cause = "it keeps appending events that its subscription gets"
+        raise RuntimeError(f"The handler was called {calls_max} times, because {cause}")
 
     @cached_property
     def _signer(self) -> Signer:
         return Signer()
 
-    def answer(self, method: str, target: str, body: bytes | None, closed: threading.Event) -> Response:
-        """Answers a request of a client. A read stops waiting when that client is closed."""
+    def answer(self, method: str, target: str, body: bytes | None) -> Response:
+        """Answers a request of a client at once."""
         address = urlsplit(target)
         path = [unquote(segment) for segment in address.path.removeprefix("/v1/").split("/")]
         parameters = dict(parse_qsl(address.query))
         given = json.loads(body or "{}")
-        headers = HTTPMessage()
-        with self._changed:
+        headers: dict[str, str] = {}
+        with self._lock:
             try:
                 match method, path:
                     case "POST", ["streams", name, "events"]:
                         answer = self._append(self._stream(parameters["basin"], name), given, headers)
                     case _, ["streams", name, "events", *_]:
-                        answer = self._read(self._stream(parameters["basin"], name), parameters, given, closed)
+                        query = given.get("query") or json.loads(parameters["query"])
+                        answer = self._stream(parameters["basin"], name).page(query, parameters)
                     case _:
                         answer = self._manage(method, path, parameters, given)
             except RefusalError as refusal:
                 return Response(refusal.status, json.dumps(refusal.answer), headers)
             return Response(200, json.dumps(answer), headers)
 
-    def wake_readers(self) -> None:
-        with self._changed:
-            self._changed.notify_all()
-
-    def _append(self, stream: MemoryStream, body: Json, headers: HTTPMessage) -> Json:
+    def _append(self, stream: MemoryStream, body: Json, headers: dict[str, str]) -> Json:
         # The clock stands still, but the events of two appends must not look like those of one.
         self._last_timestamp = max(self._now_ms, self._last_timestamp + 1)
         answer, is_repeat = stream.append(body, timestamp=self._last_timestamp, arrival_ms=self._now_ms)
         if is_repeat:
             headers["leat-repeat"] = "true"
-        self.wake_readers()
+        for signal in self.followers.copy():
+            signal.set()
         return answer
-
-    def _read(self, stream: MemoryStream, parameters: dict[str, str], body: Json, closed: threading.Event) -> Json:
-        query = body.get("query") or json.loads(parameters["query"])
-        if "wait" in parameters:
-            self._changed.wait_for(lambda: closed.is_set() or stream.page(query, parameters)["events"], int(parameters["wait"]))
-        return stream.page(query, parameters)
 
     def _manage(self, method: str, path: list[str], parameters: dict[str, str], body: Json) -> Json:
         match method, path:
             case "POST", ["basins"]:
                 if not re.fullmatch(BASIN, body["basin"]):
-                    raise RefusalError(400, "bad_json", "a basin needs 8 to 48 of a-z, 0-9 and '-', and no '-' at its start or end")
+                    raise RefusalError(
+                        400, "bad_json", "a basin needs 8 to 48 of a-z, 0-9 and '-', and no '-' at its start or end"
+                    )
                 self._basins.setdefault(body["basin"], {})
             case "POST", ["streams"]:
                 self._basin(parameters["basin"]).setdefault(body["stream"], MemoryStream())
@@ -146,7 +156,9 @@ class MemoryStore:
         if method == "PUT":
             new = MemorySubscription(basin, name, self._stream(basin, body["stream"]), body)
             if self._subscriptions.setdefault((basin, name), new).settings != new.settings:
-                raise RefusalError(409, "resource_already_exists", f"subscription `{name}` already exists with other settings")
+                raise RefusalError(
+                    409, "resource_already_exists", f"subscription `{name}` already exists with other settings"
+                )
         subscription = self._subscriptions.get((basin, name))
         if subscription is None:
             raise RefusalError(404, "subscription_not_found", f"subscription `{name}` does not exist")
@@ -178,19 +190,33 @@ def is_failure(result: object) -> bool:
     return int(getattr(result, "status_code", 200)) >= 300
 
 
-class MemoryTransport(Transport):
+class MemorySender:
     """Passes requests to a store in memory instead of the network."""
 
-    def __init__(self, store: MemoryStore, timeout: float) -> None:
-        super().__init__("memory:", "unused", timeout)
+    url = "memory:"
+
+    def __init__(self, store: MemoryStore, runtime: Runtime) -> None:
         self._store = store
-        self._closed = threading.Event()
+        self._runtime = runtime
 
-    def close(self) -> None:
-        self._closed.set()
-        self._store.wake_readers()
+    async def send(self, message: Message) -> Response:
+        # As on a network, other tasks run during a request, and it can be cancelled.
+        await self._runtime.sleep(0)
+        if seconds := dict(parse_qsl(urlsplit(message.target).query)).get("wait"):
+            return await self._follow(message, int(seconds))
+        return self._store.answer(message.method, message.target, message.body)
 
-    def _transmit(self, request: Request, target: str, body: bytes | None, stop: threading.Event | None) -> Response:
-        if self._closed.is_set():
-            raise LeatError("The connection to Leat is closed", code="closed")
-        return self._store.answer(request.method, target, body, self._closed)
+    async def close(self) -> None:
+        """It has no connections."""
+
+    async def _follow(self, message: Message, seconds: int) -> Response:
+        """A read without events is answered after the next append, or after this time."""
+        appended = self._runtime.signal()
+        self._store.followers.add(appended)
+        try:
+            response = self._store.answer(message.method, message.target, message.body)
+            if response.status == 200 and not json.loads(response.text)["events"]:
+                await appended.wait(seconds)
+            return response
+        finally:
+            self._store.followers.remove(appended)

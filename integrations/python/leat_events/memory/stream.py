@@ -3,11 +3,11 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from secrets import token_hex
+from os import urandom
 
+from ..api import RECORDS_MAX, Json, compact
 from ..events import Event, Query, StoredEvent, encode_event, is_same_event, matches
 from ..routes import count_up_to
-from ..transport import RECORDS_MAX, Json, compact
 from .limits import (
     BATCH_BYTES_MAX,
     RefusalError,
@@ -28,8 +28,8 @@ class MemoryStream:
     def __init__(self) -> None:
         self.events: list[StoredEvent] = []
         self.arrivals_ms: list[int] = []
-        self.history = token_hex(8)
-        self._edition = token_hex(8)
+        self.history = urandom(8).hex()
+        self._edition = urandom(8).hex()
         self._sizes: list[int] = []
         self._states: dict[str, Json] = {}
 
@@ -38,7 +38,9 @@ class MemoryStream:
             if any(matches(item, self.events[position]) for item in query):
                 yield self.events[position]
 
-    def first_batch(self, events: Iterable[StoredEvent], count_max: int = RECORDS_MAX) -> tuple[list[StoredEvent], bool]:
+    def first_batch(
+        self, events: Iterable[StoredEvent], count_max: int = RECORDS_MAX
+    ) -> tuple[list[StoredEvent], bool]:
         """As many events as a page takes, and whether it is full."""
         batch: list[StoredEvent] = []
         size = 0
@@ -118,13 +120,17 @@ class MemoryStream:
             named = {tag for item in body.get("query", []) for tag in item.get("tags", [])}
             types = Counter(event.type for event in events)
             tags = Counter(tag for event in events for tag in sorted(set(event.tags) - named))
-            return answer | first_counts(types, "types", "has_more_types") | first_counts(tags, "other_tags", "has_more_tags")
+            return (
+                answer
+                | first_counts(types, "types", "has_more_types")
+                | first_counts(tags, "other_tags", "has_more_tags")
+            )
         for event in events:
             erased = replace(event, data=None, metadata={"leat-erased": "true"}, erased=True)
             self.events[event.position] = erased
             self._sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
         if events:
-            self._edition = token_hex(8)
+            self._edition = urandom(8).hex()
             self._states.clear()
         return answer
 
@@ -144,14 +150,17 @@ class MemoryStream:
         if history not in (None, self.history):
             raise RefusalError(409, "other_history", "the stream has another `history`: read the events again")
         if count_up_to(after) > len(self.events):
-            raise RefusalError(409, "beyond_end", f"`after` is {after}, but the stream has only {len(self.events)} positions")
+            raise RefusalError(
+                409, "beyond_end", f"`after` is {after}, but the stream has only {len(self.events)} positions"
+            )
 
     def _check_repeat(self, events: Sequence[Event], first: StoredEvent) -> None:
         following = self.events[first.position : first.position + len(events)]
         stored = [event for event in following if event.timestamp == first.timestamp]
         has_same_ids = [event.id for event in events] == [event.id for event in stored]
         if not has_same_ids or not all(map(is_same_event, events, stored)):
-            message = f"the event at position {first.position} has the `id` of the first event, but its append had other events"
+            fact = f"the event at position {first.position} has the `id` of the first event"
+            message = f"{fact}, but its append had other events"
             raise RefusalError(409, "id_in_use", message, position=first.position)
 
 
@@ -161,7 +170,8 @@ def check_condition(items: Sequence[Json], events: Iterable[StoredEvent]) -> Non
         for index, item in enumerate(items):
             left[index] -= matches({"types": item.get("types", ()), "tags": item.get("tags", ())}, event)
             if left[index] < 0:
-                message = f"the event at position {event.position} matches the condition: read the events again, and decide again"
+                fact = f"the event at position {event.position} matches the condition"
+                message = f"{fact}: read the events again, and decide again"
                 raise RefusalError(412, "condition_failed", message, position=event.position)
 
 

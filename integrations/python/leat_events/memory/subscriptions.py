@@ -5,11 +5,11 @@ import time
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable
 from itertools import takewhile
-from secrets import token_hex
+from os import urandom
 from typing import NamedTuple
 
+from ..api import RECORDS_MAX, Json, compact
 from ..signatures import needing_cryptography
-from ..transport import RECORDS_MAX, Json, compact
 from .limits import check_count, check_query, invalid
 from .stream import MemoryStream, json_of
 
@@ -56,13 +56,17 @@ class MemorySubscription:
     def next_call(self, now_ms: int) -> Call | None:
         """The next events whose delay has passed."""
         latest = now_ms - self.settings.get("delay_ms", 0)
-        waiting = self._stream.matching(self.settings.get("query", [{}]), range(self.position, len(self._stream.events)))
+        waiting = self._stream.matching(
+            self.settings.get("query", [{}]), range(self.position, len(self._stream.events))
+        )
         due = takewhile(lambda event: self._stream.arrivals_ms[event.position] <= latest, waiting)
         is_queue = "queue" in self.settings
         events, _ = self._stream.first_batch(due, 1 if is_queue else self.settings.get("batch_events", RECORDS_MAX))
         if not events:
             return None
-        bytes_max = min(self.settings.get("batch_bytes", BODY_BYTES_MAX), MESSAGE_BYTES_MAX if is_queue else BODY_BYTES_MAX)
+        bytes_max = min(
+            self.settings.get("batch_bytes", BODY_BYTES_MAX), MESSAGE_BYTES_MAX if is_queue else BODY_BYTES_MAX
+        )
         sent = fitting(map(json_of, events), bytes_max - ENVELOPE_BYTES)
         next_position = sent[-1]["position"] + 1
         return Call(compact(self._envelope | {"next_position": next_position, "events": sent}), next_position)
@@ -75,7 +79,7 @@ class Signer:
         with needing_cryptography():
             from cryptography.hazmat.primitives.asymmetric import ed25519
         self._key = ed25519.Ed25519PrivateKey.generate()
-        self._key_id = token_hex(8)
+        self._key_id = urandom(8).hex()
 
     def published_keys(self) -> Json:
         key = encode(self._key.public_key().public_bytes_raw())
@@ -85,11 +89,14 @@ class Signer:
         # The receiver compares this time with the real clock.
         seconds = int(time.time())
         signature = encode(self._key.sign(f"{seconds}.".encode() + body))
-        return {"content-type": "application/json", "webhook-signature": f"t={seconds},kid={self._key_id},ed25519={signature}"}
+        return {
+            "content-type": "application/json",
+            "webhook-signature": f"t={seconds},kid={self._key_id},ed25519={signature}",
+        }
 
 
 def fitting(events: Iterable[Json], room: int) -> list[Json]:
-    """The first events that fit into this many bytes, and at least one. An event that is larger alone becomes a reference."""
+    """The first events that fit into this many bytes, and at least one. One that is larger becomes a reference."""
     batch: list[Json] = []
     size = 0
     for event in events:

@@ -1,0 +1,63 @@
+"""Waits with asyncio. That module is slow to import, so only programs that need it import this one."""
+
+import asyncio
+from collections.abc import Awaitable, Coroutine, Hashable
+from contextlib import suppress
+from typing import Any, TypeVar, cast
+
+from .runtime import Signal
+
+T = TypeVar("T")
+
+
+class TaskSignal:
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._future: asyncio.Future[None] = self._loop.create_future()
+
+    def set(self) -> None:
+        # A loop that is closed has nobody who waits.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._set_in_loop)
+
+    async def wait(self, seconds: float | None) -> bool:
+        await asyncio.wait([self._future], timeout=seconds)
+        return self._future.done()
+
+    def _set_in_loop(self) -> None:
+        if not self._future.done():
+            self._future.set_result(None)
+
+
+class Asyncio:
+    """Suspends the task, in whichever loop it runs."""
+
+    is_async = True
+
+    def signal(self) -> Signal:
+        return TaskSignal()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def result(self, returned: T | Awaitable[T], what: str) -> T:
+        return cast(T, await returned) if isinstance(returned, Awaitable) else returned
+
+    async def race(self, work: Coroutine[Any, Any, T], signal: Signal) -> T | None:
+        task = asyncio.create_task(work)
+        task.add_done_callback(lambda _: signal.set())
+        try:
+            await signal.wait(None)
+            if task.done():
+                return task.result()
+        finally:
+            task.cancel()
+            # No task may outlast its call. This also takes an error that nobody needs any more.
+            await asyncio.gather(task, return_exceptions=True)
+        return None
+
+    def scope(self) -> Hashable:
+        return asyncio.get_running_loop()
+
+    def has_ended(self, scope: Hashable) -> bool:
+        return cast(asyncio.AbstractEventLoop, scope).is_closed()

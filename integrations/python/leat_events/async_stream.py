@@ -1,0 +1,304 @@
+"""The client of one stream for asyncio. It checks the arguments of both clients."""
+
+import re
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
+
+from .api import NAME_BYTES_MAX, URL, Api, Json
+from .commands import AsyncDecision, Command, Decided
+from .connections import Connections, Sender
+from .deliveries import Body, Delivery, Headers, OnExpired, Reception, message_body, signed_body
+from .errors import UnknownOutcomeError
+from .events import (
+    AnyQuery,
+    Appended,
+    Batch,
+    Condition,
+    Cursor,
+    D,
+    Erasure,
+    Event,
+    Link,
+    Query,
+    StoredEvent,
+    TypedQuery,
+    check_choice,
+    check_cursor,
+    check_events,
+    check_whole_number,
+    milliseconds,
+    normal_query,
+    typed,
+)
+from .folding import States
+from .memory import MemorySender, MemoryStore
+from .models import Model
+from .reads import Batches, Following, Reader
+from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of
+from .runtime import Runtime
+from .signatures import Signatures
+from .subscriptions import Settings, Subscription
+from .turns import Turns
+
+if TYPE_CHECKING:
+    import httpx2
+
+A = TypeVar("A")
+B = TypeVar("B")
+C = TypeVar("C")
+
+TIMEOUT_SECONDS_MIN = 3
+
+
+class AsyncEventStream:
+    """A client of one stream for asyncio, with the options and methods of `EventStream`, which describes them.
+
+    Share it between tasks. A call that is cancelled leaves it usable, and `unknown_outcome` tells whether that call may
+    have stored its events.
+    """
+
+    def __init__(
+        self,
+        url: str | MemoryStore,
+        basin: str,
+        stream: str,
+        *,
+        token: str | None = None,
+        timeout: float = 30,
+        erased: Literal["error", "deliver", "skip"] = "error",
+        lost: Literal["error", "skip"] = "error",
+        http: "httpx2.AsyncClient | Callable[[], httpx2.AsyncClient] | None" = None,
+    ) -> None:
+        check_address(url, basin, stream)
+        if not TIMEOUT_SECONDS_MIN <= timeout < float("inf"):
+            raise ValueError(f"timeout must be at least {TIMEOUT_SECONDS_MIN} seconds and finite, but is {timeout!r}")
+        check_choice(erased, ERASED_CHOICES, "erased")
+        check_choice(lost, LOST_CHOICES, "lost")
+        runtime = self._new_runtime()
+        sender: Sender
+        if isinstance(url, MemoryStore):
+            sender = MemorySender(url, runtime)
+        else:
+            sender = Connections(url, timeout / 2, runtime, http)
+        api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
+        self._routes = Routes(api, basin, stream, erased=erased, lost=lost)
+        self._signatures = Signatures(api)
+        self._states = States(self._routes)
+        self._turns = Turns(runtime)
+
+    def _new_runtime(self) -> Runtime:
+        from .async_runtime import Asyncio
+
+        return Asyncio()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes the connections, and ends `follow`."""
+        await self._routes.api.close()
+
+    async def set_up(self) -> None:
+        """Creates the basin and the stream with infinite retention, as far as they are missing."""
+        await self._routes.set_up()
+
+    async def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:
+        """Stores all events or none, and at most once, however often the request has to be sent."""
+        check_events(events, "events")
+        if condition is None:
+            return await self._routes.append(events, None)
+        if not isinstance(condition, Condition):
+            raise TypeError(f"condition must be a Condition, but is {condition!r}")
+        items = normal_query(condition.fail_if_events_match)
+        return await self._routes.append(events, condition_of(items, check_cursor(condition.after)))
+
+    async def repeat(self, error: UnknownOutcomeError) -> Appended:
+        """Sends an append with an unknown outcome again. Its events are stored at most once."""
+        if not isinstance(error, UnknownOutcomeError) or error.pending is None:
+            raise TypeError(f"repeat needs the UnknownOutcomeError of an append, but got {error!r}")
+        return await self._routes.repeat(error.pending)
+
+    async def read(
+        self,
+        query: Query | TypedQuery[D] = (),
+        *,
+        after: Cursor | None = None,
+        before: int | None = None,
+        limit: int | None = None,
+        backwards: bool = False,
+    ) -> Batch[D]:
+        """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read."""
+        if limit is not None and (not isinstance(limit, int) or limit < 1):
+            raise ValueError(f"limit must be an int of at least 1, but is {limit!r}")
+        reader = Reader(self._routes, typed(query))
+        read = reader.backwards if backwards else reader.forwards
+        return await read(check_cursor(after), before, limit)
+
+    async def last(self, query: Query | TypedQuery[D] = ()) -> StoredEvent[D] | None:
+        """Returns the newest event that matches."""
+        batch = await self.read(query, limit=1, backwards=True)
+        return batch.events[0] if batch.events else None
+
+    def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
+        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream."""
+        return Batches(Reader(self._routes, typed(query)), check_cursor(after))
+
+    def follow(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
+        """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed."""
+        return Following(Reader(self._routes, typed(query)), check_cursor(after))
+
+    async def state(self, model: Model[A]) -> A:
+        """Returns the current state of a model. The caller may change it."""
+        if not isinstance(model, Model):
+            raise TypeError(f"state needs a Model, but got {model!r}")
+        folded = await self._states.current(model)
+        return model.from_json(folded.json)
+
+    @overload
+    async def decide(
+        self, models: Model[A], decision: Callable[[A], Decided], *, command_id: str | None = None
+    ) -> Appended | None: ...
+
+    @overload
+    async def decide(
+        self, models: tuple[Model[A], Model[B]], decision: Callable[[A, B], Decided], *, command_id: str | None = None
+    ) -> Appended | None: ...
+
+    @overload
+    async def decide(
+        self,
+        models: tuple[Model[A], Model[B], Model[C]],
+        decision: Callable[[A, B, C], Decided],
+        *,
+        command_id: str | None = None,
+    ) -> Appended | None: ...
+
+    @overload
+    async def decide(
+        self, models: list[Model[Any]], decision: AsyncDecision, *, command_id: str | None = None
+    ) -> Appended | None: ...
+
+    async def decide(
+        self, models: Model[Any] | Sequence[Model[Any]], decision: AsyncDecision, *, command_id: str | None = None
+    ) -> Appended | None:
+        """Appends the events that `decision` returns for the states of the models. It may be a coroutine function."""
+        several = list(models) if isinstance(models, list | tuple) else [models]
+        checked = [model for model in several if isinstance(model, Model)]
+        if not checked or len(checked) < len(several):
+            raise TypeError(f"decide needs a Model, or a tuple or list of them, but got {models!r}")
+        if command_id is not None and (not isinstance(command_id, str) or not command_id):
+            raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
+        return await Command(self._routes, self._states, self._turns, checked, decision, command_id).run()
+
+    async def subscribe(
+        self,
+        name: str,
+        *,
+        url: str | None = None,
+        queue: str | None = None,
+        query: AnyQuery = (),
+        delay: timedelta | float | None = None,
+        start: int | None = None,
+        group_by_tag: str | None = None,
+        park_after: int | None = None,
+        batch_events: int | None = None,
+        batch_bytes: int | None = None,
+        timeout: timedelta | float | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        """Lets Leat send the events that match to a webhook or a queue of SQS."""
+        settings = Settings(
+            url=url,
+            queue=queue,
+            query=normal_query(query),
+            delay_ms=None if delay is None else milliseconds(delay, "delay") or None,
+            position=None if start is None else check_whole_number(start, "start"),
+            group_by_tag=group_by_tag,
+            park_after=None if park_after is None else check_whole_number(park_after, "park_after"),
+            batch_events=None if batch_events is None else check_whole_number(batch_events, "batch_events"),
+            batch_bytes=None if batch_bytes is None else check_whole_number(batch_bytes, "batch_bytes"),
+            timeout_ms=None if timeout is None else milliseconds(timeout, "timeout"),
+            headers=None if headers is None else dict(headers),
+        )
+        await Subscription(self._routes, name).ensure(settings)
+
+    async def unsubscribe(self, name: str) -> None:
+        """Deletes a subscription of this stream, if it exists. Events that still wait are not sent."""
+        await Subscription(self._routes, name).delete()
+
+    async def receive(
+        self,
+        request: Headers,
+        body: Body | None = None,
+        *,
+        subscription: str | Sequence[str],
+        erased: Literal["error", "deliver", "skip"] | None = None,
+        lost: Literal["error", "skip"] | None = None,
+        on_expired: OnExpired | None = None,
+    ) -> Delivery:
+        """Checks the request of a webhook, and returns its events. `on_expired` may be a coroutine function."""
+        reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
+        signature, content = signed_body(request, body)
+        await self._signatures.check(signature, content)
+        return await reception.delivery_of(content)
+
+    async def receive_sqs(
+        self,
+        message: Mapping[str, Any] | str,
+        *,
+        subscription: str | Sequence[str],
+        erased: Literal["error", "deliver", "skip"] | None = None,
+        lost: Literal["error", "skip"] | None = None,
+        on_expired: OnExpired | None = None,
+    ) -> Delivery:
+        """Returns the event in a message of SQS, as boto3 or Lambda passes it."""
+        reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
+        return await reception.delivery_of(message_body(message))
+
+    async def erase(
+        self,
+        query: AnyQuery | None = None,
+        *,
+        positions: Sequence[int] | None = None,
+        dry_run: bool = False,
+        confirm_all: bool = False,
+    ) -> Erasure:
+        """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good."""
+        if not isinstance(dry_run, bool) or not isinstance(confirm_all, bool):
+            raise TypeError(f"dry_run and confirm_all must be True or False, but are {dry_run!r} and {confirm_all!r}")
+        selection: Json
+        if query is not None and positions is None:
+            selection = {"query": normal_query(query)}
+        elif positions is not None and query is None:
+            selection = {"positions": [check_whole_number(position, "A position") for position in positions]}
+        else:
+            raise TypeError("erase needs either a query or positions")
+        return await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
+
+    async def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
+        """Returns an address at which anybody can read and follow the events that match, for up to 30 days."""
+        items = normal_query(query)
+        if {} in items:
+            raise ValueError("Each item in the query of a link needs a type or tag, or the link would read all events")
+        return await self._routes.link(items, milliseconds(expires_in, "expires_in") // 1_000)
+
+
+def check_address(url: str | MemoryStore, basin: str, stream: str) -> None:
+    is_address = isinstance(url, str) and re.fullmatch(URL, url)
+    if not is_address and not isinstance(url, MemoryStore):
+        raise ValueError(f"url must be an address such as http://127.0.0.1:4437, without /v1, but is {url!r}")
+    for kind, name in [("basin", basin), ("stream", stream)]:
+        # A URL cannot have dots as a part of its path.
+        if not isinstance(name, str) or name in ("", ".", "..") or len(name.encode()) > NAME_BYTES_MAX:
+            raise ValueError(f"{name!r} cannot be the name of a {kind}")
+
+
+def checked_token(token: str | None) -> str | None:
+    token = (token or "").strip()
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("token must be one line of ASCII")
+    return token or None

@@ -1,0 +1,120 @@
+"""The ways to wait: by blocking a thread, or with asyncio.
+
+The logic of the client exists once, as coroutines that wait only through a `Runtime`. The coroutines of `Blocking`
+never suspend, so `finish` runs that logic to its end without an event loop.
+"""
+
+import os
+import threading
+from collections.abc import Awaitable, Coroutine, Hashable
+from contextvars import copy_context
+from typing import Any, Protocol, TypeVar, cast
+
+T = TypeVar("T")
+
+GUARD = threading.Lock()
+"""Guards what the threads of a client share. Its holder never waits, and never calls the code of a user."""
+
+if hasattr(os, "register_at_fork"):
+    # A fork lacks the thread that would release the lock.
+    os.register_at_fork(before=GUARD.acquire, after_in_parent=GUARD.release, after_in_child=GUARD.release)
+
+
+class Signal(Protocol):
+    """Any thread may set it, and the caller that has created it waits for that."""
+
+    def set(self) -> None: ...
+
+    async def wait(self, seconds: float | None) -> bool:
+        """Returns whether the signal is set."""
+
+
+class Runtime(Protocol):
+    is_async: bool
+
+    def signal(self) -> Signal: ...
+
+    async def sleep(self, seconds: float) -> None: ...
+
+    async def result(self, returned: T | Awaitable[T], what: str) -> T:
+        """The result of a function that may be a coroutine function. `what` names the function in an error."""
+
+    async def race(self, work: Coroutine[Any, Any, T], signal: Signal) -> T | None:
+        """Returns the result of the work, or gives it up and returns `None` when the signal is set."""
+
+    def scope(self) -> Hashable:
+        """Within a process, only callers with the same scope can share connections."""
+
+    def has_ended(self, scope: Hashable) -> bool: ...
+
+
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that waits only through `Blocking`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+    except RuntimeError as error:
+        # Python replaces a `StopIteration` of the user's code when it leaves a coroutine.
+        if isinstance(error.__cause__, StopIteration) and str(error) == "coroutine raised StopIteration":
+            raise error.__cause__ from None
+        raise
+    coroutine.close()
+    raise RuntimeError("A blocking call has awaited something that needs an event loop")
+
+
+class ThreadSignal:
+    def __init__(self) -> None:
+        self._event = threading.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, seconds: float | None) -> bool:
+        return self._event.wait(seconds)
+
+
+class Blocking:
+    """Blocks the thread, or the greenlet if gevent has patched `threading`."""
+
+    is_async = False
+
+    def signal(self) -> Signal:
+        return ThreadSignal()
+
+    async def sleep(self, seconds: float) -> None:
+        if seconds > 0:
+            await self.signal().wait(seconds)
+
+    async def result(self, returned: T | Awaitable[T], what: str) -> T:
+        if not isinstance(returned, Awaitable):
+            return returned
+        if isinstance(returned, Coroutine):
+            returned.close()
+        remedy = "Pass a plain function, or use AsyncEventStream and MemoryStore.deliver_async"
+        raise TypeError(f"{what} is asynchronous, and a blocking call cannot await it. {remedy}")
+
+    async def race(self, work: Coroutine[Any, Any, T], signal: Signal) -> T | None:
+        """Nothing can interrupt a blocking request, so it gets a thread, in which it ends by itself."""
+        results: list[T] = []
+        errors: list[Exception] = []
+
+        def run() -> None:
+            try:
+                results.append(finish(work))
+            except Exception as error:  # noqa: BLE001 (the caller raises it)
+                errors.append(error)
+            finally:
+                signal.set()
+
+        threading.Thread(target=copy_context().run, args=[run], name="leat-events", daemon=True).start()
+        await signal.wait(None)
+        if errors:
+            raise errors[0]
+        return results[0] if results else None
+
+    def scope(self) -> Hashable:
+        return None
+
+    def has_ended(self, scope: Hashable) -> bool:
+        return False

@@ -1,0 +1,63 @@
+"""A program for mypy, which also fails it for a needless `type: ignore`. Nothing runs it."""
+
+from dataclasses import dataclass
+from typing import Any, assert_type
+
+from pydantic import BaseModel
+
+from leat_events import Appended, AsyncEventStream, Batch, Event, EventStream, Model, StoredEvent, event_type
+
+
+@dataclass
+class Booked:
+    seat: int
+
+
+class Cancelled(BaseModel):
+    reason: str
+
+
+BOOKED = event_type("booked", Booked, lambda booked: [f"seat:{booked.seat}"])
+TICKETS = BOOKED | event_type("cancelled", Cancelled)
+event_type("booked", Booked, lambda booked: [booked.row])  # type: ignore[attr-defined]
+
+
+def count(seats: int, event: StoredEvent[Booked | Cancelled]) -> int:
+    return seats + 1 if isinstance(event.data, Booked) else seats - len(event.data.reason)
+
+
+def count_booked(seats: int, event: StoredEvent[Booked]) -> int:
+    return seats + event.data.seat
+
+
+def count_plain(seats: int, event: StoredEvent) -> int:
+    return seats + int(event.data["seats"])
+
+
+SEATS = Model("seats", TICKETS.query("show:1"), 0, count)
+Model("seats", TICKETS.query(), 0, count_booked)  # type: ignore[arg-type]
+Model("seats", BOOKED.query(), 0, lambda seats, event: seats + event.data.row)  # type: ignore[attr-defined]
+PLAIN = Model("plain", [{"tags": ["a"]}], 0, count_plain)
+
+
+def blocking(stream: EventStream) -> None:
+    assert_type(stream.read(TICKETS.query()).events[0].data, Booked | Cancelled)
+    assert_type(stream.last(BOOKED.query()), StoredEvent[Booked] | None)
+    assert_type(next(stream.follow(BOOKED.query())), Batch[Booked])
+    assert_type(stream.read([{"tags": ["a"]}]).events[0].data, Any)
+    assert_type(TICKETS.decode(stream.read().events[0]).data, Booked | Cancelled)
+    assert_type(stream.state(SEATS), int)
+    stream.append([TICKETS.event(Booked(1)), Event("plain", data={"a": 1})])
+    stream.append([BOOKED.event(Cancelled(reason="ill"))])  # type: ignore[arg-type]
+    stream.decide(SEATS, book)  # type: ignore[arg-type]
+
+
+async def book(seats: int) -> list[Event]:
+    return [TICKETS.event(Booked(seats))]
+
+
+async def with_asyncio(stream: AsyncEventStream) -> None:
+    async for batch in stream.catch_up(TICKETS.query()):
+        assert_type(batch.events[0].data, Booked | Cancelled)
+    assert_type(await stream.decide(SEATS, book), Appended | None)
+    await stream.decide((SEATS, PLAIN), lambda seats, plain: [TICKETS.event(Booked(seats + plain))])
