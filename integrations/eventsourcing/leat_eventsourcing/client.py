@@ -6,7 +6,6 @@ from threading import Event
 from urllib.parse import quote
 
 from eventsourcing.persistence import DataError, InterfaceError
-
 from leat_events import errors
 from leat_events.transport import (
     FOREVER,

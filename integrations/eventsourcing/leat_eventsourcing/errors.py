@@ -1,7 +1,6 @@
 """The errors that the library does not define."""
 
 from eventsourcing.persistence import DataError, OperationalError
-
 from leat_events import errors
 from leat_events.errors import is_indefinite
 

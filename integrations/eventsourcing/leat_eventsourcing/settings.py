@@ -10,7 +10,6 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 from eventsourcing.utils import Environment, EnvType, strtobool
-
 from leat_events.transport import URL
 
 from .basins import create_basin

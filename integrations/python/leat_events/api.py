@@ -172,7 +172,7 @@ class Api:
         status, text, headers = response
         if 300 <= status < 400 and "location" in headers:
             fact = f"{self.url} has answered {status} with a redirect to {headers['location']}"
-            raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirected")
+            raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")
         answer = {} if status == 204 else self._parse(text)
         if status >= 300:
             reason = (answer or {}).get("message", text[:200])

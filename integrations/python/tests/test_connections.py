@@ -88,7 +88,7 @@ class Connections(GatewayCase):
         for status in [301, 302, 303, 307, 308]:
             self.gateway.answer = status, [("location", f"{self.url}/moved")], b""
             stream = self.new_stream(self.url, http=self.new_http(follow_redirects=True))
-            self.assertIn(f"{self.url}/moved", str(self.assert_fails("redirected", stream.append, [Event("t")])))
+            self.assertIn(f"{self.url}/moved", str(self.assert_fails("redirect", stream.append, [Event("t")])))
         self.assertEqual(len(self.gateway.requests), 5)
 
     def test_the_library_does_not_repeat_an_append_on_a_connection_that_breaks(self):

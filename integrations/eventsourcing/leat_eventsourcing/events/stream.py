@@ -6,7 +6,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from eventsourcing.persistence import DataError, InterfaceError
-
 from leat_events.transport import REQUEST_BYTES_MAX, Append, fits_url, read_request
 
 from ..basins import warn_if_finite
