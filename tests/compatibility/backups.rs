@@ -38,9 +38,11 @@ pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
             .iter()
             .any(|answer| answer.basin == EVENTS_BASIN),
     );
+    // The basin with wallets has a subscription, but no feed.
+    let delayed = u64::from(store.fixture.limited.is_some());
     assert_eq!(
         (report.feeds, report.subscriptions, report.problems.count),
-        (count, count, 0),
+        (count, count + delayed, 0),
         "{report}"
     );
     assert_eq!(new.problems().await, [""; 0]);

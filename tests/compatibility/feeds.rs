@@ -12,7 +12,7 @@ use crate::fixture::{BASIN, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, WAKES, ackno
 use crate::support::client::Client;
 use crate::upgrade::{Upgraded, later_releases};
 
-/// Notes the subscription, position and body of each event.
+/// Notes the subscription, the position, and the body or data of each event.
 #[derive(Debug, Default)]
 struct Receiver(Mutex<Vec<Value>>);
 
@@ -29,8 +29,10 @@ impl Webhooks for Receiver {
     async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
         let call: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(url.rsplit('/').next(), call["subscription_id"].as_str());
-        let note =
-            |event: &Value| json!([call["subscription_id"], event["position"], event["body"]]);
+        let note = |event: &Value| {
+            let content = event.get("data").unwrap_or(&event["body"]);
+            json!([call["subscription_id"], event["position"], content])
+        };
         self.0
             .lock()
             .extend(call["events"].as_array().unwrap().iter().map(note));

@@ -24,6 +24,13 @@ pub(crate) const EVENTS: u64 = 600;
 pub(crate) const ERASED: u64 = 250;
 /// The paused subscription that has parked them.
 pub(crate) const PARKING: &str = "/v1/basins/events-basin/subscriptions/picky";
+/// Basin with the stream `wallets`. Its first events are large. Ann's deposits follow, and then one of Bob.
+pub(crate) const WALLETS_BASIN: &str = "wallets-basin";
+pub(crate) const LARGE_EVENTS: u64 = 4;
+/// Ann's events: a saved state of 30 for the first two, and then a deposit of 5.
+pub(crate) const BALANCE: &str = "/v1/streams/wallets/events?tag=wallet:ann&state=balance-1";
+/// The subscription that sends the deposits as events, a day after their arrival.
+pub(crate) const DELAYED: &str = "/v1/basins/wallets-basin/subscriptions/delayed";
 /// Subscription that wakes a worker for the bucket `chats`.
 pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";
 /// Each is also the name of a basin that uses it.
@@ -45,7 +52,17 @@ pub(crate) struct Fixture {
     pub(crate) backup: Contents,
     /// Access token that may only read.
     pub(crate) token: Option<String>,
+    /// An access token and a link that may only read the events of Ann.
+    #[serde(default)]
+    pub(crate) limited: Option<Limited>,
     pub(crate) answers: Vec<Recorded>,
+}
+
+/// Credentials that are limited to a query.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Limited {
+    pub(crate) token: String,
+    pub(crate) link: String,
 }
 
 /// What is in a bucket and in a folder.

@@ -29,3 +29,4 @@ mod library_67c712e;
 mod record;
 mod templates;
 mod upgrade;
+mod wallets;

@@ -12,16 +12,20 @@ use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
 use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, note, produce};
+use crate::fixture::{DELAYED, LARGE_EVENTS, Limited, WALLETS_BASIN};
 use crate::fixture::{ERASED, EVENTS, EVENTS_BASIN, PARKING};
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
 use crate::support::process::{Process, free_port, wait_for};
 use crate::support::s3::S3;
 use crate::support::server::without_settings;
+use crate::upgrade::DAY_MS;
 
 /// Releases without journals in folders, feeds, protection and backups. The first has no tokens, ciphers, journals or express store.
 const EARLY_RELEASES: [&str; 2] = ["8bc9126", "87075dc"];
 /// The later release that has no events, erasures and parking.
 const WITHOUT_EVENTS: &str = "67c712e";
+/// The later releases that have no saved states, delays and limits to a query.
+const WITHOUT_STATES: [&str; 2] = [WITHOUT_EVENTS, "b62a749"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -111,6 +115,10 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
         back_up();
         if release != WITHOUT_EVENTS {
             recorder.park_and_erase().await;
+        }
+        if !WITHOUT_STATES.contains(&release) {
+            recorder.write_wallets().await;
+            recorder.issue_limited_credentials().await;
         }
         recorder.write_feeds().await;
         recorder.write_busy_basin().await;
@@ -320,7 +328,7 @@ impl Recorder {
         self.fixture.token = serde_json::from_str::<Value>(&issued).unwrap()["access_token"]
             .as_str()
             .map(Into::into);
-        self.record(BASIN, "/v1/access-tokens").await;
+        self.record(BASIN, "/v1/access-tokens?prefix=reader").await;
         for cipher in CIPHERS {
             self.create_basin(cipher, Some(cipher)).await;
             self.append(
@@ -414,6 +422,53 @@ impl Recorder {
             .record(EVENTS_BASIN, &format!("{PARKING}/parked"))
             .await;
         assert_eq!(parked["parked"].as_array().unwrap().len(), 2, "{parked}");
+    }
+
+    /// Leaves a fine segment, a saved state, and a subscription whose events wait for their delay.
+    async fn write_wallets(&self) {
+        self.create_basin(WALLETS_BASIN, None).await;
+        let call = |method, path| in_basin(self.client.root(method, path), WALLETS_BASIN);
+        let append = async |event: Value| {
+            let body = json!({"events": [event]});
+            send(call("POST", "/v1/streams/wallets/events").json(&body)).await
+        };
+        let deposit = |owner: &str, cents: u64| json!({"type": "deposited", "tags": [format!("wallet:{owner}")], "data": cents});
+        for number in 0..LARGE_EVENTS {
+            let tags = [format!("scan:{number}")];
+            let data = format!("scan {number}.{}", "x".repeat(300_000));
+            append(json!({"type": "scanned", "tags": tags, "data": data})).await;
+        }
+        let subscription = json!({"url": "http://127.0.0.1:9/delayed", "stream": "wallets", "format": "events", "delay_ms": DAY_MS});
+        send(call("PUT", DELAYED).json(&subscription)).await;
+        append(deposit("ann", 10)).await;
+        append(deposit("ann", 20)).await;
+        let page = send(call("GET", "/v1/streams/wallets/events?tag=wallet:ann")).await;
+        let page: Value = serde_json::from_str(&page).unwrap();
+        let state = json!({"name": "balance-1", "query": [{"tags": ["wallet:ann"]}], "position": page["head"], "edition": page["edition"], "data": 30});
+        send(call("PUT", "/v1/streams/wallets/state").json(&state)).await;
+        append(deposit("ann", 5)).await;
+        append(deposit("bob", 7)).await;
+        eventually("the index is complete", async || {
+            let index = send(call("PUT", "/v1/streams/wallets/index")).await;
+            index.contains(r#""is_complete":true"#)
+        })
+        .await;
+    }
+
+    async fn issue_limited_credentials(&mut self) {
+        let query = json!([{"tags": ["wallet:ann"]}]);
+        let issue = async |path: &str, body: Value, field: &str| {
+            let answer = send(self.client.post(path).json(&body)).await;
+            let answer: Value = serde_json::from_str(&answer).unwrap();
+            answer[field].as_str().unwrap().to_owned()
+        };
+        let scope = json!({"basins": {"exact": WALLETS_BASIN}, "streams": {"prefix": ""}, "read_events": query});
+        let token = json!({"id": "wallet-of-ann", "scope": scope});
+        let link = json!({"basin": WALLETS_BASIN, "stream": "wallets", "query": query});
+        self.fixture.limited = Some(Limited {
+            token: issue("/access-tokens", token, "access_token").await,
+            link: issue("/links", link, "link").await,
+        });
     }
 
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.

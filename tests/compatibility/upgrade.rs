@@ -21,13 +21,15 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 6] = [
+const RELEASES: [&str; 8] = [
     "8bc9126",
     "87075dc",
     "67c712e",
     "67c712e-folder",
     "b62a749",
     "b62a749-folder",
+    "ac5da25",
+    "ac5da25-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -39,6 +41,11 @@ pub(crate) fn later_releases() -> &'static [&'static str] {
 /// The fixtures that also have an event index, an erasure and parked events.
 pub(crate) fn releases_with_events() -> &'static [&'static str] {
     &RELEASES[4..]
+}
+
+/// The fixtures that also have a saved state, a delay, and credentials that are limited to a query.
+pub(crate) fn releases_with_states() -> &'static [&'static str] {
+    &RELEASES[6..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
@@ -360,7 +367,7 @@ async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_unti
 
 #[apply(simulated_test!)]
 async fn an_access_token_reads_from_the_open_journal_and_the_express_store() {
-    for release in ["87075dc", "67c712e", "b62a749"] {
+    for release in ["87075dc", "67c712e", "b62a749", "ac5da25"] {
         let store = Upgraded::open(release).await;
         let Report::Store(report) = store.inspector().inspect(None, None).await.unwrap() else {
             panic!("a store")

@@ -1,0 +1,90 @@
+//! Today's code uses the saved state, the fine segment, the delay and the limited credentials of each release that has them.
+
+use leat::store::Store;
+use serde_json::{Value, json};
+
+use crate::feeds::deliver;
+use crate::fixture::{BALANCE, DELAYED, LARGE_EVENTS, WALLETS_BASIN, in_basin};
+use crate::support::client::{Answer, Client};
+use crate::upgrade::{DAY_MS, Upgraded, releases_with_states};
+
+async fn get(client: &Client, path: &str) -> Answer {
+    let call = in_basin(client.root("GET", path), WALLETS_BASIN);
+    call.send().await
+}
+
+fn data_of(page: &Value) -> Value {
+    let events = page["events"].as_array().unwrap();
+    events.iter().map(|event| event["data"].clone()).collect()
+}
+
+#[apply(simulated_test!)]
+async fn a_read_begins_with_the_saved_state_of_the_release_also_after_sweeps() {
+    for release in releases_with_states() {
+        let store = Upgraded::open(release).await;
+        for sweeps_every_ms in [0, 2 * DAY_MS] {
+            store.sweep(sweeps_every_ms).await;
+            let page = get(&store.client(), BALANCE).await.is(200).json();
+            assert_eq!(page["state"]["data"], 30, "{page}");
+            assert_eq!(data_of(&page), json!([5]));
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_query_uses_the_fine_segment_of_the_release_instead_of_reading_large_events() {
+    for release in releases_with_states() {
+        let store = Upgraded::open(release).await;
+        for key in store.keys("data/").await {
+            let object = store.store.get(&key).await.unwrap().unwrap();
+            if String::from_utf8_lossy(&object.bytes).contains("scan 0.") {
+                store.store.delete(&key).await.unwrap();
+            }
+        }
+        let client = store.client();
+        let of_bob = get(&client, "/v1/streams/wallets/events?tag=wallet:bob").await;
+        assert_eq!(data_of(&of_bob.is(200).json()), json!([7]));
+        let lost = get(&client, "/v1/streams/wallets/events?tag=scan:0").await;
+        lost.is(500);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_token_and_the_link_of_the_release_keep_to_their_query_also_after_a_restore() {
+    for release in releases_with_states() {
+        let (store, backup) = crate::backups::open(release).await;
+        let restored = crate::backups::restore(&store, &backup).await;
+        let limited = store.fixture.limited.as_ref().unwrap();
+        for client in [store.client(), restored.client()] {
+            let with_token = (client.with_token(&limited.token), String::new());
+            let with_link = (client.without_token(), format!("&link={}", limited.link));
+            for (reader, link) in [with_token, with_link] {
+                let read = async |rest: &str| {
+                    get(&reader, &format!("/v1/streams/wallets/{rest}{link}")).await
+                };
+                let permitted = read("events?limit=100").await.is(200).json();
+                assert_eq!(data_of(&permitted), json!([10, 20, 5]));
+                read("events?tag=wallet:bob").await.is(403);
+                read("records?seq_num=0").await.is(403);
+            }
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_events_that_wait_for_a_delay_are_sent_when_it_has_passed() {
+    for release in releases_with_states() {
+        let store = Upgraded::open(release).await;
+        let shown = get(&store.client(), DELAYED).await.is(200).json();
+        assert_eq!(shown["delay_ms"], DAY_MS);
+        assert_eq!(deliver(&store, WALLETS_BASIN).await, json!([]));
+
+        store.clock.advance_ms(DAY_MS + 1_000);
+        let deposits = (LARGE_EVENTS..).zip([10, 20, 5, 7]);
+        let expected = deposits.map(|(position, cents)| json!(["delayed", position, cents]));
+        assert_eq!(
+            deliver(&store, WALLETS_BASIN).await,
+            expected.collect::<Value>()
+        );
+    }
+}
