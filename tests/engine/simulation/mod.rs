@@ -9,7 +9,7 @@
 //! | `site`, `world`, `network` | processes with their own clocks, and their requests to the store |
 //! | `client`, `s2`, `durable`, `history` | clients, and what they have sent and received |
 //! | `ledger` | which records were acknowledged, removed and erased |
-//! | `model`, `linearize`, `reads`, `bucket` | the checks of streams |
+//! | `model`, `linearize`, `sightings`, `reads`, `bucket` | the checks of streams |
 //! | `feed`, `events`, `erasure`, `subscriptions`, `backup`, `damage` | the actions and checks of one feature each |
 
 mod backup;
@@ -31,6 +31,7 @@ mod races;
 mod reads;
 mod s2;
 mod scenario;
+mod sightings;
 mod site;
 mod subscriptions;
 mod workload;
@@ -85,9 +86,10 @@ fn seeds(fixed: Range<u64>) -> Range<u64> {
 fn check_seeds(subset: &str, plan: fn() -> Plan, fixed: Range<u64>) {
     let seeds = seeds(fixed);
     let count = seeds.end - seeds.start;
+    let is_replay = std::env::var("LEAT_SEEDS").is_ok_and(|text| !text.contains(".."));
     let mut failed = Vec::new();
     for seed in seeds {
-        let trace = if count == 1 {
+        let trace = if is_replay {
             Trace::Printed
         } else {
             Trace::Off

@@ -11,6 +11,8 @@ use super::workload::PRODUCERS;
 
 /// Mark of the records that a fork has from its source. [`Request::CopyTo`] compares them.
 const INHERITED: Mark = 1;
+/// Mark of the records that no client has seen, so that it does not matter which append they come from.
+pub(super) const UNSEEN: Mark = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum State {
@@ -189,6 +191,12 @@ impl Model<'_> {
             }
         }
         next
+    }
+
+    /// Whether later responses can depend on the time at which a call began.
+    pub(super) fn notes_time_of(&self, call: &Call) -> bool {
+        let clauses = call.batch().map(|batch| &batch.clauses[..]);
+        self.idle_ms.is_some() || matches!(clauses, Some([Clause::Producer { .. }, ..]))
     }
 
     fn finds_nothing(&self, call: &Call) -> bool {
