@@ -6,6 +6,8 @@ import { cancelIfUnpaid } from "./commands.ts";
 import { tagsOf } from "./events.ts";
 import type { Sale, Shop, ShopEvent } from "./events.ts";
 
+const MAIL_TIMEOUT_MS = 10_000;
+
 /** The message of its error begins with the reply code of SMTP, if the mail server has sent one. */
 export type SendMail = (mail: { to: string; text: string; idempotencyKey: string; signal?: AbortSignal }) => unknown;
 
@@ -21,10 +23,13 @@ export function reactions(shop: Shop, sendMail: SendMail): Reactions<ShopEvent> 
   };
 }
 
-async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, signal?: AbortSignal): Promise<void> {
-  const { event } = await shop.last([{ types: ["registered"], tags: [`customer:${sale.customer}`] }], { signal });
+async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, call?: AbortSignal): Promise<void> {
+  const { event } = await shop.last([{ types: ["registered"], tags: [`customer:${sale.customer}`] }]);
   // A customer who was forgotten has no address.
   if (event?.type !== "registered") return;
+  // A service that hangs must be reported while Leat still waits, or the event would get the blame.
+  const timeout = AbortSignal.timeout(MAIL_TIMEOUT_MS);
+  const signal = call ? AbortSignal.any([call, timeout]) : timeout;
   const id = `mailed:${sale.order}`;
   try {
     await sendMail({ to: event.data.email, text: `Your ticket for ${sale.show}`, idempotencyKey: id, signal });

@@ -16,6 +16,7 @@ const REFUSALS: Record<string, number> = {
   other_subscription: 403,
   too_large: 413,
 };
+const OUTAGES = ["no_answer", "other_edition", "redirect", "timed_out"];
 const TEXT = { "content-type": "text/plain; charset=utf-8", "x-content-type-options": "nosniff" };
 
 /** A reaction throws this if its event will never work. Leat parks the event, and goes on with the next. */
@@ -162,9 +163,10 @@ function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** Whether Leat was unavailable, so that the event is not at fault. */
+/** Whether the client could not use Leat, so that the event is not at fault. */
 function isOutageOfLeat(error: unknown): boolean {
   const failure = error instanceof UnknownOutcomeError ? error.cause : error;
   if (!(failure instanceof LeatError)) return false;
-  return failure.status === undefined ? failure.code === "no_answer" : isTemporary(failure);
+  if (OUTAGES.includes(failure.code)) return true;
+  return failure.status !== undefined && (failure.status === 401 || isTemporary(failure));
 }

@@ -116,6 +116,8 @@ test("a bad event is parked alone, and an outage parks nothing", async (context)
   };
   assert.deepEqual([await pauseAfter(1_500), await pauseAfter(NaN)], [[503, "2"], [503, null]]);
   await assert.rejects(store.deliver(failing(new UnavailableError("down"))), /503: down/);
+  const ofLeat = [new LeatError("authn", "", { status: 401 }), new LeatError("timed_out", "")];
+  for (const error of ofLeat) await assert.rejects(store.deliver(failing(error)), /503/);
   assert.deepEqual(store.parked("mails"), []);
   tried.length = 0;
   await store.deliver(failing(new BadEventError("never")));

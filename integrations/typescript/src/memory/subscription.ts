@@ -11,7 +11,8 @@ const MESSAGE_BYTES_MAX = 256 << 10;
 const ENVELOPE_BYTES = 512;
 const DELAY_MS_MAX = 3_660 * 86_400_000;
 /** Headers that Leat or the connection sets. */
-const OWN_HEADER = /^(connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*)$/i;
+const OWN_HEADER =
+  /^(connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*|leat-timeout-ms)$/i;
 
 const CHANGEABLE = {
   url: "text",

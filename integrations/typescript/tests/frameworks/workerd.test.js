@@ -49,6 +49,15 @@ async function startWorker(context) {
   return { stream, basin: options.basin, worker: `http://127.0.0.1:${JSON.parse(listening).port}` };
 }
 
+test("simultaneous requests of a Worker run their commands on one client", async (context) => {
+  const { stream, worker } = await startWorker(context);
+  const command = async () => (await fetch(worker)).text();
+  assert.deepEqual(await Promise.all(Array.from({ length: 6 }, command)), Array(6).fill("counted"));
+  assert.equal(await command(), "counted");
+  const { events } = await stream.read();
+  assert.deepEqual(events.map(({ data }) => data), [0, 1, 2, 3, 4, 5, 6]);
+});
+
 test("a Worker reacts to simultaneous calls of Leat, and fails none", async (context) => {
   const { stream, basin, worker } = await startWorker(context);
   const names = ["a", "b", "c"];
