@@ -19,11 +19,13 @@ from .events import (
 )
 from .memory import MemoryStore
 from .models import Model, capacity
+from .reactions import BadEventError, ReactionContext, Reactions, UnavailableError
 from .stream import EventStream
 
 __all__ = [
     "Appended",
     "AsyncEventStream",
+    "BadEventError",
     "Batch",
     "Condition",
     "Cursor",
@@ -39,8 +41,11 @@ __all__ = [
     "Model",
     "Query",
     "QueryItem",
+    "ReactionContext",
+    "Reactions",
     "StoredEvent",
     "TypedQuery",
+    "UnavailableError",
     "UnknownOutcomeError",
     "capacity",
     "event_type",

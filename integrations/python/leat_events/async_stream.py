@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 from .api import NAME_BYTES_MAX, URL, Api, Json
 from .commands import AsyncDecision, Command, Decided
 from .connections import Connections, Sender
-from .deliveries import Body, Delivery, Headers, OnExpired, Reception, message_body, signed_body
+from .deliveries import Body, Delivery, Headers, OnExpired, Reception, incoming_of, message_body
 from .errors import UnknownOutcomeError
 from .events import (
     AnyQuery,
@@ -32,8 +32,10 @@ from .events import (
     typed,
 )
 from .folding import States
+from .handlers import Handlers
 from .memory import MemorySender, MemoryStore
 from .models import Model
+from .reactions import Receiver
 from .reads import Batches, Following, Reader
 from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of
 from .runtime import Runtime
@@ -51,7 +53,7 @@ C = TypeVar("C")
 TIMEOUT_SECONDS_MIN = 3
 
 
-class AsyncEventStream:
+class AsyncEventStream(Handlers):
     """A client of one stream for asyncio, with the options and methods of `EventStream`, which describes them.
 
     Share it between tasks. A call that is cancelled leaves it usable, and `unknown_outcome` tells whether that call may
@@ -83,7 +85,7 @@ class AsyncEventStream:
             sender = Connections(url, timeout / 2, runtime, http)
         api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
         self._routes = Routes(api, basin, stream, erased=erased, lost=lost)
-        self._signatures = Signatures(api)
+        self._receiver = Receiver(self._routes, Signatures(api))
         self._states = States(self._routes)
         self._turns = Turns(runtime)
 
@@ -242,9 +244,9 @@ class AsyncEventStream:
     ) -> Delivery:
         """Checks the request of a webhook, and returns its events. `on_expired` may be a coroutine function."""
         reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
-        signature, content = signed_body(request, body)
-        await self._signatures.check(signature, content)
-        return await reception.delivery_of(content)
+        incoming = incoming_of(request, body)
+        await self._receiver.signatures.check(incoming.signature, incoming.body)
+        return await reception.resolve(reception.open(incoming.body))
 
     async def receive_sqs(
         self,
@@ -257,7 +259,7 @@ class AsyncEventStream:
     ) -> Delivery:
         """Returns the event in a message of SQS, as boto3 or Lambda passes it."""
         reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
-        return await reception.delivery_of(message_body(message))
+        return await reception.resolve(reception.open(message_body(message)))
 
     async def erase(
         self,

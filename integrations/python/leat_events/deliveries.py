@@ -1,11 +1,12 @@
 """Turns the request of a webhook, or a message of SQS, into events."""
 
 import json
+import re
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Protocol
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
 
 from .api import Json
 from .errors import LeatError
@@ -14,6 +15,9 @@ from .routes import ERASED_CHOICES, LOST_CHOICES, Routes
 from .subscriptions import check_name
 
 Body = bytes | bytearray | memoryview | str
+
+# The largest `timeout_ms` of Leat 0.1.4, whose calls do not name theirs.
+UNNAMED_TIMEOUT_SECONDS = 30
 
 
 class Headers(Protocol):
@@ -30,6 +34,17 @@ class Delivery:
     subscription: str
     is_resent: bool
     """Whether the event was parked. It then comes with its old position, and is no repeat."""
+    history: str | None = field(default=None, compare=False)
+    """The history of the stream, to which the positions belong. Leat 0.1.4 sends none."""
+
+
+class Incoming(NamedTuple):
+    """The request of a webhook."""
+
+    signature: str | None
+    timeout: float
+    """The seconds for which Leat waits for the answer."""
+    body: bytes
 
 
 @dataclass(frozen=True)
@@ -66,19 +81,25 @@ class Reception:
         self._lost = check_choice(lost or routes.lost, LOST_CHOICES, "lost")
         self._on_expired = on_expired
 
-    async def delivery_of(self, body: bytes) -> Delivery:
+    def open(self, body: bytes) -> Json:
+        """Returns the parsed body, if it is from one of the subscriptions."""
         envelope = parse_envelope(body)
         name = envelope["subscription_id"]
         if envelope["basin"] != self._routes.basin or name not in self._names:
             fact = f"The delivery is from the subscription {name!r} of {envelope['basin']!r}"
             raise LeatError(f"{fact}, and not from {self._names} of {self._routes.basin!r}", code="other_subscription")
+        return envelope
+
+    async def resolve(self, envelope: Json) -> Delivery:
+        """Reads the events that were too large to send, and applies the options for those without content."""
+        name = envelope["subscription_id"]
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
         events = list(self._routes.accepted(present, erased=self._erased, lost=self._lost))
         for event in found:
             if "expired" in event:
                 await self._report(Gap(name, event["position"], event["expired"]))
-        return Delivery(events, name, envelope.get("resent", False))
+        return Delivery(events, name, envelope.get("resent", False), envelope.get("history"))
 
     async def _report(self, gap: Gap) -> None:
         if self._on_expired is None:
@@ -101,7 +122,7 @@ class Reception:
             if error.code == "events_gone":
                 return gone
             raise
-        # A delivery does not name its stream or history, so the time must show that this is the same event.
+        # A delivery does not name its stream, so the time must show that this is the same event.
         # The placeholder of a repair need not have the time of its event.
         for event in page["events"]:
             if event.get("lost") or event["timestamp"] == reference["timestamp"]:
@@ -126,12 +147,12 @@ def parse_envelope(body: bytes) -> Json:
     return envelope
 
 
-def signed_body(request: Headers, body: Body | None) -> tuple[str | None, bytes]:
-    """The header with the signature, and the body. Without a body, `request` is the event of a Lambda function."""
+def incoming_of(request: Headers, body: Body | None) -> Incoming:
+    """Without a body, `request` is the event of a Lambda function."""
     if not hasattr(request, "items"):
         raise TypeError(f"receive needs the headers of the request as a mapping, but got a {type(request).__name__}")
     if body is not None:
-        return signature_in(request), bytes_of(body)
+        return Incoming(header_in(request, "webhook-signature"), timeout_in(request), bytes_of(body))
     if not isinstance(request, Mapping) or not request.keys() & {"headers", "multiValueHeaders"}:
         raise TypeError(
             "receive needs headers and a body, or the Lambda event of an HTTP request. For SQS, call receive_sqs"
@@ -140,15 +161,21 @@ def signed_body(request: Headers, body: Body | None) -> tuple[str | None, bytes]
     repeated = request.get("multiValueHeaders") or {}
     headers = request.get("headers") or {name: ",".join(values) for name, values in repeated.items()}
     content = bytes_of(request.get("body") or "")
-    return signature_in(headers), b64decode(content) if request.get("isBase64Encoded") else content
+    return incoming_of(headers, b64decode(content) if request.get("isBase64Encoded") else content)
 
 
-def signature_in(headers: Headers) -> str | None:
+def header_in(headers: Headers, wanted: str) -> str | None:
+    # The second name is that in the environment of WSGI.
+    names = wanted, f"http_{wanted.replace('-', '_')}"
     for name, value in headers.items():
-        # The second name is that in the environment of WSGI.
-        if text_of(name).lower() in ("webhook-signature", "http_webhook_signature"):
+        if text_of(name).lower() in names:
             return text_of(value)
     return None
+
+
+def timeout_in(headers: Headers) -> float:
+    header = header_in(headers, "leat-timeout-ms") or ""
+    return int(header) / 1_000 if re.fullmatch("[1-9][0-9]{0,8}", header) else UNNAMED_TIMEOUT_SECONDS
 
 
 def message_body(message: Mapping[str, Any] | str) -> bytes:
@@ -156,9 +183,9 @@ def message_body(message: Mapping[str, Any] | str) -> bytes:
     if isinstance(message, str):
         return bytes_of(message)
     if isinstance(message, Mapping):
-        for field in ["Body", "body"]:
-            if field in message:
-                return bytes_of(message[field])
+        for key in ["Body", "body"]:
+            if key in message:
+                return bytes_of(message[key])
     # The object of a resource of boto3 has attributes instead.
     elif hasattr(message, "body"):
         return bytes_of(message.body)

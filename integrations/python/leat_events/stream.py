@@ -22,6 +22,7 @@ from .events import (
     StoredEvent,
     TypedQuery,
 )
+from .handlers import Handlers
 from .memory import MemoryStore
 from .models import Model
 from .runtime import Blocking, Runtime, finish
@@ -39,7 +40,7 @@ class BlockingCore(AsyncEventStream):
         return Blocking()
 
 
-class EventStream:
+class EventStream(Handlers):
     """A client of one stream. Share it between threads: it has the connections, the states and the turns."""
 
     def __init__(
@@ -64,6 +65,7 @@ class EventStream:
         self._core = BlockingCore(
             url, basin, stream, token=token, timeout=timeout, erased=erased, lost=lost, http=cast(Any, http)
         )
+        self._receiver = self._core._receiver
 
     def __enter__(self) -> Self:
         return self

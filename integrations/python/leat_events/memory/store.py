@@ -4,7 +4,7 @@ import json
 import re
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -14,6 +14,7 @@ from ..connections import Message, Response
 from ..events import milliseconds
 from ..runtime import Blocking, Runtime, Signal, finish
 from .limits import RefusalError, check_count, check_query
+from .receivers import Recipient, parked_by
 from .stream import MemoryStream
 from .subscriptions import MemorySubscription, Signer
 
@@ -26,8 +27,8 @@ OWN_CALLS_MAX = 1_000
 class MemoryStore:
     """Stands in for Leat in unit tests: pass it to a client instead of the URL.
 
-    Any number of clients, threads and tasks may share it. It has no tokens, feeds, expiry or parking. Only `advance`
-    moves its clock.
+    Any number of clients, threads and tasks may share it. It has no tokens, feeds or expiry, and parks only an event
+    that a receiver refuses as bad. Only `advance` moves its clock.
     """
 
     def __init__(self) -> None:
@@ -47,9 +48,9 @@ class MemoryStore:
     def deliver(self, subscription: str, handler: Callable[..., object]) -> int:
         """Calls the handler until no event of the subscription is due, and returns the number of calls.
 
-        For a `url`, the call is `handler(headers, body)`. For a `queue`, it is `handler(message)`, with a record as
-        Lambda passes it. If the handler raises an error or returns a response that is a failure, this method raises an
-        error. The next `deliver` then brings the same events again.
+        It takes a handler of a client, or any function. For a `url`, it calls that with the headers and the body, and
+        for a `queue` with a record as Lambda passes it. An event that the handler refuses as bad is parked. At any
+        other failure, this method raises an error, and the next `deliver` brings the same events again.
         """
         return finish(self._deliver_all(subscription, handler, Blocking()))
 
@@ -59,14 +60,21 @@ class MemoryStore:
 
         return await self._deliver_all(subscription, handler, Asyncio())
 
-    async def _deliver_all(self, subscription: str, handler: Callable[..., object], runtime: Runtime) -> int:
+    def parked(self, subscription: str) -> list[int]:
+        """Returns the positions of the events that a subscription has parked."""
+        return [position for found in self._named(subscription) for position in found.parked]
+
+    def _named(self, subscription: str) -> list[MemorySubscription]:
         with self._lock:
             named = [found for (_, name), found in self._subscriptions.items() if name == subscription]
         if not named:
             raise ValueError(f"No subscription is named {subscription!r}. Call subscribe first")
-        return sum([await self._deliver(found, handler, runtime) for found in named])
+        return named
 
-    async def _deliver(self, subscription: MemorySubscription, handler: Callable[..., object], runtime: Runtime) -> int:
+    async def _deliver_all(self, subscription: str, handler: Callable[..., object], runtime: Runtime) -> int:
+        return sum([await self._deliver(found, Recipient(handler, runtime)) for found in self._named(subscription)])
+
+    async def _deliver(self, subscription: MemorySubscription, recipient: Recipient) -> int:
         with self._lock:
             calls_max = subscription.count_waiting() + OWN_CALLS_MAX
         for calls in range(calls_max):
@@ -77,16 +85,15 @@ class MemoryStore:
                 body = call.body.encode()
                 signed = self._signer.headers_for(body) if "url" in subscription.settings else None
             if signed:
-                result = handler(subscription.settings.get("headers", {}) | signed, body)
+                result = await recipient.call_webhook(subscription.headers() | signed, body)
             else:
-                result = handler(
-                    {"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body}
-                )
-            result = await runtime.result(result, "The handler")
-            if is_failure(result):
-                raise RuntimeError(f"The handler has answered with a failure: {result!r}")
+                message = {"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body}
+                result = await recipient.send_message(message)
+            parked = parked_by(result, call.positions if signed else [])
             with self._lock:
-                subscription.position = max(subscription.position, call.next_position)
+                if parked is not None:
+                    subscription.parked.append(parked)
+                subscription.position = max(subscription.position, call.next_position if parked is None else parked + 1)
         cause = "it keeps appending events that its subscription gets"
         raise RuntimeError(f"The handler was called {calls_max} times, because {cause}")
 
@@ -181,13 +188,6 @@ class MemoryStore:
         if name not in self._basin(basin):
             raise RefusalError(404, "stream_not_found", f"stream `{name}` does not exist: call set_up")
         return self._basins[basin][name]
-
-
-def is_failure(result: object) -> bool:
-    """It knows the results of Lambda functions, and the responses of web frameworks and of their test clients."""
-    if isinstance(result, Mapping):
-        return int(result.get("statusCode", 200)) >= 300 or bool(result.get("batchItemFailures"))
-    return int(getattr(result, "status_code", 200)) >= 300
 
 
 class MemorySender:

@@ -20,11 +20,15 @@ ENVELOPE_BYTES = 512
 PARK_AFTER_MAX = 10_000
 DELAY_MS_MAX = 3_660 * 86_400_000
 # Headers that Leat or the connection sets.
-OWN_HEADER = r"connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*"
+OWN_HEADER = (
+    "connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*|leat-timeout-ms"
+)
+DEFAULT_TIMEOUT_MS = 30_000
 
 
 class Call(NamedTuple):
     body: str
+    positions: list[int]
     next_position: int
 
 
@@ -32,10 +36,12 @@ class MemorySubscription:
     """Its callers hold the lock of the store."""
 
     def __init__(self, basin: str, name: str, stream: MemoryStream, body: Json) -> None:
-        self._envelope = {"subscription_id": name, "basin": basin, "feed": stream.history}
+        self._envelope = {"subscription_id": name, "basin": basin, "feed": stream.history, "history": stream.history}
         self._stream = stream
         self.settings = {field: value for field, value in body.items() if field != "position"}
         self.position: int = body.get("position", len(stream.events))
+        self.parked: list[int] = []
+        """The positions of the events that the receiver has refused for good."""
         check_query(body.get("query", []))
         check_count(self.position, 0, len(stream.events), "`position`")
         check_settings(self.settings)
@@ -68,8 +74,15 @@ class MemorySubscription:
             self.settings.get("batch_bytes", BODY_BYTES_MAX), MESSAGE_BYTES_MAX if is_queue else BODY_BYTES_MAX
         )
         sent = fitting(map(json_of, events), bytes_max - ENVELOPE_BYTES)
-        next_position = sent[-1]["position"] + 1
-        return Call(compact(self._envelope | {"next_position": next_position, "events": sent}), next_position)
+        positions = [event["position"] for event in sent]
+        next_position = positions[-1] + 1
+        body = compact(self._envelope | {"next_position": next_position, "events": sent})
+        return Call(body, positions, next_position)
+
+    def headers(self) -> dict[str, str]:
+        """Those of a call, without its signature."""
+        timeout_ms = self.settings.get("timeout_ms", DEFAULT_TIMEOUT_MS)
+        return {**self.settings.get("headers", {}), "leat-timeout-ms": str(timeout_ms)}
 
 
 class Signer:

@@ -1,0 +1,343 @@
+"""What handlers answer, when their calls end, and in which order they react. A store in memory signs the requests."""
+
+import asyncio
+import io
+import json
+import logging
+import time
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from threading import Event as Flag
+from types import SimpleNamespace
+from unittest import TestCase
+from unittest.mock import patch
+from wsgiref.util import setup_testing_defaults
+from wsgiref.validate import validator
+
+from support import WAIT_SECONDS
+
+from leat_events import (
+    AsyncEventStream,
+    BadEventError,
+    Event,
+    EventStream,
+    LeatError,
+    MemoryStore,
+    ReactionContext,
+    UnavailableError,
+)
+
+PAYMENTS = [Event("paid", data=number) for number in range(3)]
+
+
+def remaining(seconds):
+    return SimpleNamespace(get_remaining_time_in_millis=lambda: 1_000 * seconds)
+
+
+def call_wsgi(handler, headers, body):
+    environ = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in headers.items()}
+    environ["CONTENT_TYPE"] = environ.pop("HTTP_CONTENT_TYPE", "text/plain")
+    environ |= {"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body)), "QUERY_STRING": ""}
+    setup_testing_defaults(environ)
+    started = []
+    parts = validator(handler)(environ, lambda *arguments: started.extend(arguments))
+    text = b"".join(parts).decode()
+    parts.close()
+    return int(started[0][:3]), dict(started[1]), text
+
+
+async def await_asgi(handler, headers, body):
+    inbox, sent = asyncio.Queue(), []
+    inbox.put_nowait({"type": "http.request", "body": body[:9], "more_body": True})
+    inbox.put_nowait({"type": "http.request", "body": body[9:]})
+
+    async def send(message):
+        sent.append(message)
+
+    scope = {"type": "http", "headers": [(name.encode(), value.encode()) for name, value in headers.items()]}
+    await handler(scope, inbox.get, send)
+    answered = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+    return sent[0]["status"], answered, sent[1]["body"].decode()
+
+
+def call_lambda(handler, headers, body, context=None, **request_context):
+    result = handler({"requestContext": request_context, "headers": headers, "body": body.decode()}, context)
+    return result["statusCode"], result["headers"], result["body"]
+
+
+PLATFORMS = {
+    "asgi_handler": lambda *arguments: asyncio.run(await_asgi(*arguments)),
+    "wsgi_handler": call_wsgi,
+    "lambda_handler": call_lambda,
+}
+
+
+def records(*kinds):
+    """Messages with the positions 0, 1, … and the ids `m0`, `m1`, …"""
+
+    def record(position, subscription="mails", group=None):
+        events = [{"position": position, "timestamp": 1, "type": "paid", "tags": []}]
+        body = json.dumps({"subscription_id": subscription, "basin": "unit-tests", "events": events})
+        return {"messageId": f"m{position}", "body": body, "attributes": {"MessageGroupId": group} if group else {}}
+
+    return {"Records": [record(position, **kind) for position, kind in enumerate(kinds)]}
+
+
+def hide_log(case):
+    return case.enterContext(patch.object(logging.getLogger("leat_events"), "handle"))
+
+
+class Handlers(TestCase):
+    client = EventStream
+
+    def setUp(self):
+        self.log = hide_log(self)
+        self.store = MemoryStore()
+        self.writer = EventStream(self.store, "unit-tests", "shop")
+        self.writer.set_up()
+        self.writer.subscribe("mails", url="https://shop.example/")
+        self.writer.append(PAYMENTS)
+        self.stream = self.client(self.store, "unit-tests", "shop")
+        self.headers, self.body = self.capture()
+        self.tried = []
+
+    def capture(self):
+        calls = []
+
+        def refuse(*request):
+            calls.append(request)
+            return {"statusCode": 503}
+
+        self.assertRaises(RuntimeError, self.store.deliver, "mails", refuse)
+        return calls[0]
+
+    def reaction(self, function):
+        return function
+
+    def logged(self, function=lambda *_: None):
+        def react(event, context):
+            self.tried.append(event.position)
+            function(event, context)
+
+        return {"mails": self.reaction(react), "others": self.reaction(react)}
+
+    def failing(self, error):
+        def react(event, _):
+            if event.position == 1:
+                raise error
+
+        return self.logged(react)
+
+    def take_tried(self):
+        tried, self.tried = self.tried, []
+        return tried
+
+    def stop_clock(self):
+        """Replaces the clock of time limits. The returned function moves it."""
+        clock = SimpleNamespace(now=0, time=time.time, monotonic=lambda: clock.now)
+        self.enterContext(patch("leat_events.calls.time", clock))
+        return lambda seconds: setattr(clock, "now", clock.now + seconds)
+
+    def test_each_platform_answers_each_outcome(self):
+        outcomes = [
+            (ValueError("bug"), 500, {}),
+            (LeatError("", code="event_erased"), 500, {}),
+            (LeatError("no answer"), 503, {}),
+            (LeatError("the token has expired", 401), 503, {}),
+            (UnavailableError("down", retry_after=float("nan")), 503, {}),
+            (UnavailableError("down", retry_after=1.5), 503, {"retry-after": "2"}),
+            (ExceptionGroup("tasks", [UnavailableError("down")]), 503, {}),
+            (BadEventError("never"), 422, {"leat-refused": "1"}),
+        ]
+        for method, send in PLATFORMS.items():
+            create = getattr(self.stream, method)
+            self.assertEqual(send(create(self.logged()), self.headers, self.body)[0], 200)
+            self.assertEqual(self.take_tried(), [0, 1, 2])
+            for error, expected, fields in outcomes:
+                with self.subTest(method=method, error=error):
+                    status, headers, _ = send(create(self.failing(error)), self.headers, self.body)
+                    told = {name: headers[name] for name in ["retry-after", "leat-refused"] if name in headers}
+                    self.assertEqual((status, told, self.take_tried()), (expected, fields, [0, 1]))
+
+    def test_each_platform_refuses_what_is_not_from_its_subscription(self):
+        for method, send in PLATFORMS.items():
+            create = getattr(self.stream, method)
+            handler = create(self.logged())
+            statuses = [
+                send(handler, {"accept": "*/*"}, self.body)[0],
+                send(handler, self.headers, self.body + b" ")[0],
+                send(create({"others": self.logged()["others"]}), self.headers, self.body)[0],
+                send(handler, self.headers, b"x" * (9 << 20))[0],
+            ]
+            self.assertEqual((statuses, self.tried), ([401, 401, 403, 413], []))
+
+    def test_wrong_arguments_and_reactions_are_named(self):
+        def generator(event, context):
+            yield
+
+        plain = {"headers": self.headers, "body": self.body.decode()}
+        reactions = self.logged()
+        for pattern, function, *arguments in [
+            ("lambda_handler needs", self.stream.lambda_handler(reactions), plain),
+            ("wsgi_handler needs", self.stream.wsgi_handler(reactions), plain, remaining(9)),
+            ("asgi_handler needs", asyncio.run, self.stream.asgi_handler(reactions)({"type": "lifespan"}, None, None)),
+            ("sqs_handler needs", self.stream.sqs_handler(reactions), plain),
+            ("a function for each subscription", self.stream.wsgi_handler, print),
+            ("two arguments", self.stream.wsgi_handler, {"mails": lambda event: None}),
+            ("has a yield", self.stream.wsgi_handler, {"mails": generator}),
+            ("no option 'erase'", lambda: self.stream.wsgi_handler(reactions, erase="skip")),
+            ("True or False", lambda: self.stream.sqs_handler(reactions, report_batch_item_failures="false")),
+        ]:
+            self.assertRaisesRegex(TypeError, pattern, function, *arguments)
+
+    def test_a_coroutine_is_awaited_or_an_error(self):
+        async def react(event, _):
+            self.tried.append(event.position)
+
+        handler = self.stream.lambda_handler({"mails": lambda *arguments: react(*arguments)})
+        status, _, text = call_lambda(handler, self.headers, self.body)
+        if self.client is AsyncEventStream:
+            self.assertEqual((status, self.tried), (200, [0, 1, 2]))
+        else:
+            self.assertEqual((status, self.tried), (500, []))
+            self.assertIn("cannot await", text)
+            self.assertRaisesRegex(TypeError, "Use AsyncEventStream", self.stream.sqs_handler, {"mails": react})
+
+    def test_a_load_balancer_gets_the_form_of_headers_that_it_has_sent(self):
+        lists = {name: [value] for name, value in self.headers.items()}
+        event = {"requestContext": {"elb": {}}, "multiValueHeaders": lists, "body": self.body.decode()}
+        result = self.stream.lambda_handler(self.failing(BadEventError()))(event, None)
+        self.assertEqual((result["multiValueHeaders"]["leat-refused"], result["isBase64Encoded"]), (["1"], False))
+
+    def test_a_bad_event_is_parked_alone_and_an_outage_parks_nothing(self):
+        down = self.stream.asgi_handler(self.failing(UnavailableError("down")))
+        self.assertRaisesRegex(RuntimeError, "503.*down", self.store.deliver, "mails", down)
+        for status, position in [(422, "3"), (500, "1")]:
+            result = {"statusCode": status, "headers": {"leat-refused": position}}
+            self.assertRaises(RuntimeError, self.store.deliver, "mails", lambda *_, result=result: result)
+        self.assertEqual((self.take_tried(), self.store.parked("mails")), ([0, 1], []))
+        asyncio.run(self.store.deliver_async("mails", self.stream.wsgi_handler(self.failing(BadEventError()))))
+        self.assertEqual((self.tried, self.store.parked("mails")), ([0, 1, 2], [1]))
+
+    def test_no_reaction_begins_after_the_time_limit(self):
+        pass_time = self.stop_clock()
+        seen = []
+
+        def react(_, context):
+            pass_time(20)
+            seen.append((context.has_ended, context.seconds_left))
+
+        handler = self.stream.lambda_handler(self.logged(react))
+
+        def outcome_of(limit, *context, **request_context):
+            headers = self.headers | {"leat-timeout-ms": limit}
+            return call_lambda(handler, headers, self.body, *context, **request_context)[0], self.take_tried()
+
+        self.assertEqual(outcome_of("50000"), (200, [0, 1, 2]))
+        self.assertEqual(seen, [(False, 30), (False, 10), (True, 0)])
+        self.assertEqual(outcome_of("10000"), (504, [0]))
+        # Leat 0.1.4 names no limit, and waits for at most 30 seconds.
+        self.assertEqual(outcome_of(""), (504, [0, 1]))
+        self.assertEqual(outcome_of("30000", remaining(20.4)), (504, [0]))
+        # A cold start has used the time, but the time in a sample event means nothing.
+        self.assertEqual(outcome_of("30000", timeEpoch=1_000 * time.time() - 31_000), (504, []))
+        self.assertEqual(outcome_of("30000", requestTimeEpoch=1), (504, [0, 1]))
+        self.assertIsNone(ReactionContext("mails").seconds_left)
+
+    def stalled_call(self):
+        """Returns the function that lets its first reaction go on, and returns its status."""
+        begun, stall = Flag(), Flag()
+        self.addCleanup(stall.set)
+
+        def react(event, _):
+            begun.set()
+            stall.wait(WAIT_SECONDS)
+            self.tried.append(event.position)
+
+        handler = self.stream.wsgi_handler({"mails": self.reaction(react)})
+        pool = ThreadPoolExecutor()
+        self.addCleanup(pool.shutdown, wait=False)
+        answer = pool.submit(call_wsgi, handler, self.headers, self.body)
+        self.assertTrue(begun.wait(WAIT_SECONDS))
+        return lambda: stall.set() or answer.result(WAIT_SECONDS)[0]
+
+    def test_a_call_waits_for_the_reaction_of_an_abandoned_one_also_in_another_handler(self):
+        pass_time = self.stop_clock()
+        go_on = self.stalled_call()
+        pass_time(31)
+        prompt = self.stream.wsgi_handler(self.logged())
+        waits = SimpleQueue()
+
+        async def wait(seconds):
+            if seconds:
+                waits.get(timeout=WAIT_SECONDS)()
+
+        for _ in range(15):
+            waits.put(lambda: pass_time(1))
+        with patch.object(self.stream._receiver.routes.api.runtime, "sleep", wait):
+            self.assertEqual((call_wsgi(prompt, self.headers, self.body)[0], self.tried), (503, []))
+        self.assertEqual(go_on(), 504)
+        self.assertEqual((call_wsgi(prompt, self.headers, self.body)[0], self.tried), (200, [0, 0, 1, 2]))
+
+    def test_a_reaction_that_hangs_holds_its_subscription_back_for_only_30_seconds_after_its_call(self):
+        pass_time = self.stop_clock()
+        go_on = self.stalled_call()
+        pass_time(61)
+        self.assertEqual(call_wsgi(self.stream.wsgi_handler(self.logged()), self.headers, self.body)[0], 200)
+        self.assertIn("has not returned", self.log.call_args.args[0].getMessage())
+        self.assertEqual(go_on(), 504)
+
+    def test_a_call_that_arrives_after_its_repeat_begins_no_reaction(self):
+        with patch("leat_events.memory.subscriptions.time", SimpleNamespace(time=lambda: time.time() + 31)):
+            repeat = self.capture()
+        handler = self.stream.wsgi_handler(self.logged())
+        statuses = [call_wsgi(handler, *repeat)[0], call_wsgi(handler, self.headers, self.body)[0]]
+        self.assertEqual((statuses, self.tried), ([200, 503], [0, 1, 2]))
+
+    def test_with_the_option_a_queue_gets_back_only_the_messages_that_have_failed_or_were_held_back(self):
+        def failed_after(error, *kinds):
+            handler = self.stream.sqs_handler(self.failing(error), report_batch_item_failures=True)
+            return [failure["itemIdentifier"] for failure in handler(records(*kinds), None)["batchItemFailures"]]
+
+        other = {"subscription": "others"}
+        self.assertEqual(failed_after(ValueError(), {}), [])
+        self.assertEqual(failed_after(BadEventError(), {}, {}, {}, {"subscription": "x"}), ["m1", "m3"])
+        self.assertEqual(failed_after(ValueError(), *({"group": group} for group in "abab")), ["m1", "m3"])
+        self.assertEqual(failed_after(LeatError("no answer"), {}, {}, other), ["m1", "m2"])
+        kinds = [{}, {}, {"group": "a"}, other, other | {"group": "a"}]
+        self.assertEqual(failed_after(UnavailableError(), *kinds), ["m1", "m2", "m4"])
+
+    def test_the_handler_of_a_queue_raises_unless_it_may_and_can_name_the_failed_messages(self):
+        reactions = self.failing(ValueError())
+        self.assertRaises(ValueError, self.stream.sqs_handler(reactions), records({}, {}, {}))
+        self.assertEqual(self.tried, [0, 1, 2])
+        reporting = self.stream.sqs_handler(reactions, report_batch_item_failures=True)
+        good, bad = records({}, {})["Records"]
+        self.assertRaises(ValueError, reporting, {"Records": [bad]})
+        self.assertRaises(ValueError, reporting, {"Records": [good, {"body": bad["body"]}]})
+        self.writer.subscribe("others", queue="jobs", start=0)
+        self.assertRaises(ValueError, self.store.deliver, "others", reporting)
+        self.assertEqual(self.store.deliver("others", self.stream.sqs_handler(self.logged())), 2)
+
+    def test_a_function_whose_time_runs_out_keeps_the_messages_that_are_done(self):
+        pass_time = self.stop_clock()
+        handler = self.stream.sqs_handler(self.logged(lambda *_: pass_time(9.6)), report_batch_item_failures=True)
+        failures = handler(records({}, {}, {}), remaining(10))["batchItemFailures"]
+        self.assertEqual((self.tried, failures), ([0], [{"itemIdentifier": "m1"}, {"itemIdentifier": "m2"}]))
+
+
+class HandlersAsync(Handlers):
+    client = AsyncEventStream
+
+    def reaction(self, function):
+        async def react(*arguments):
+            await asyncio.to_thread(function, *arguments)
+
+        return react
+
+    def test_all_blocking_calls_run_their_reactions_in_one_loop(self):
+        loops = set()
+        handler = self.stream.lambda_handler({"mails": lambda *_: loops.add(asyncio.get_running_loop())})
+        for _ in range(2):
+            call_lambda(handler, self.headers, self.body)
+        self.assertEqual(len(loops), 1)
