@@ -37,6 +37,11 @@ fn the_python_client_works_with_a_server() {
 }
 
 #[test]
+fn the_python_handlers_and_shop_work_in_frameworks() {
+    test("python-web", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}
+
+#[test]
 fn the_typescript_client_works_with_a_server() {
     test("typescript", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }

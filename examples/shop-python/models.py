@@ -1,0 +1,82 @@
+"""What the shop knows about a show, a buyer and an order."""
+
+from dataclasses import dataclass
+
+from leat_events import Model, Query, StoredEvent, TypedQuery
+
+from events import (
+    CANCELLED,
+    ORDERED,
+    PAID,
+    REGISTERED,
+    SCHEDULED,
+    SHOP,
+    Cancelled,
+    Ordered,
+    Paid,
+    Price,
+    Registered,
+    Sale,
+    Scheduled,
+    ShopEvent,
+    Ticket,
+    price_of,
+)
+
+
+@dataclass
+class Seats:
+    free: int = 0
+    price: Price | None = None
+
+
+@dataclass
+class Buyer:
+    is_registered: bool = False
+    tickets: int = 0
+
+
+@dataclass
+class Order:
+    status: str
+    sale: Sale
+
+
+def seats_of(show: str) -> Model[Seats]:
+    def apply(seats: Seats, event: StoredEvent[ShopEvent]) -> Seats:
+        if isinstance(event.data, Scheduled):
+            return Seats(event.data.seats, price_of(event.data))
+        seats.free += -1 if isinstance(event.data, Ordered) else 1
+        return seats
+
+    uses = ORDERED.item(f"show:{show}")
+    query = TypedQuery([uses, (SCHEDULED | CANCELLED).item(f"show:{show}")], SHOP.decode)
+    return Model("seats-2", query, Seats(), apply, uses=uses, left=lambda seats: seats.free)
+
+
+def buyer_of(ticket: Ticket) -> Model[Buyer]:
+    """Whether the customer is registered, and how many tickets they hold for the show."""
+
+    def apply(buyer: Buyer, event: StoredEvent[ShopEvent]) -> Buyer:
+        if isinstance(event.data, Registered):
+            buyer.is_registered = True
+        else:
+            buyer.tickets += 1 if isinstance(event.data, Ordered) else -1
+        return buyer
+
+    customer = f"customer:{ticket.customer}"
+    items = [REGISTERED.item(customer), (ORDERED | CANCELLED).item(customer, f"show:{ticket.show}")]
+    return Model("buyer-1", TypedQuery(items, SHOP.decode), Buyer(), apply)
+
+
+def order_of(order: str) -> Model[Order | None]:
+    def apply(_: Order | None, event: StoredEvent[Ordered | Paid | Cancelled]) -> Order | None:
+        return Order(event.type, Sale(**vars(event.data)))
+
+    query = (ORDERED | PAID | CANCELLED).query(f"order:{order}")
+    return Model("order-1", query, None, apply, classes=[Order])
+
+
+def exists(query: Query) -> Model[bool]:
+    """Whether any event matches."""
+    return Model("exists-1", query, False, lambda _state, _event: True)

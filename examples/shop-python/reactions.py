@@ -1,0 +1,61 @@
+"""What the shop does by itself: it mails tickets, and cancels unpaid orders."""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import NamedTuple
+
+from leat_events import AsyncEventStream, BadEventError, ReactionContext, Reactions, StoredEvent, UnavailableError
+
+from commands import cancel_if_unpaid
+from events import ORDERED, PAID, REGISTERED, SHOP, Mailed
+
+MAIL_TIMEOUT_SECONDS = 10
+
+
+class Mail(NamedTuple):
+    to: str
+    text: str
+    idempotency_key: str
+
+
+SendMail = Callable[[Mail], Awaitable[None]]
+"""The message of its error begins with the reply code of SMTP, if the mail server has sent one."""
+
+
+async def subscribe(shop: AsyncEventStream, receiver: str, pay_within: timedelta = timedelta(minutes=15)) -> None:
+    """`receiver` is a URL, or the name of a queue."""
+    url, queue = (receiver, None) if "://" in receiver else (None, receiver)
+    await shop.subscribe("mails", url=url, queue=queue, query=PAID.query(), park_after=5)
+    await shop.subscribe("deadlines", url=url, queue=queue, query=ORDERED.query(), delay=pay_within)
+
+
+def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
+    async def mail_ticket(event: StoredEvent, _: ReactionContext) -> None:
+        sale = PAID.decode(event).data
+        registration = await shop.last(REGISTERED.query(f"customer:{sale.customer}"))
+        # A customer who was forgotten has no address.
+        if registration is None:
+            return
+        key = f"mailed:{sale.order}"
+        try:
+            # A service that hangs must be reported while Leat still waits, or the event would get the blame.
+            async with asyncio.timeout(MAIL_TIMEOUT_SECONDS):
+                await send_mail(Mail(registration.data.email, f"Your ticket for {sale.show}", key))
+        except Exception as error:
+            if is_refused_address(error):
+                # The refusal would quote the address in the log, which an erasure cannot reach.
+                raise BadEventError(f"the address of {sale.customer} is refused") from None
+            raise UnavailableError("the mail service has failed") from error
+        await shop.append([SHOP.event(Mailed(**vars(sale)), id=key)])
+
+    async def end_deadline(event: StoredEvent, _: ReactionContext) -> None:
+        await cancel_if_unpaid(shop, ORDERED.decode(event).data.order)
+
+    return {"mails": mail_ticket, "deadlines": end_deadline}
+
+
+def is_refused_address(error: Exception) -> bool:
+    """The codes 550 to 553 say that a mailbox is unknown, full or misspelt."""
+    return re.match(r"55[0-3]\b", str(error)) is not None

@@ -1,0 +1,18 @@
+"""The services that the shop uses: Leat, and one for mail."""
+
+import os
+import sys
+
+from leat_events import AsyncEventStream
+
+from reactions import Mail
+
+url = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")
+token = os.environ.get("LEAT_TOKEN") or os.environ.get("LEAT_ROOT_TOKEN")
+
+shop = AsyncEventStream(url, "python-ticket-shop", "shop", token=token, erased="skip")
+
+
+async def send_mail(mail: Mail) -> None:
+    """Call your mail service here. It does not print the address, because an erasure cannot reach a log."""
+    print(f"{mail.idempotency_key}: {mail.text}", file=sys.stderr)

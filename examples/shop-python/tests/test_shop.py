@@ -1,0 +1,142 @@
+"""The unit tests of the shop. They need no server."""
+
+import asyncio
+import logging
+from datetime import timedelta
+from unittest import IsolatedAsyncioTestCase
+
+from leat_events import AsyncEventStream, Event, MemoryStore
+
+from commands import RefusalError, forget, order, pay, register, schedule
+from events import PAID, Price, Ticket
+from models import Seats, seats_of
+from pages import PROGRAMME, orders_of
+from reactions import reactions, subscribe
+
+KEY = "a key for tests"
+TO_PAY = timedelta(minutes=15)
+
+
+def ticket(order="o1", customer="c1"):
+    return Ticket(order, "jazz", customer)
+
+
+class Shop(IsolatedAsyncioTestCase):
+    async def open_shop(self, seats):
+        self.store = MemoryStore()
+        self.shop = AsyncEventStream(self.store, "unit-tests", "shop", erased="skip")
+        self.mails = []
+        self.mail_errors = {}
+        await self.shop.set_up()
+        await subscribe(self.shop, "https://shop.example/hook")
+        await schedule(self.shop, "jazz", seats, Price(2_500, "EUR"))
+        await register(self.shop, "c1", "c1@example.com", KEY)
+        return self.shop
+
+    async def send_mail(self, mail):
+        if mail.to in self.mail_errors:
+            raise OSError(self.mail_errors[mail.to])
+        self.mails.append(mail)
+
+    async def deliver(self):
+        handler = self.shop.asgi_handler(reactions(self.shop, self.send_mail))
+        for subscription in ["mails", "deadlines"]:
+            await self.store.deliver_async(subscription, handler)
+
+    async def free_seats(self):
+        return (await self.shop.state(seats_of("jazz"))).free
+
+    async def test_an_unpaid_order_is_cancelled_after_15_minutes(self):
+        shop = await self.open_shop(1)
+        await order(shop, ticket())
+        self.store.advance(TO_PAY)
+        await self.deliver()
+        with self.assertRaisesRegex(RefusalError, "is cancelled"):
+            await pay(shop, "o1")
+        self.assertEqual(await self.free_seats(), 1)
+
+    async def test_an_order_that_is_paid_in_time_gets_one_mail_and_keeps_its_seat(self):
+        shop = await self.open_shop(1)
+        await order(shop, ticket())
+        self.store.advance(TO_PAY - timedelta(milliseconds=1))
+        await self.deliver()
+        await asyncio.gather(pay(shop, "o1"), pay(shop, "o1"))
+        self.store.advance(timedelta(milliseconds=1))
+        await self.deliver()
+        self.assertEqual([mail.to for mail in self.mails], ["c1@example.com"])
+        self.assertEqual(await self.free_seats(), 0)
+
+    async def test_events_that_arrive_twice_are_mailed_under_one_key_and_cancel_an_order_once(self):
+        shop = await self.open_shop(2)
+        for name in ["o1", "o2"]:
+            await order(shop, ticket(name))
+        await pay(shop, "o1")
+        self.store.advance(TO_PAY)
+        handler = shop.lambda_handler(reactions(shop, self.send_mail))
+
+        def twice(headers, body):
+            event = {"requestContext": {}, "headers": headers, "body": body.decode()}
+            handler(event)
+            return handler(event)
+
+        for subscription in ["mails", "deadlines"]:
+            await asyncio.to_thread(self.store.deliver, subscription, twice)
+        batch = await shop.read([{"types": ["mailed", "cancelled"]}])
+        self.assertEqual([event.type for event in batch.events], ["mailed", "cancelled"])
+        self.assertEqual([mail.idempotency_key for mail in self.mails], ["mailed:o1"] * 2)
+
+    async def test_a_refused_address_parks_its_own_ticket_and_an_outage_of_the_mail_service_none(self):
+        shop = await self.open_shop(2)
+        await register(shop, "c2", "c2@example.com", KEY)
+        for customer in ["c1", "c2"]:
+            await order(shop, ticket(customer, customer))
+            await pay(shop, customer)
+        self.mail_errors["c1@example.com"] = "421 try again later"
+        with self.assertLogs("leat_events", logging.ERROR), self.assertRaisesRegex(RuntimeError, "503"):
+            await self.deliver()
+        self.assertEqual(self.store.parked("mails"), [])
+        self.mail_errors["c1@example.com"] = "550 no mailbox c1@example.com"
+        with self.assertLogs("leat_events", logging.ERROR) as log:
+            await self.deliver()
+        self.assertNotIn("no mailbox", "".join(log.output))
+        payment = await shop.last(PAID.query("customer:c1"))
+        self.assertEqual(self.store.parked("mails"), [payment.position])
+        self.assertEqual([mail.to for mail in self.mails], ["c2@example.com"])
+
+    async def test_50_buyers_at_once_get_exactly_the_20_seats(self):
+        shop = await self.open_shop(20)
+
+        async def buy(customer):
+            await register(shop, customer, f"{customer}@example.com", KEY)
+            await order(shop, ticket(customer, customer))
+
+        outcomes = await asyncio.gather(*(buy(f"buyer{number}") for number in range(50)), return_exceptions=True)
+        self.assertEqual([str(error) for error in outcomes if error], ["jazz is sold out"] * 30)
+
+    async def test_a_customer_gets_two_tickets_and_a_repeated_order_counts_once(self):
+        shop = await self.open_shop(9)
+        for name in ["o1", "o1", "o2"]:
+            await order(shop, ticket(name))
+        with self.assertRaisesRegex(RefusalError, "2 tickets already"):
+            await order(shop, ticket("o3"))
+        newest, oldest = await orders_of(shop, "c1")
+        self.assertEqual(await orders_of(shop, "c1", newest.position), [oldest])
+
+    async def test_a_forgotten_customer_frees_the_address_gets_no_mail_and_keeps_the_seat(self):
+        shop = await self.open_shop(1)
+        with self.assertRaisesRegex(RefusalError, "registered already"):
+            await register(shop, "c2", " C1@example.com", KEY)
+        await order(shop, ticket())
+        await pay(shop, "o1")
+        await forget(shop, "c1")
+        await self.deliver()
+        await register(shop, "c2", "c1@example.com", KEY)
+        self.assertEqual(self.mails, [])
+        with self.assertRaisesRegex(RefusalError, "sold out"):
+            await order(shop, ticket("o2", "c2"))
+
+    async def test_a_show_in_the_first_schema_has_a_price_in_euros(self):
+        shop = await self.open_shop(1)
+        await shop.append([Event("scheduled", ["show:folk"], {"show": "folk", "seats": 1, "cents": 900})])
+        self.assertEqual(await shop.state(seats_of("folk")), Seats(1, Price(900, "EUR")))
+        self.assertEqual((await shop.state(PROGRAMME))["folk"], Price(900, "EUR"))
