@@ -1,0 +1,237 @@
+// Clients run random commands on shared models, while answers are lost, calls are aborted, events are erased, and
+// clients are replaced by ones with other code. All results are compared with plain folds.
+//
+// LEAT_TEST_SEEDS=100-200 runs other seeds.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { isDeepStrictEqual } from "node:util";
+import { EventStream, LeatError, UnknownOutcomeError } from "leat-events";
+import type { Model, NewEvent, StoredEvent } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
+import { Simulation } from "./simulation.js";
+import { range } from "./support.js";
+
+const TIMEOUT_MS = 30_000;
+/** A call can wait, meet an outage, and then send a request that is never answered. */
+const CALL_MS_MAX = 3 * TIMEOUT_MS;
+const PAGE_EVENTS = 6;
+const CLIENTS = 3;
+const CALLS = 70;
+const ADDRESS = { url: "http://memory.invalid", basin: "unit-tests", stream: "events" };
+
+/** `amounts` has the change for each account, or for the stock. An event without them stops all models. */
+type Change = { type: "moved" | "ordered" | "restocked"; data: { call: number; amounts?: Record<string, number> } };
+type Models = Record<string, Model<number, Change>>;
+type States = Record<string, number>;
+
+/** The stream at one time. */
+type Moment = { tail: number; erased: ReadonlySet<number> };
+
+type Plan = {
+  models: Models;
+  /** The events of a command, and whether some states allow them. */
+  events: NewEvent<Change>[];
+  allows(states: States): boolean;
+};
+
+type Call = Plan & {
+  firstMoment: number;
+  outcome?: "stored" | "not stored" | "unknown";
+};
+
+/** Models with the same names in all deployments, but other initial states, functions and captured values. */
+function deploy(simulation: Simulation): Models {
+  const [initial, fee, isGenerous] = [10 * simulation.below(2), simulation.below(2), simulation.chance(0.3)];
+  const account = (tag: string): Model<number, Change> => ({
+    name: "account",
+    query: [{ tags: [tag] }],
+    initial,
+    apply: isGenerous
+      ? (cents, { data }) => cents + data.amounts![tag]! + 1
+      : (cents, { data }) => cents + data.amounts![tag]! - fee,
+  });
+  const uses = { types: ["ordered" as const] };
+  const stock: Model<number, Change> = {
+    name: "stock",
+    query: [uses, { types: ["restocked"] }],
+    initial: 4,
+    apply: (left, { data }) => left + data.amounts!.stock!,
+    counts: { uses, left: (left) => left },
+  };
+  return { a: account("a"), b: account("b"), stock };
+}
+
+class World {
+  readonly #simulation: Simulation;
+  readonly #store = new MemoryStore();
+  readonly #operator = this.#store.open<Change>();
+  readonly #log: StoredEvent<Change>[] = [];
+  readonly #moments: Moment[] = [{ tail: 0, erased: new Set() }];
+  readonly #calls: Call[] = [];
+  readonly #running = new Set<number>();
+  readonly #findings: string[] = [];
+  #outageEndMs = 0;
+
+  constructor(simulation: Simulation) {
+    this.#simulation = simulation;
+  }
+
+  async run(): Promise<void> {
+    const simulation = this.#simulation;
+    const clients = range(CLIENTS).map(() => this.#open());
+    for (let atMs = 0, calls = 0; calls < CALLS; calls++) {
+      atMs += simulation.chance(0.1) ? 1_000 : simulation.below(25);
+      simulation.after(atMs, () => {
+        const index = simulation.below(CLIENTS);
+        if (simulation.chance(0.1)) clients[index] = this.#open();
+        if (simulation.chance(0.003)) this.#outageEndMs = simulation.nowMs + simulation.below(2 * TIMEOUT_MS);
+        if (simulation.chance(0.2)) simulation.after(simulation.below(200), () => this.#erase());
+        void this.#call(clients[index]!);
+      });
+    }
+    await simulation.run();
+    for (const [number, { outcome }] of this.#calls.entries()) {
+      const copies = this.#log.filter(({ data }) => data.call === number).length;
+      const expected = { stored: [1], "not stored": [0], unknown: [0, 1] }[outcome ?? "unknown"];
+      this.#check(expected.includes(copies), `call ${number} is ${outcome}, but has ${copies} events`);
+    }
+    this.#check(this.#running.size === 0, `the calls ${[...this.#running]} never end`);
+    assert.deepEqual(this.#findings, []);
+    assert.ok(this.#log.length > 0, "no command was stored");
+  }
+
+  #open(): { stream: EventStream<Change>; models: Models } {
+    const fetch = (url: string, init: RequestInit) => this.#send(url, init);
+    const stream = new EventStream<Change>({ ...ADDRESS, erased: "skip", timeoutMs: TIMEOUT_MS, fetch });
+    return { stream, models: deploy(this.#simulation) };
+  }
+
+  /** Chooses the models of a call, its events and its rule. */
+  #plan({ a, b, stock }: Models, call: number): Plan {
+    const simulation = this.#simulation;
+    const isPoison = simulation.chance(0.03);
+    const change = (type: Change["type"], amounts: States): NewEvent<Change>[] => [
+      { type, tags: [...Object.keys(amounts), `call:${call}`], data: { call, amounts: isPoison ? undefined : amounts } },
+    ];
+    const cents = simulation.below(41) - 20;
+    const units = simulation.chance(0.3) ? 3 : 1;
+    const accounts = { a: a!, b: b! };
+    const plans: Plan[] = [
+      { models: accounts, events: change("moved", { a: cents, b: -cents }), allows: (is) => is.a! + is.b! > -5 },
+      { models: accounts, events: change("moved", { a: cents }), allows: (is) => is.a! + cents >= is.b! },
+      { models: { b: b! }, events: change("moved", { b: cents }), allows: (is) => is.b! + cents >= -20 },
+      { models: { stock: stock! }, events: change("restocked", { stock: 4 }), allows: (is) => is.stock! < 2 },
+    ];
+    const order = { events: change("ordered", { stock: -units }), allows: (is: States) => is.stock! >= units };
+    return plans[simulation.below(plans.length + 2)] ?? { ...order, models: { stock: stock! } };
+  }
+
+  async #call({ stream, models }: { stream: EventStream<Change>; models: Models }): Promise<void> {
+    const simulation = this.#simulation;
+    const number = this.#calls.length;
+    const call: Call = { ...this.#plan(models, number), firstMoment: this.#moments.length - 1 };
+    this.#calls.push(call);
+    const stop = new AbortController();
+    if (simulation.chance(0.1)) simulation.after(simulation.below(150), () => stop.abort());
+    const startMs = simulation.nowMs;
+    this.#running.add(number);
+    try {
+      if (simulation.chance(0.25)) await this.#ask(stream, number, stop.signal);
+      else await this.#decide(stream, number, stop.signal);
+    } catch (error) {
+      call.outcome = error instanceof UnknownOutcomeError ? "unknown" : "not stored";
+      const { amounts } = call.events[0]!.data;
+      const isRefusable = error instanceof TypeError && (!amounts || amounts.stock === -3);
+      const isTemporary = error instanceof LeatError || error instanceof UnknownOutcomeError;
+      this.#check(isRefusable || isTemporary || error === stop.signal.reason, `call ${number} fails with ${error}`);
+    }
+    this.#running.delete(number);
+    this.#check(simulation.nowMs - startMs <= CALL_MS_MAX, `call ${number} takes ${simulation.nowMs - startMs} ms`);
+  }
+
+  async #ask(stream: EventStream<Change>, number: number, signal: AbortSignal): Promise<void> {
+    const call = this.#calls[number]!;
+    const [key, model] = Object.entries(call.models)[0]!;
+    const state = await stream.state(model, { signal });
+    const hasExisted = this.#momentsOf(call).some((moment) => this.#fold(call.models, moment)[key] === state);
+    this.#check(hasExisted, `call ${number} gets the state ${state}, which has not existed during it`);
+  }
+
+  async #decide(stream: EventStream<Change>, number: number, signal: AbortSignal): Promise<void> {
+    const simulation = this.#simulation;
+    const call = this.#calls[number]!;
+    const isStuck = simulation.chance(0.02);
+    let seen: States | undefined;
+    const decision = async (states: States) => {
+      if (isStuck && this.#running.delete(number)) await new Promise(() => {});
+      seen = states;
+      return call.allows(states) ? call.events : [];
+    };
+    const commandId = simulation.chance(0.2) ? `${number}` : undefined;
+    call.outcome = (await stream.decide(call.models, decision, { commandId, signal })) ? "stored" : "not stored";
+    if (call.outcome === "stored") return;
+    const hasExisted = this.#momentsOf(call).some((moment) => isDeepStrictEqual(this.#fold(call.models, moment), seen));
+    this.#check(hasExisted, `call ${number} is refused on ${JSON.stringify(seen)}, which has not existed during it`);
+  }
+
+  /** Delays a request and its answer, and loses some of both. Pages are short, so that folds need several. */
+  async #send(url: string, { method, body, signal }: RequestInit): Promise<Response> {
+    const simulation = this.#simulation;
+    const exchange = async () => {
+      await simulation.sleep(simulation.below(simulation.chance(0.1) ? 150 : 15));
+      if (simulation.nowMs < this.#outageEndMs) return Response.json({ code: "unavailable" }, { status: 503 });
+      if (simulation.chance(0.02)) throw new TypeError("the request is lost");
+      const response = await this.#store.fetch(method === "GET" ? `${url}&limit=${PAGE_EVENTS}` : url, { method, body });
+      if (method === "POST" && response.ok && !response.headers.has("leat-repeat")) this.#record(String(body));
+      await simulation.sleep(simulation.chance(0.002) ? TIMEOUT_MS : simulation.below(15));
+      if (simulation.chance(0.03)) throw new TypeError("the answer is lost");
+      return response;
+    };
+    const aborted = new Promise<never>((_, reject) => signal?.addEventListener("abort", () => reject(signal.reason)));
+    return Promise.race([exchange(), aborted]);
+  }
+
+  /** Notes a stored event, and checks that its rule has allowed it there. No condition notices an erasure. */
+  #record(body: string): void {
+    const event: StoredEvent<Change> = JSON.parse(body).events[0];
+    const call = this.#calls[event.data.call]!;
+    const tail = this.#log.length;
+    const isAllowed = this.#momentsOf(call).some(({ erased }) => call.allows(this.#fold(call.models, { tail, erased })));
+    this.#check(isAllowed && event.data.amounts !== undefined, `call ${event.data.call} stores a forbidden event`);
+    this.#log.push({ ...event, position: tail });
+    this.#moments.push({ ...this.#moments.at(-1)!, tail: tail + 1 });
+  }
+
+  /** Erases two events at once, which can lie on different pages. */
+  #erase(): void {
+    const { tail, erased } = this.#moments.at(-1)!;
+    const victims = range(2).flatMap(() => this.#log[this.#simulation.below(tail)] ?? []);
+    if (victims.length === 0) return;
+    void this.#operator.erase(victims.map(({ data }) => ({ tags: [`call:${data.call}`] })));
+    this.#moments.push({ tail, erased: new Set([...erased, ...victims.map(({ position }) => position)]) });
+  }
+
+  #momentsOf({ firstMoment }: Call): Moment[] {
+    return this.#moments.slice(firstMoment);
+  }
+
+  #fold(models: Models, { tail, erased }: Moment): States {
+    const events = this.#log.slice(0, tail).filter(({ position, data }) => !erased.has(position) && data.amounts);
+    const stateOf = (key: string, { initial, apply }: Models[string]) =>
+      events.filter(({ tags }) => tags.includes(key)).reduce(apply, initial);
+    return Object.fromEntries(Object.entries(models).map(([key, model]) => [key, stateOf(key, model)]));
+  }
+
+  #check(isRight: boolean, finding: string): void {
+    if (!isRight) this.#findings.push(finding);
+  }
+}
+
+const [firstSeed = 1, lastSeed = firstSeed] = (process.env.LEAT_TEST_SEEDS ?? "1-20").split("-").map(Number);
+for (let seed = firstSeed; seed <= lastSeed; seed++) {
+  test(`random commands give only results of plain folds, with the seed ${seed}`, async (context) => {
+    context.mock.method(console, "warn", () => {});
+    await new World(new Simulation(context, seed)).run();
+  });
+}
