@@ -54,12 +54,10 @@ function spareAfter(model: AnyModel, json: string, events: readonly StoredEvent[
   return taken === 0 ? 0 : Math.floor(Math.min(leftBefore - taken, left));
 }
 
-/** The units that an event may take. It may take any number if it fails the conditions of all other commands. */
+/** An event that is not counted may take any number of units if it fails the conditions of other commands. */
 function unitsAllowed(model: AnyModel, event: NewEvent): number {
-  const { counts } = model;
-  const matched = strictItems(model).filter((item) => matches(item, event));
-  if (!counts || matched.some((item) => !isSameItem(item, counts.uses))) return Infinity;
-  return matched.length > 0 ? 1 : 0;
+  if (model.counts && matches(model.counts.uses, event)) return 1;
+  return strictItems(model).some((item) => matches(item, event)) ? Infinity : 0;
 }
 
 function unitsLeft({ name, counts }: AnyModel, state: unknown): number {

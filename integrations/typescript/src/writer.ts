@@ -56,7 +56,8 @@ export class Writer {
         throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : error;
       });
       const { first, last, warning } = receipt;
-      if (warning) this.#warnings.once("retention", `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`);
+      const name = JSON.stringify(stream);
+      if (warning) this.#warnings.once("retention", `Leat warns about the stream ${name}: ${warning}`);
       return appended(first, last, hasOwnId && headers.get("leat-repeat") === "true" ? "repeat" : "new");
     };
     return send(limits);

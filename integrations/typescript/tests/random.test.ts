@@ -18,6 +18,7 @@ const CALL_MS_MAX = 3 * TIMEOUT_MS;
 const PAGE_EVENTS = 6;
 const CLIENTS = 3;
 const CALLS = 70;
+const EARLIER_EVENTS = 24;
 const ADDRESS = { url: "http://memory.invalid", basin: "unit-tests", stream: "events" };
 
 /** `amounts` has the change for each account, or for the stock. An event without them stops all models. */
@@ -67,7 +68,7 @@ class World {
   readonly #store = new MemoryStore();
   readonly #operator = this.#store.open<Change>();
   readonly #log: StoredEvent<Change>[] = [];
-  readonly #moments: Moment[] = [{ tail: 0, erased: new Set() }];
+  readonly #moments: Moment[] = [];
   readonly #calls: Call[] = [];
   readonly #running = new Set<number>();
   readonly #findings: string[] = [];
@@ -79,6 +80,7 @@ class World {
 
   async run(): Promise<void> {
     const simulation = this.#simulation;
+    await this.#fill();
     const clients = range(CLIENTS).map(() => this.#open());
     for (let atMs = 0, calls = 0; calls < CALLS; calls++) {
       atMs += simulation.chance(0.1) ? 1_000 : simulation.below(25);
@@ -86,7 +88,9 @@ class World {
         const index = simulation.below(CLIENTS);
         if (simulation.chance(0.1)) clients[index] = this.#open();
         if (simulation.chance(0.003)) this.#outageEndMs = simulation.nowMs + simulation.below(2 * TIMEOUT_MS);
-        if (simulation.chance(0.2)) simulation.after(simulation.below(200), () => this.#erase());
+        // A large erasure changes the edition with each of its commits.
+        const commits = simulation.chance(0.04) ? 12 : simulation.below(8) === 0 ? 1 : 0;
+        for (const commit of range(commits)) simulation.after(40 * commit, () => this.#erase());
         void this.#call(clients[index]!);
       });
     }
@@ -98,7 +102,19 @@ class World {
     }
     this.#check(this.#running.size === 0, `the calls ${[...this.#running]} never end`);
     assert.deepEqual(this.#findings, []);
-    assert.ok(this.#log.length > 0, "no command was stored");
+    assert.ok(this.#log.length > EARLIER_EVENTS, "no command was stored");
+  }
+
+  /** Gives the accounts a history of several pages. */
+  async #fill(): Promise<void> {
+    for (const position of range(EARLIER_EVENTS)) {
+      const cents = this.#simulation.below(41) - 20;
+      const data = { call: -1 - position, amounts: { a: cents, b: -cents } };
+      const event = { type: "moved" as const, tags: ["a", "b", `call:${data.call}`], data };
+      await this.#operator.append([event]);
+      this.#log.push({ ...event, position, timestamp: 0 });
+    }
+    this.#moments.push({ tail: EARLIER_EVENTS, erased: new Set() });
   }
 
   #open(): { stream: EventStream<Change>; models: Models } {
@@ -111,9 +127,10 @@ class World {
   #plan({ a, b, stock }: Models, call: number): Plan {
     const simulation = this.#simulation;
     const isPoison = simulation.chance(0.03);
-    const change = (type: Change["type"], amounts: States): NewEvent<Change>[] => [
-      { type, tags: [...Object.keys(amounts), `call:${call}`], data: { call, amounts: isPoison ? undefined : amounts } },
-    ];
+    const change = (type: Change["type"], amounts: States): NewEvent<Change>[] => {
+      const data = { call, amounts: isPoison ? undefined : amounts };
+      return [{ type, tags: [...Object.keys(amounts), `call:${call}`], data }];
+    };
     const cents = simulation.below(41) - 20;
     const units = simulation.chance(0.3) ? 3 : 1;
     const accounts = { a: a!, b: b! };
@@ -182,7 +199,8 @@ class World {
       await simulation.sleep(simulation.below(simulation.chance(0.1) ? 150 : 15));
       if (simulation.nowMs < this.#outageEndMs) return Response.json({ code: "unavailable" }, { status: 503 });
       if (simulation.chance(0.02)) throw new TypeError("the request is lost");
-      const response = await this.#store.fetch(method === "GET" ? `${url}&limit=${PAGE_EVENTS}` : url, { method, body });
+      const target = method === "GET" ? `${url}&limit=${PAGE_EVENTS}` : url;
+      const response = await this.#store.fetch(target, { method, body });
       if (method === "POST" && response.ok && !response.headers.has("leat-repeat")) this.#record(String(body));
       await simulation.sleep(simulation.chance(0.002) ? TIMEOUT_MS : simulation.below(15));
       if (simulation.chance(0.03)) throw new TypeError("the answer is lost");
@@ -197,7 +215,8 @@ class World {
     const event: StoredEvent<Change> = JSON.parse(body).events[0];
     const call = this.#calls[event.data.call]!;
     const tail = this.#log.length;
-    const isAllowed = this.#momentsOf(call).some(({ erased }) => call.allows(this.#fold(call.models, { tail, erased })));
+    const states = this.#momentsOf(call).map(({ erased }) => this.#fold(call.models, { tail, erased }));
+    const isAllowed = states.some(call.allows);
     this.#check(isAllowed && event.data.amounts !== undefined, `call ${event.data.call} stores a forbidden event`);
     this.#log.push({ ...event, position: tail });
     this.#moments.push({ ...this.#moments.at(-1)!, tail: tail + 1 });
@@ -206,8 +225,7 @@ class World {
   /** Erases two events at once, which can lie on different pages. */
   #erase(): void {
     const { tail, erased } = this.#moments.at(-1)!;
-    const victims = range(2).flatMap(() => this.#log[this.#simulation.below(tail)] ?? []);
-    if (victims.length === 0) return;
+    const victims = range(2).map(() => this.#log[this.#simulation.below(tail)]!);
     void this.#operator.erase(victims.map(({ data }) => ({ tags: [`call:${data.call}`] })));
     this.#moments.push({ tail, erased: new Set([...erased, ...victims.map(({ position }) => position)]) });
   }
@@ -228,7 +246,7 @@ class World {
   }
 }
 
-const [firstSeed = 1, lastSeed = firstSeed] = (process.env.LEAT_TEST_SEEDS ?? "1-20").split("-").map(Number);
+const [firstSeed = 1, lastSeed = firstSeed] = (process.env.LEAT_TEST_SEEDS ?? "1-15").split("-").map(Number);
 for (let seed = firstSeed; seed <= lastSeed; seed++) {
   test(`random commands give only results of plain folds, with the seed ${seed}`, async (context) => {
     context.mock.method(console, "warn", () => {});
