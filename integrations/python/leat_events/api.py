@@ -48,6 +48,8 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     expects: str | None = None
     """A field without which an answer is not from Leat."""
+    waited: float = 0
+    """The seconds of the timeout that the call has spent before this request."""
 
 
 class Answer(NamedTuple):
@@ -109,11 +111,11 @@ class Api:
 
     async def call(self, request: Request, stop: threading.Event | None = None) -> Json:
         """Sends a request that may be repeated."""
-        return await self.retry(lambda: self.send(request, stop))
+        return await self.retry(lambda: self.send(request, stop), request.waited)
 
-    async def retry(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def retry(self, operation: Callable[[], Awaitable[T]], waited: float = 0) -> T:
         """Repeats an operation while it fails with a temporary error."""
-        for seconds in self.pauses():
+        for seconds in self.pauses(waited):
             await self.pause(seconds)
             try:
                 return await operation()
@@ -123,14 +125,19 @@ class Api:
                 last = error
         raise last
 
-    def pauses(self) -> Iterator[float]:
+    def pauses(self, waited: float = 0) -> Iterator[float]:
         """The seconds to wait before each attempt: none at first, and then more and more until the timeout."""
-        deadline = time.monotonic() + self.timeout
+        deadline = time.monotonic() + self.timeout - waited
         seconds = 0.02
         yield 0
         while time.monotonic() < deadline:
             yield seconds * random.uniform(0.5, 1.5)
             seconds = min(2 * seconds, 1)
+
+    def pauses_after_first(self, waited: Callable[[], float]) -> Iterator[float]:
+        """For attempts that can take long, such as folds. The timeout begins when the first of them has failed."""
+        yield 0
+        yield from self.pauses(waited())
 
     async def pause(self, seconds: float) -> None:
         """Ends early when the client is closed, which the next request then notices."""
@@ -193,8 +200,8 @@ class Append:
         self.may_be_stored = may_be_stored
         """Whether an attempt that has failed, or is under way, may have an effect."""
 
-    async def send(self) -> Answer:
-        return await self._api.retry(self._attempt)
+    async def send(self, waited: float = 0) -> Answer:
+        return await self._api.retry(self._attempt, waited)
 
     async def _attempt(self) -> Answer:
         earlier_may_be_stored = self.may_be_stored
@@ -219,12 +226,12 @@ def route_of(request: Request) -> str:
     return f"/v1/{request.path}?{'&'.join(pairs)}".removesuffix("?")
 
 
-def read_request(path: str, parameters: Json, query: Sequence[object]) -> Request:
+def read_request(path: str, parameters: Json, query: Sequence[object], waited: float = 0) -> Request:
     """A read of `/events`. Only a long query goes into the body, because earlier releases of Leat lack that route."""
     text = compact(query)
     if text_fits_url(text):
-        return Request("GET", path, parameters | {"query": text if query else None}, expects="events")
-    return Request("POST", f"{path}/query", parameters, {"query": query}, expects="events")
+        return Request("GET", path, parameters | {"query": text if query else None}, expects="events", waited=waited)
+    return Request("POST", f"{path}/query", parameters, {"query": query}, expects="events", waited=waited)
 
 
 def fits_url(query: Sequence[object]) -> bool:

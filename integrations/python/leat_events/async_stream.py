@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from .api import NAME_BYTES_MAX, URL, Api, Json
-from .commands import AsyncDecision, Command, Decided
+from .commands import HOLD_SHARE, AsyncDecision, Command, Decided
 from .connections import Connections, Sender
 from .deliveries import Body, Delivery, Headers, OnExpired, Reception, incoming_of, message_body
 from .errors import UnknownOutcomeError
@@ -30,8 +30,10 @@ from .events import (
     milliseconds,
     normal_query,
     typed,
+    with_first_id,
+    without_copied_tags,
 )
-from .folding import States
+from .folding import Bounds, States
 from .handlers import Handlers
 from .memory import MemorySender, MemoryStore
 from .models import Model
@@ -70,6 +72,7 @@ class AsyncEventStream(Handlers):
         timeout: float = 30,
         erased: Literal["error", "deliver", "skip"] = "error",
         lost: Literal["error", "skip"] = "error",
+        code_version: str = "",
         http: "httpx2.AsyncClient | Callable[[], httpx2.AsyncClient] | None" = None,
     ) -> None:
         check_address(url, basin, stream)
@@ -77,6 +80,8 @@ class AsyncEventStream(Handlers):
             raise ValueError(f"timeout must be at least {TIMEOUT_SECONDS_MIN} seconds and finite, but is {timeout!r}")
         check_choice(erased, ERASED_CHOICES, "erased")
         check_choice(lost, LOST_CHOICES, "lost")
+        if not isinstance(code_version, str):
+            raise TypeError(f"code_version must be a string, but is {code_version!r}")
         runtime = self._new_runtime()
         sender: Sender
         if isinstance(url, MemoryStore):
@@ -86,8 +91,8 @@ class AsyncEventStream(Handlers):
         api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
         self._routes = Routes(api, basin, stream, erased=erased, lost=lost)
         self._receiver = Receiver(self._routes, Signatures(api))
-        self._states = States(self._routes)
-        self._turns = Turns(runtime)
+        self._states = States(self._routes, code_version)
+        self._turns = Turns(runtime, HOLD_SHARE * timeout)
 
     def _new_runtime(self) -> Runtime:
         from .async_runtime import Asyncio
@@ -110,13 +115,15 @@ class AsyncEventStream(Handlers):
 
     async def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:
         """Stores all events or none, and at most once, however often the request has to be sent."""
-        check_events(events, "events")
-        if condition is None:
-            return await self._routes.append(events, None)
-        if not isinstance(condition, Condition):
-            raise TypeError(f"condition must be a Condition, but is {condition!r}")
-        items = normal_query(condition.fail_if_events_match)
-        return await self._routes.append(events, condition_of(items, check_cursor(condition.after)))
+        if not check_events(events, "events"):
+            raise ValueError("An append needs at least one event")
+        checked = None
+        if condition is not None:
+            if not isinstance(condition, Condition):
+                raise TypeError(f"condition must be a Condition, but is {condition!r}")
+            checked = condition_of(normal_query(condition.fail_if_events_match), check_cursor(condition.after))
+        identified = with_first_id([without_copied_tags(event) for event in events])
+        return await self._routes.append(identified, checked, has_own_id=events[0].id is not None)
 
     async def repeat(self, error: UnknownOutcomeError) -> Appended:
         """Sends an append with an unknown outcome again. Its events are stored at most once."""
@@ -157,8 +164,14 @@ class AsyncEventStream(Handlers):
         """Returns the current state of a model. The caller may change it."""
         if not isinstance(model, Model):
             raise TypeError(f"state needs a Model, but got {model!r}")
-        folded = await self._states.current(model)
-        return model.from_json(folded.json)
+        folded = await self._states.read(self._states.identify(model), Bounds())
+        await self._states.keep(folded)
+        state: A = folded.state()
+        return state
+
+    async def drop_states(self) -> None:
+        """Drops all saved states of the stream. Running clients drop theirs with their next read."""
+        await self._states.drop()
 
     @overload
     async def decide(

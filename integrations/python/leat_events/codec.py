@@ -1,95 +1,205 @@
 """Turns states into JSON and back without changing a type."""
 
+import json
 import math
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache
+from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
-COLLECTIONS: dict[str, type] = {"$tuple": tuple, "$set": set, "$frozenset": frozenset}
+SCALARS = (NoneType, bool, int, str)
 
 
 class Codec:
     """What JSON lacks becomes an object whose only key begins with `$`, such as `{"$set": [1, 2]}`.
 
+    The lists, sets, dicts and dataclasses of a state are numbered as they begin. Where a state has one of them again,
+    the JSON has its number, such as `{"$same": 3}`, because `apply` must see a change in both places.
+
     A saved state comes from the network, so it can name only the classes that the codec knows.
     """
 
     def __init__(self, classes: Iterable[type]) -> None:
-        self._classes: dict[str, type] = {}
+        self.classes: dict[str, type] = {}
         for root in classes:
             self._learn(root)
 
-    def encode(self, value: Any, path: str = "state") -> Any:
-        """Compares types exactly, because a subclass such as `defaultdict` would come back as its base."""
-        kind = type(value)
-        if value is None or kind in (bool, int, str) or (kind is float and math.isfinite(value)):
-            return value
-        if kind is list:
-            return [self.encode(element, f"{path}[…]") for element in value]
-        if kind in COLLECTIONS.values():
-            return {f"${kind.__name__}": self.encode(list(value), path)}
-        if kind is dict:
-            if all(type(key) is str and not key.startswith("$") for key in value):
-                return {key: self.encode(element, f"{path}[{key!r}]") for key, element in value.items()}
-            return {"$dict": [self.encode(list(pair), path) for pair in value.items()]}
-        if not is_supported(kind):
-            raise TypeError(
-                f"{path} is the {kind.__name__} {value!r:.80}. Use another type, or give the model encode and decode"
-            )
-        if self._classes.get(kind.__name__) is not kind:
-            raise TypeError(f"{path} has the unknown class {kind.__name__}. Give the model classes=[{kind.__name__}]")
-        if isinstance(value, Enum):
-            return {"$class": [kind.__name__, self.encode(value.value, path)]}
-        names = [field.name for field in fields(value)]
-        if others := getattr(value, "__dict__", {}).keys() - names:
-            raise TypeError(f"{path} has the attributes {sorted(others)}, which are no fields of {kind.__name__}")
-        return {
-            "$class": [kind.__name__, {name: self.encode(getattr(value, name), f"{path}.{name}") for name in names}]
-        }
+    def encode(self, value: Any) -> Any:
+        return Encoder(self.classes).encode(value, "state")
 
     def decode(self, value: Any) -> Any:
-        if isinstance(value, list):
-            return [self.decode(element) for element in value]
-        if not isinstance(value, dict):
-            return value
-        marker = next(iter(value), "")
-        if marker == "$class":
-            return self._decode_instance(*value[marker])
-        if marker == "$dict":
-            return dict(self.decode(value[marker]))
-        if marker.startswith("$"):
-            return COLLECTIONS[marker](self.decode(value[marker]))
-        return {key: self.decode(element) for key, element in value.items()}
-
-    def _decode_instance(self, name: str, content: Any) -> Any:
-        kind = self._classes[name]
-        if not is_dataclass(kind):
-            return kind(self.decode(content))
-        if content.keys() != {field.name for field in fields(kind)}:
-            raise ValueError(f"{name} has other fields than {sorted(content)}")
-        # `__post_init__` has run before the state was encoded, and could change it a second time.
-        instance: object = object.__new__(kind)
-        for key, element in content.items():
-            object.__setattr__(instance, key, self.decode(element))
-        return instance
+        return Decoder(self.classes).decode(value)
 
     def _learn(self, hint: Any) -> None:
         """Adds the dataclasses and enums in an annotation, and those in the annotations of their fields."""
         for argument in get_args(hint):
             self._learn(argument)
         kind = get_origin(hint) or hint
-        if not is_supported(kind) or self._classes.get(kind.__name__) is kind:
+        if not is_supported(kind) or self.classes.get(kind.__name__) is kind:
             return
-        if kind.__name__ in self._classes:
+        if kind.__name__ in self.classes:
             raise TypeError(
                 f"Two classes of a state have the name {kind.__name__}. Rename one, or give the model encode and decode"
             )
-        self._classes[kind.__name__] = kind
+        self.classes[kind.__name__] = kind
         for annotation in annotations_of(kind):
             self._learn(annotation)
+
+
+class Encoder:
+    def __init__(self, classes: dict[str, type]) -> None:
+        self._classes = classes
+        self._numbers: dict[int, int] = {}
+
+    def encode(self, value: Any, path: str) -> Any:
+        """Compares types exactly, because a subclass such as `defaultdict` would come back as its base."""
+        kind = type(value)
+        if kind in SCALARS or (kind is float and math.isfinite(value)):
+            return value
+        if kind in (tuple, frozenset):
+            return {f"${kind.__name__}": self._elements(value, path)}
+        if kind not in (list, set, dict):
+            self._check_class(value, path)
+        if isinstance(value, Enum):
+            return {"$class": [kind.__name__, self.encode(value.value, path)]}
+        if (number := self._earlier_number(value)) is not None:
+            return {"$same": number}
+        if kind is list:
+            return self._elements(value, path)
+        if kind is set:
+            return {"$set": self._elements(value, path)}
+        return self._dict(value, path) if kind is dict else self._instance(value, path)
+
+    def _earlier_number(self, value: Any) -> int | None:
+        if id(value) in self._numbers:
+            return self._numbers[id(value)]
+        self._numbers[id(value)] = len(self._numbers)
+        return None
+
+    def _elements(self, elements: Iterable[Any], path: str) -> list[Any]:
+        inner = f"{path}[…]"
+        return [self.encode(element, inner) for element in elements]
+
+    def _dict(self, value: dict[Any, Any], path: str) -> Any:
+        if all(type(key) is str and not key.startswith("$") for key in value):
+            return {key: self.encode(element, f"{path}[{key!r}]") for key, element in value.items()}
+        return {"$dict": [self._elements(pair, path) for pair in value.items()]}
+
+    def _instance(self, value: Any, path: str) -> Any:
+        kind = type(value)
+        names = [field.name for field in fields(value)]
+        if others := getattr(value, "__dict__", {}).keys() - names:
+            raise TypeError(f"{path} has the attributes {sorted(others)}, which are no fields of {kind.__name__}")
+        content = {name: self.encode(getattr(value, name), f"{path}.{name}") for name in names}
+        return {"$class": [kind.__name__, content]}
+
+    def _check_class(self, value: Any, path: str) -> None:
+        name = type(value).__name__
+        if not is_supported(type(value)):
+            remedy = "Use another type, or give the model encode and decode"
+            raise TypeError(f"{path} is the {name} {value!r:.80}. {remedy}")
+        if self._classes.get(name) is not type(value):
+            raise TypeError(f"{path} has the unknown class {name}. Give the model classes=[{name}]")
+
+
+class InitialEncoder(Encoder):
+    """Writes the same JSON in each process, and a copy for each place, because `[[]] * 3` is meant as three lists."""
+
+    has_copied = False
+
+    def _earlier_number(self, value: Any) -> None:
+        is_frozen = is_dataclass(value) and type(value).__hash__ is not None
+        self.has_copied |= super()._earlier_number(value) is not None and not is_frozen
+
+    def _elements(self, elements: Iterable[Any], path: str) -> list[Any]:
+        encoded = super()._elements(elements, path)
+        return sorted(encoded, key=json.dumps) if isinstance(elements, set | frozenset) else encoded
+
+
+class Decoder:
+    """It numbers each object before it fills it, because an object can contain itself."""
+
+    def __init__(self, classes: dict[str, type]) -> None:
+        self._classes = classes
+        self._objects: list[Any] = []
+
+    def decode(self, value: Any) -> Any:
+        if isinstance(value, list):
+            elements = self._numbered([])
+            elements.extend(map(self.decode, value))
+            return elements
+        if not isinstance(value, dict):
+            return value
+        marker = next(iter(value), "")
+        if marker.startswith("$"):
+            return self._marked(marker, value[marker])
+        entries = self._numbered({})
+        entries.update((key, self.decode(element)) for key, element in value.items())
+        return entries
+
+    def _marked(self, marker: str, content: Any) -> Any:
+        match marker:
+            case "$same":
+                return self._objects[content]
+            case "$class":
+                return self._instance(*content)
+            case "$tuple":
+                return tuple(map(self.decode, content))
+            case "$frozenset":
+                return frozenset(map(self.decode, content))
+            case "$set":
+                elements = self._numbered(set())
+                elements.update(map(self.decode, content))
+                return elements
+            case "$dict":
+                entries = self._numbered({})
+                entries.update((self.decode(key), self.decode(element)) for key, element in content)
+                return entries
+        raise ValueError(f"A state cannot have the marker {marker}")
+
+    def _instance(self, name: str, content: Any) -> Any:
+        kind = self._classes[name]
+        if not is_dataclass(kind):
+            return kind(self.decode(content))
+        if content.keys() != {field.name for field in fields(kind)}:
+            raise ValueError(f"{name} has other fields than {sorted(content)}")
+        # `__post_init__` has run before the state was encoded, and could change it a second time.
+        instance = self._numbered(object.__new__(kind))
+        for key, element in content.items():
+            object.__setattr__(instance, key, self.decode(element))
+        return instance
+
+    def _numbered(self, value: Any) -> Any:
+        self._objects.append(value)
+        return value
+
+
+def count_shared(state: Any) -> int:
+    """The number of further places in which any state has an object that can change, as its lack of a hash shows."""
+    seen: set[int] = set()
+    count = 0
+    values = [state]
+    # The list grows during the loop, and keeps the values alive.
+    for value in values:
+        if type(value) in SCALARS or isinstance(value, Enum) or callable(value):
+            continue
+        if id(value) in seen:
+            count += not isinstance(value, Hashable) or type(value).__eq__ is object.__eq__
+            continue
+        seen.add(id(value))
+        if isinstance(value, Mapping):
+            values += value.values()
+        elif isinstance(value, list | tuple | set | frozenset | deque):
+            values += value
+        elif is_dataclass(value):
+            values += [getattr(value, field.name) for field in fields(value)]
+        else:
+            values += getattr(value, "__dict__", {}).values()
+    return count
 
 
 def is_supported(kind: Any) -> bool:

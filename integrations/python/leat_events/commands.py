@@ -1,35 +1,28 @@
-"""Runs commands: reads the states of models, lets the program decide, and appends on a condition."""
+"""Runs one command on models: reads their states, lets the program decide, and appends on a condition."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
+import time
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import ExitStack
 from contextvars import ContextVar
-from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
+from .api import compact
 from .errors import LeatError
-from .events import (
-    START,
-    Appended,
-    Cursor,
-    Event,
-    Query,
-    StoredEvent,
-    check_events,
-    decode_event,
-    is_same_event,
-    matches,
-)
-from .folding import Folded, States
-from .models import Conflict, Model
-from .routes import Routes, condition_of, count_up_to, cursor_of
+from .events import Appended, Cursor, Event, check_events, matches, with_first_id, without_copied_tags
+from .fold import Folded
+from .folding import Bounds, States
+from .models import Model
+from .repeats import CommandId, Search
+from .routes import Routes, condition_of, count_up_to
+from .trial import Conflict, try_events
 from .turns import Turns
 
 Decision = Callable[..., Sequence[Event]]
 Decided = Sequence[Event] | Awaitable[Sequence[Event]]
 AsyncDecision = Callable[..., Decided]
 
-# Matches that all items of a condition together may tolerate.
-TOLERATED_MAX = 1_000
+# A command loses its turn after this part of the time limit, and has as much left when it stops waiting.
+HOLD_SHARE = 1 / 6
 # Age of the stream that a command accepts after it has waited for another one, which has just read or committed.
 AGE_AFTER_WAIT_MS = 1_000
 
@@ -37,15 +30,24 @@ AGE_AFTER_WAIT_MS = 1_000
 DECIDING: ContextVar[tuple["Command", ...]] = ContextVar("leat_deciding", default=())
 
 
-class StaleReadError(Exception):
-    """A decision without events rests on a read that may be old, and no condition would notice that."""
-
-
 class ConflictError(Exception):
-    """The stream has changed since an attempt has read it. A `LeatError` of the decision itself is no such conflict."""
+    """The stream has changed during an attempt. A `LeatError` of the decision itself is no such conflict."""
 
     def __init__(self, error: LeatError) -> None:
         self.error = error
+
+
+class Approval(NamedTuple):
+    """Events that have passed their trial."""
+
+    events: Sequence[Event]
+    has_own_id: bool
+    conflicts: list[Conflict]
+
+
+class Refusal(NamedTuple):
+    error: Exception | None
+    """It is `None` if the decision has no events."""
 
 
 class Command:
@@ -61,23 +63,23 @@ class Command:
         self._routes = routes
         self._states = states
         self._turns = turns
-        self._models = models
+        self._identities = [states.identify(model) for model in models]
+        self._turn_names = {compact(model.query) + model.name for model in models}
+        # Whether the condition can miss events that change a state.
+        self._is_narrowed = any(model.is_narrowed for model in models)
         self._decision = decision
-        self._id = command_id
-        # The id of an event would not do: Leat looks for it only after the cursor, and a later call has a later cursor.
-        self._tag = None if command_id is None else f"command:{command_id}"
-        self._needs_current_states = False
-        self._keys = set(map(states.key_of, models))
+        self._id = None if command_id is None else CommandId(routes, command_id)
+        self._waits_until = time.monotonic() + (1 - HOLD_SHARE) * routes.api.timeout
+        self._waited = 0.0
+        self._is_first_attempt = True
         self._is_deciding = False
 
     async def run(self) -> Appended | None:
-        """Decides until the events are stored, or the decision has none. The time limit begins with a conflict."""
+        """Decides until the events are stored, or the decision has none."""
         for outer in DECIDING.get():
-            if outer._is_deciding and outer._turns is self._turns and outer._keys & self._keys:
+            if outer._is_deciding and outer._turns is self._turns and outer._turn_names & self._turn_names:
                 raise RuntimeError("A decision must not call decide on one of its own models")
-        with suppress(StaleReadError, ConflictError):
-            return await self._attempt()
-        for seconds in self._routes.api.pauses():
+        for seconds in self._routes.api.pauses_after_first(lambda: self._waited):
             await self._routes.api.pause(seconds)
             try:
                 return await self._attempt()
@@ -87,108 +89,188 @@ class Command:
 
     async def _attempt(self) -> Appended | None:
         with ExitStack() as turn:
-            has_waited = await self._turns.take(self._keys, turn, self._routes.api.timeout)
+            arrived_at = time.monotonic()
+            has_waited = await self._turns.take(self._turn_names, turn, self._waits_until - arrived_at)
+            if has_waited:
+                self._waited += time.monotonic() - arrived_at
+            if self._waited > self._routes.api.timeout:
+                raise timed_out(self._routes.api.timeout)
             # The condition catches an old state, unless it is narrower than the queries.
-            is_narrowed = any(model.is_narrowed for model in self._models)
-            may_be_old = has_waited and not self._needs_current_states and not is_narrowed
-            max_age_ms = AGE_AFTER_WAIT_MS if may_be_old else None
-            self._needs_current_states = True
-            parts = [await self._states.current(model, max_age_ms) for model in self._models]
-            cursors = [part.cursor for part in parts]
-            if self._tag:
-                # This read comes last, so that it does not lower the head of the condition.
-                earlier, cursor = await self._find_earlier(self._tag, max_age_ms)
-                if earlier:
-                    turn.close()
-                    return await self._repeat(earlier)
-                cursors.append(cursor)
-            try:
-                events = await self._decide(parts)
-            except Exception as refusal:
-                if max_age_ms is None:
-                    raise
-                raise StaleReadError from refusal
-            if events:
-                return await self._append(events, parts, cursors, turn)
-            if max_age_ms is not None:
-                raise StaleReadError
-            return None
+            may_be_old = has_waited and self._is_first_attempt and not self._is_narrowed
+            self._is_first_attempt = False
+            return await self._decide(turn, AGE_AFTER_WAIT_MS if may_be_old else None)
 
-    async def _decide(self, parts: Sequence[Folded]) -> Sequence[Event]:
-        states = [model.from_json(part.json) for model, part in zip(self._models, parts, strict=True)]
+    async def _decide(self, turn: ExitStack, max_age_ms: int | None) -> Appended | None:
+        states, search = await self._read(max_age_ms)
+        if search and search.earlier:
+            turn.close()
+            return await self._repeat(search)
+        searched = [search.cursor] if search else []
+        self._check_one_history(states, searched)
+        for folded in states:
+            await self._states.keep(folded)
+
+        # A condition catches appends between the reads, unless it is narrower. It misses erasures.
+        aligns_first = self._is_narrowed or not have_one_edition(states)
+        if aligns_first:
+            states = await self._align(states)
+        verdict = await self._judge(states)
+        # No condition checks a refusal, so it must rest on current states of one moment.
+        if isinstance(verdict, Refusal) and max_age_ms is not None:
+            return await self._decide(turn, None)
+        if isinstance(verdict, Refusal) and not aligns_first:
+            aligned = await self._align(states)
+            if not are_equal(aligned, states):
+                verdict = await self._judge(aligned)
+            states = aligned
+        if isinstance(verdict, Approval):
+            return await self._append(turn, verdict, states, lowest([*cursors_of(states), *searched]))
+        turn.close()
+        return await self._refuse(verdict, states, search)
+
+    async def _read(self, max_age_ms: int | None) -> tuple[list[Folded], Search | None]:
+        """The search for the id comes last, so that it does not lower the head of the condition."""
+        try:
+            states = await self._fold(Bounds(self._waited, max_age_ms))
+        except Exception as error:
+            # A repeat does not need the current states, which can fail at a later event that was erased.
+            is_outage = isinstance(error, LeatError) and error.is_temporary()
+            search = None if is_outage else await self._search(max_age_ms)
+            if search and search.earlier:
+                return [], search
+            raise
+        return states, await self._search(max_age_ms)
+
+    async def _search(self, max_age_ms: int | None) -> Search | None:
+        return await self._id.search(waited=self._waited, max_age_ms=max_age_ms) if self._id else None
+
+    async def _fold(self, bounds: Bounds) -> list[Folded]:
+        return [await self._states.read(identity, bounds) for identity in self._identities]
+
+    async def _align(self, states: list[Folded]) -> list[Folded]:
+        """Brings states to the highest of their heads, so that they have existed at the same moment."""
+        end = max(folded.end for folded in states)
+        has_one_edition = have_one_edition(states)
+        bounds = Bounds(self._waited, before=end)
+        aligned = [
+            folded if folded.end == end and has_one_edition else await self._states.advance(folded, bounds)
+            for folded in states
+        ]
+        self._check_one_history([*states, *aligned])
+        # An erasure that has changed none of the states does not matter.
+        if have_one_edition([*states, *aligned]) or are_equal(aligned, states):
+            return aligned
+        raise ConflictError(self._routes.other_edition())
+
+    async def _judge(self, states: list[Folded]) -> Approval | Refusal:
+        """Calls the decision, and tries its events."""
+        try:
+            decided = await self._call_decision(states)
+            if not decided:
+                return Refusal(None)
+            events = with_first_id(decided)
+            return Approval(events, decided[0].id is not None, try_events(states, events))
+        except Exception as error:  # noqa: BLE001 (it is raised if the states prove to be current)
+            return Refusal(error)
+
+    async def _call_decision(self, states: list[Folded]) -> list[Event]:
         outer = DECIDING.set((*DECIDING.get(), self))
         self._is_deciding = True
         try:
-            decided: Sequence[Event] = await self._routes.api.runtime.result(self._decision(*states), "The decision")
+            returned = self._decision(*[folded.state() for folded in states])
+            decided: Sequence[Event] = await self._routes.api.runtime.result(returned, "The decision")
         finally:
             self._is_deciding = False
             DECIDING.reset(outer)
-        events = check_events(decided, "The result of a decision")
-        if self._tag is None:
-            return events
-        return [replace(event, tags=[self._tag, *event.tags]) for event in events]
+        events = [without_copied_tags(event) for event in check_events(decided, "The result of a decision")]
+        return [self._id.tagged(event) for event in events] if self._id else events
 
-    async def _append(
-        self, events: Sequence[Event], parts: Sequence[Folded], cursors: Sequence[Cursor], turn: ExitStack
-    ) -> Appended:
-        if len({cursor.history for cursor in cursors}) > 1:
-            raise ConflictError(
-                LeatError(f"The history of {self._routes.name!r} has changed between two reads", code="other_history")
-            )
-        conflicts = self._conflicts(events, parts)
+    async def _refuse(self, refusal: Refusal, states: list[Folded], search: Search | None) -> Appended | None:
+        # The states must not have the events of a command with the same id.
+        if self._id and search and any(folded.end > count_up_to(search.cursor.position) for folded in states):
+            later = await self._id.search(search.cursor, waited=self._waited)
+            if later.earlier:
+                return await self._repeat(later)
+        if refusal.error:
+            raise refusal.error
+        return None
+
+    async def _repeat(self, search: Search) -> Appended:
+        """Decides on the states from before the earlier command, and compares the events."""
+        assert self._id, "only a command with an id searches"
+        states = await self._fold(Bounds(self._waited, before=search.earlier[0].position))
+        self._check_one_history(states, [search.cursor])
+        try:
+            decided = await self._call_decision(states)
+        except Exception as refusal:
+            raise self._id.in_use(search.earlier) from refusal
+        return self._id.confirm(decided, search.earlier)
+
+    async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Appended:
+        events, has_own_id, conflicts = approval
+        strict = approval._replace(conflicts=[Conflict(conflict.item) for conflict in conflicts])
+        # Releases up to 0.1.3 have no editions, and refuse a tolerance.
+        if approval != strict and not all(folded.snapshot.edition for folded in states):
+            return await self._append(turn, strict, states, after)
         # The next command waits only if these events would fail it.
         if not any(matches(item, event) for item, tolerated in conflicts if tolerated == 0 for event in events):
             turn.close()
         items: list[object] = [{**item, "tolerate": tolerated} if tolerated else item for item, tolerated in conflicts]
-        if self._tag:
-            items.append({"tags": [self._tag]})
-        after = min(cursors, key=lambda cursor: count_up_to(cursor.position))
+        if self._id:
+            items.append(self._id.item)
         try:
-            return await self._routes.append(events, condition_of(items, after))
+            if has_own_id and (earlier := await self._find_by_id(events, states, after)):
+                return earlier
+            condition = condition_of(items, after)
+            return await self._routes.append(events, condition, has_own_id=has_own_id, waited=self._waited)
         except LeatError as error:
             if error.code in ("condition_failed", "other_history"):
                 raise ConflictError(error) from None
-            raise
+            # During an upgrade, the append can reach an earlier release than the read.
+            if approval == strict or error.status != 400 or "`tolerate`" not in str(error):
+                raise
+        return await self._append(turn, strict, states, after)
 
-    def _conflicts(self, events: Sequence[Event], parts: Sequence[Folded]) -> list[Conflict]:
-        conflicts: list[Conflict] = []
-        for model, part in zip(self._models, parts, strict=True):
-            conflicts += model.conflicts_of(part.json, events)
-        tolerant = sum(conflict.tolerated > 0 for conflict in conflicts)
-        # Releases up to 0.1.3 have no editions, and refuse a tolerance.
-        can_tolerate = all(part.edition for part in parts)
-        share = TOLERATED_MAX // max(tolerant, 1) if can_tolerate else 0
-        return [Conflict(item, min(tolerated, share)) for item, tolerated in conflicts]
+    async def _find_by_id(self, events: Sequence[Event], states: list[Folded], after: Cursor) -> Appended | None:
+        """Leat looks for an id only after the cursor of a condition, and a later command has a later cursor.
 
-    async def _find_earlier(self, tag: str, max_age_ms: int | None) -> tuple[list[StoredEvent], Cursor]:
-        """The events of the first append with the tag. A later one can have copied it from an event."""
-        query: Query = [{"tags": [tag]}]
-        pages = [await self._routes.kept_page(query, START, max_age_ms=max_age_ms)]
-        while pages[-1]["has_more"]:
-            pages.append(await self._routes.kept_page(query, cursor_of(pages[-1]), max_age_ms=max_age_ms))
-        tagged = [decode_event(found) for page in pages for found in page["events"] if tag in found["tags"]]
-        earlier = []
-        for index, event in enumerate(tagged):
-            if event.position == tagged[0].position + index and event.timestamp == tagged[0].timestamp:
-                earlier.append(event)
-        return earlier, cursor_of(pages[-1])
+        So the events first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
+        """
+        oldest = max(folded.oldest for folded in states)
+        while count_up_to(after.position) > oldest:
+            any_event = condition_of([{}], Cursor(oldest - 1 if oldest else None, after.history))
+            try:
+                return await self._routes.append(events, any_event, has_own_id=True, waited=self._waited)
+            except LeatError as error:
+                if error.code == "condition_failed":
+                    break
+                if error.code != "events_gone" or error.oldest is None or error.oldest <= oldest:
+                    raise
+                oldest = error.oldest
+        return None
 
-    async def _repeat(self, earlier: Sequence[StoredEvent]) -> Appended:
-        """Checks that the decision, on the states from before the earlier command, has the events of that command."""
-        first = earlier[0].position
-        parts = [await self._states.before(model, first) for model in self._models]
-        try:
-            events = await self._decide(parts)
-        except Exception as refusal:
-            raise self._id_in_use(first) from refusal
-        if len(events) != len(earlier) or not all(map(is_same_event, events, earlier)):
-            raise self._id_in_use(first)
-        return Appended(first, earlier[-1].position, is_repeat=True)
+    def _check_one_history(self, states: list[Folded], searched: Iterable[Cursor] = ()) -> None:
+        if len({cursor.history for cursor in [*cursors_of(states), *searched]}) > 1:
+            message = f"The history of {self._routes.name!r} has changed between two reads"
+            raise ConflictError(LeatError(message, code="other_history"))
 
-    def _id_in_use(self, position: int) -> LeatError:
-        message = (
-            f"The command_id {self._id!r} has stored events at position {position} of {self._routes.name!r}, and this "
-            "call does not decide the same. Another command needs another id. If this is a repeat, keep the time and "
-            "random values out of the tags and data of its events"
-        )
-        return LeatError(message, answer={"position": position}, code="id_in_use")
+
+def timed_out(seconds: float) -> LeatError:
+    fact = f"The command has waited for others on its model for more than {seconds} seconds, and has stored nothing"
+    return LeatError(f"{fact}. Repeat it, or raise the timeout", code="timed_out")
+
+
+def have_one_edition(states: list[Folded]) -> bool:
+    return len({folded.snapshot.edition for folded in states}) == 1
+
+
+def are_equal(states: list[Folded], earlier: list[Folded]) -> bool:
+    return all(map(Folded.has_state_of, states, earlier))
+
+
+def cursors_of(states: list[Folded]) -> list[Cursor]:
+    return [folded.snapshot.cursor for folded in states]
+
+
+def lowest(cursors: list[Cursor]) -> Cursor:
+    return min(cursors, key=lambda cursor: count_up_to(cursor.position))

@@ -52,7 +52,7 @@ class EventTypes(Generic[E]):
 
     def query(self, *tags: str) -> TypedQuery[E]:
         """A query with that one item. Reads and models with it get instances as the data of their events."""
-        return TypedQuery([self.item(*tags)], self.decode)
+        return TypedQuery([self.item(*tags)], self.decode, list(self._by_class))
 
     def decode(self, event: StoredEvent) -> StoredEvent[E]:
         """Gives an event of another query, or of a delivery, an instance as its data. An erased one keeps `None`."""

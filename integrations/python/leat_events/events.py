@@ -2,11 +2,15 @@
 
 import json
 import math
+import os
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, cast
+
+from .tags import unmarked, users_tags
 
 # The type of the data of events. Python has defaults for type variables from 3.13 on, and only checkers need them.
 if TYPE_CHECKING:
@@ -67,6 +71,7 @@ class TypedQuery(Generic[D]):
 
     items: Query
     decode: Callable[[StoredEvent], StoredEvent[D]]
+    classes: Sequence[type] = ()
 
 
 AnyQuery = Query | TypedQuery[Any]
@@ -80,6 +85,8 @@ class Cursor(NamedTuple):
 
 
 START = Cursor(None, None)
+# Leat takes no data that is nested more deeply.
+DEPTH_MAX = 100
 
 
 class Batch(NamedTuple, Generic[D]):
@@ -155,13 +162,48 @@ def decode_event(found: dict[str, Any]) -> StoredEvent:
         tags=found["tags"],
         data=b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
         id=found.get("id"),
-        metadata=found.get("metadata", {}),
+        metadata=unmarked(found["metadata"], found["tags"]) if "metadata" in found else {},
         position=found["position"],
         timestamp=found["timestamp"],
         erased=found.get("erased", False),
         stream=found.get("stream"),
     )
     return event
+
+
+def with_first_id(events: Sequence[Event]) -> Sequence[Event]:
+    """Leat recognises a repeated append by the id of its first event."""
+    return events if events[0].id is not None else [replace(events[0], id=os.urandom(16).hex()), *events[1:]]
+
+
+def without_copied_tags(event: Event) -> Event:
+    """The event without the tags of other commands."""
+    tags = users_tags(event.tags)
+    return event if len(tags) == len(event.tags) else replace(event, tags=tags)
+
+
+def data_of(body: bytes) -> Any:
+    """Leat returns a body as JSON if it is JSON without white space around it."""
+    if body == body.strip():
+        with suppress(ValueError, RecursionError):
+            # `int` refuses the constants that JSON lacks, such as NaN.
+            data = json.loads(body.decode() or "null", parse_constant=int)
+            if depth_of(data) <= DEPTH_MAX:
+                return data
+    return body
+
+
+def depth_of(data: Any) -> int:
+    depth = 0
+    level = [data]
+    while containers := [value for value in level if isinstance(value, list | dict)]:
+        depth += 1
+        level = [
+            value
+            for container in containers
+            for value in (container.values() if isinstance(container, dict) else container)
+        ]
+    return depth
 
 
 def matches(item: QueryItem, event: Event) -> bool:
@@ -190,7 +232,9 @@ def is_same_event(sent: Event, stored: StoredEvent) -> bool:
 
 def typed(query: Query | TypedQuery[D]) -> TypedQuery[D]:
     """A checked copy of either kind of query."""
-    return TypedQuery(normal_query(query), query.decode if isinstance(query, TypedQuery) else unchanged)
+    if isinstance(query, TypedQuery):
+        return replace(query, items=normal_query(query))
+    return TypedQuery(normal_query(query), unchanged)
 
 
 def unchanged(event: StoredEvent) -> StoredEvent:

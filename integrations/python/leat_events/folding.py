@@ -1,64 +1,71 @@
-"""Brings the state of a model up to date: from memory, from a saved state, or from the first event."""
+"""Brings the states of models up to date, and caches and saves them."""
 
 import json
+import time
 from collections import OrderedDict
-from dataclasses import dataclass, replace
-from typing import Any
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, NamedTuple
 
-from .api import Json, compact
+from .api import Json
 from .errors import LeatError
 from .events import START, Cursor
+from .fold import Fold, Folded, Identity, Snapshot
 from .models import Model
-from .routes import Routes, count_up_to, cursor_of
+from .routes import Routes, count_up_to
 from .runtime import GUARD
 
 SAVE_AFTER_EVENTS = 10
-STATE_BYTES_MAX = 1 << 20
+# A long fold saves its progress after this many pages, or this time.
+SAVE_AFTER_PAGES = 5
+SAVE_AFTER_SECONDS = 5
+STATE_BYTES_MAX = (1 << 20) - 100
 CACHE_BYTES_MAX = 32 << 20
 # Memory of an entry of the cache, without its key and state.
 ENTRY_BYTES = 600
-# Times that a fold begins again because the edition has changed.
-RESTARTS_MAX = 3
+# Attempts that end when the edition changes. Erasures and expiring events can change it all the time.
+STRICT_ATTEMPTS = 2
 # The errors of a read whose cursor does not fit the stream any more.
 OUTDATED_CURSOR = ("other_history", "beyond_end", "events_gone")
 
 
-@dataclass(frozen=True)
-class Folded:
-    """A state, and the events that it has. It is kept as JSON, so that no caller can change it."""
+class Origin(Enum):
+    """Where an attempt begins, unless the client has a state."""
 
-    json: str
-    cursor: Cursor
-    edition: str | None
-    """`None` if the state must not be kept."""
-    unsaved: int
-    """Events since the state was last saved."""
+    SAVED_STATE = auto()
+    FIRST_EVENT = auto()
 
 
-class OtherEditionError(Exception):
-    """Events have changed since the start of a fold was read."""
+class OnOtherEdition(Enum):
+    RESTART = auto()
+    GO_ON = auto()
 
 
-class UnusableStateError(Exception):
-    """The start of a fold is from other code with the same name, or has too many events."""
+class Bounds(NamedTuple):
+    waited: float = 0
+    """The seconds that the call has spent waiting for its turn."""
+    max_age_ms: int | None = None
+    """The state may miss what other processes have appended within this time."""
+    before: int | None = None
+    """Only the events below this position are folded."""
 
 
 class StateCache:
     """The states that were used most recently."""
 
     def __init__(self) -> None:
-        self._states = OrderedDict[str, Folded]()
+        self._states = OrderedDict[str, Snapshot]()
         self._bytes = 0
 
-    def get(self, key: str) -> Folded | None:
+    def get(self, key: str) -> Snapshot | None:
         with GUARD:
             return self._states.get(key)
 
-    def put(self, key: str, folded: Folded) -> None:
+    def put(self, key: str, snapshot: Snapshot) -> None:
         with GUARD:
             self._remove(key)
-            self._states[key] = folded
-            self._bytes += size_of(key, folded)
+            self._states[key] = snapshot
+            self._bytes += size_of(key, snapshot)
             while self._bytes > CACHE_BYTES_MAX:
                 self._remove(next(iter(self._states)))
 
@@ -67,156 +74,211 @@ class StateCache:
             self._remove(key)
 
     def _remove(self, key: str) -> None:
-        if folded := self._states.pop(key, None):
-            self._bytes -= size_of(key, folded)
+        if snapshot := self._states.pop(key, None):
+            self._bytes -= size_of(key, snapshot)
 
 
 class States:
     """The states of the models of one stream."""
 
-    def __init__(self, routes: Routes) -> None:
+    def __init__(self, routes: Routes, code_version: str) -> None:
         self._routes = routes
+        self._code_version = code_version
         self._cache = StateCache()
         self._server_has_states = True
 
-    def key_of(self, model: Model[Any]) -> str:
-        return compact([self._saved_name(model), model.query])
+    def identify(self, model: Model[Any]) -> Identity:
+        return Identity(model, erased=self._routes.erased, lost=self._routes.lost, code_version=self._code_version)
 
-    async def current(self, model: Model[Any], max_age_ms: int | None = None) -> Folded:
-        """The state with all events, except perhaps those that other processes have appended within `max_age_ms`."""
-        folded = await self._fold(model, self._cache.get(self.key_of(model)), max_age_ms, None)
-        await self._keep(model, folded)
-        return folded
+    async def read(self, identity: Identity, bounds: Bounds) -> Folded:
+        """Folds the events that follow a cached state, a saved state, or the start of the stream."""
+        cached = self._cache.get(identity.key)
+        if cached and is_below(cached.cursor.position, bounds.before):
+            return await self._read(identity, cached, bounds)
+        return await self._read(identity, Origin.SAVED_STATE, bounds)
 
-    async def before(self, model: Model[Any], position: int) -> Folded:
-        """The state with the events before a position."""
-        return await self._fold(model, None, None, position)
+    async def advance(self, folded: Folded, bounds: Bounds) -> Folded:
+        """Folds the events that follow a state of the same call."""
+        return await self._read(folded.identity, folded.snapshot if folded.can_continue else Origin.SAVED_STATE, bounds)
 
-    async def _fold(
-        self, model: Model[Any], cached: Folded | None, max_age_ms: int | None, before: int | None
-    ) -> Folded:
-        saved_name: str | None = self._saved_name(model)
-        for _ in range(RESTARTS_MAX):
-            try:
-                fold = Fold(self._routes, model, max_age_ms, before)
-                if cached:
-                    fold.resume(cached)
-                else:
-                    fold.begin(await self._first_page(model, saved_name, max_age_ms))
-                while fold.has_more:
-                    page = await fold.next_page()
-                    if not fold.has_edition_of(page):
-                        raise OtherEditionError
-                    fold.apply(page)
+    async def keep(self, folded: Folded) -> None:
+        """Caches a state, and saves it if that spares other processes enough events."""
+        identity, snapshot = folded.identity, folded.snapshot
+        if not self._cache_if_sound(folded):
+            return
+        if snapshot.unsaved < SAVE_AFTER_EVENTS or len(snapshot.json) > STATE_BYTES_MAX:
+            return
+        self._cache.put(identity.key, snapshot._replace(unsaved=0))
+        question = {"name": identity.saved_name, "query": identity.model.query}
+        data = {"state": json.loads(snapshot.json), "timestamp": snapshot.timestamp}
+        answer = {"position": snapshot.cursor.position, "edition": snapshot.edition, "data": data}
+        await self._routes.save_state(question | answer)
+
+    async def drop(self) -> None:
+        """Drops the saved states. That changes the edition of the stream, so other clients drop their cached ones."""
+        self._cache = StateCache()
+        await self._routes.drop_states()
+
+    async def _read(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Folded:
+        for _ in range(STRICT_ATTEMPTS):
+            outcome = await self._attempt(identity, start, OnOtherEdition.RESTART, bounds)
+            if isinstance(outcome, Fold):
+                return outcome.result()
+            start = outcome
+        return await self._read_across_editions(identity, bounds)
+
+    async def _read_across_editions(self, identity: Identity, bounds: Bounds) -> Folded:
+        """Folds from the first event, whatever the editions are, until a fold confirms the one before it.
+
+        An erasure is final, so the events were the same at the moment between the two folds.
+        """
+        earlier = None
+        for seconds in self._routes.api.pauses_after_first(lambda: bounds.waited):
+            await self._routes.api.pause(seconds)
+            fold = await self._attempt(identity, Origin.FIRST_EVENT, OnOtherEdition.GO_ON, bounds)
+            if not isinstance(fold, Fold):
+                continue
+            if not fold.has_several_editions:
                 return fold.result()
-            except UnusableStateError:
-                saved_name = None
-            except OtherEditionError:
-                pass
-            except LeatError as error:
-                if error.code not in OUTDATED_CURSOR or (error.code == "events_gone" and not cached):
-                    raise
-            if cached:
-                self._cache.remove(self.key_of(model))
-                cached = None
-        # This result is as good as that of a read without states. It has no edition if that changes again.
-        fold = Fold(self._routes, model, max_age_ms, before)
-        fold.begin(await self._first_page(model, None, max_age_ms))
-        while fold.has_more:
-            fold.apply(await fold.next_page())
-        return fold.result()
+            if earlier and fold.confirms(earlier):
+                return earlier.result()
+            earlier = fold
+        raise self._routes.other_edition()
 
-    async def _first_page(self, model: Model[Any], saved_name: str | None, max_age_ms: int | None) -> Json:
-        if saved_name and self._server_has_states:
+    async def _attempt(
+        self, identity: Identity, start: Snapshot | Origin, on_other_edition: OnOtherEdition, bounds: Bounds
+    ) -> Fold | Origin:
+        """Returns the finished fold, or the origin of the next attempt."""
+        page = await self._first_page(identity, start, bounds)
+        if page is None:
+            return Origin.SAVED_STATE
+        fold = self._begin(identity, start, page, bounds)
+        if fold is None:
+            return Origin.FIRST_EVENT
+        unsaved_pages = 0
+        saved_at = time.monotonic()
+        while page is not None:
+            if not fold.has_edition_of(page):
+                self._cache.remove(identity.key)
+                if on_other_edition is OnOtherEdition.RESTART:
+                    break
+            self._warn_about_skipped_units(identity, page)
+            fold.apply(page, self._routes.accepted(page["events"], erased=identity.erased))
+            if not page["has_more"]:
+                return fold
+            unsaved_pages += 1
+            if unsaved_pages >= SAVE_AFTER_PAGES or time.monotonic() - saved_at > SAVE_AFTER_SECONDS:
+                if progress := progress_of(fold, bounds):
+                    await self.keep(progress)
+                unsaved_pages = 0
+                saved_at = time.monotonic()
+            page = await self._next_page(identity, fold, bounds)
+        return Origin.SAVED_STATE
+
+    async def _first_page(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Json | None:
+        if isinstance(start, Snapshot):
+            return await self._page(identity, start.cursor, bounds)
+        if start is Origin.SAVED_STATE and self._server_has_states:
             try:
-                return await self._routes.page(model.query, START, state=saved_name, max_age_ms=max_age_ms)
+                return await self._page(identity, START, bounds, identity.saved_name)
             except LeatError as error:
                 # Releases up to 0.1.3 refuse the parameter.
                 if error.status != 400 or "`state`" not in str(error):
                     raise
                 self._server_has_states = False
-        page = await self._routes.page(model.query, START, max_age_ms=max_age_ms)
-        if page.get("edition"):
+        page = await self._page(identity, START, bounds)
+        if page and page.get("edition"):
             self._server_has_states = True
         return page
 
-    async def _keep(self, model: Model[Any], folded: Folded) -> None:
-        """Puts a state into the cache, and saves it if that spares other processes enough events."""
-        if folded.edition is None or folded.cursor.position is None:
-            return
-        should_save = folded.unsaved >= SAVE_AFTER_EVENTS and len(folded.json) <= STATE_BYTES_MAX
-        self._cache.put(self.key_of(model), replace(folded, unsaved=0) if should_save else folded)
-        if should_save:
-            question = {"name": self._saved_name(model), "query": model.query}
-            answer = {"position": folded.cursor.position, "edition": folded.edition, "data": json.loads(folded.json)}
-            await self._routes.save_state(question | answer)
-
-    def _saved_name(self, model: Model[Any]) -> str:
-        """The name also has all else on which the JSON of a state depends."""
-        encoding = "python-own-1" if model.has_own_encoding else "python-1"
-        return f"{model.name};{encoding};erased={self._routes.erased};lost={self._routes.lost}"
-
-
-class Fold:
-    """One attempt to fold the pages of a model. It starts with `begin` or `resume`."""
-
-    def __init__(self, routes: Routes, model: Model[Any], max_age_ms: int | None, before: int | None) -> None:
-        self._routes = routes
-        self._model = model
-        self._max_age_ms = max_age_ms
-        self._before = before
-        self._state: Any = None
-        self._cursor = START
-        self._edition: str | None = None
-        self._unsaved = 0
-        self.has_more = True
-
-    def begin(self, page: Json) -> None:
-        """Starts with a first page, and with its saved state if it has one."""
-        self._routes.check_kept(page, START)
-        if saved := page.get("state"):
-            if not self._includes(saved["position"]):
-                raise UnusableStateError
-            self._load(json.dumps(saved["data"]))
-        else:
-            self._state = self._model.from_json(self._model.initial_json)
-        self._edition = page.get("edition")
-        self.apply(page)
-
-    def resume(self, cached: Folded) -> None:
-        self._load(cached.json)
-        self._cursor = cached.cursor
-        self._edition = cached.edition
-        self._unsaved = cached.unsaved
-
-    async def next_page(self) -> Json:
-        return await self._routes.kept_page(self._model.query, self._cursor, max_age_ms=self._max_age_ms)
-
-    def has_edition_of(self, page: Json) -> bool:
-        return page.get("edition") == self._edition
-
-    def apply(self, page: Json) -> None:
-        if not self.has_edition_of(page):
-            self._edition = None
-        events = [found for found in page["events"] if self._includes(found["position"])]
-        self._state = self._model.fold(self._state, self._routes.accepted(events))
-        self._unsaved += len(events)
-        self._cursor = cursor_of(page)
-        self.has_more = page["has_more"] and self._includes(count_up_to(page["head"]))
-
-    def result(self) -> Folded:
-        return Folded(self._model.to_json(self._state), self._cursor, self._edition, self._unsaved)
-
-    def _load(self, text: str) -> None:
+    async def _next_page(self, identity: Identity, fold: Fold, bounds: Bounds) -> Json | None:
         try:
-            self._state = self._model.from_json(text)
-        except Exception as error:
-            # The function `decode` of a model can raise anything.
-            raise UnusableStateError from error
+            return await self._page(identity, fold.cursor, bounds)
+        except BaseException:
+            # A call that fails or is cancelled leaves its progress to the next one.
+            if progress := progress_of(fold, bounds):
+                self._cache_if_sound(progress)
+            raise
 
-    def _includes(self, position: int) -> bool:
-        return self._before is None or position < self._before
+    async def _page(self, identity: Identity, after: Cursor, bounds: Bounds, state: str | None = None) -> Json | None:
+        """Returns `None` if the cursor is outdated. `state` is the name of a saved state."""
+        model = identity.model
+        # Leat returns a saved state only to a read without bounds.
+        before = bounds.before if state is None else None
+        try:
+            page = await self._routes.page(
+                model.query, after, waited=bounds.waited, max_age_ms=bounds.max_age_ms, state=state, before=before
+            )
+            if after.position is not None:
+                self._routes.check_kept(page, after)
+        except LeatError as error:
+            if after == START or error.code not in OUTDATED_CURSOR:
+                raise
+            self._cache.remove(identity.key)
+            return None
+        if page["oldest"] > 0 and model.from_ != "oldest":
+            remedy = f'If the model {model.name!r} is right without them, give it from_="oldest"'
+            raise self._routes.events_gone(page["oldest"], remedy)
+        return cut_before(page, bounds.before)
+
+    def _begin(self, identity: Identity, start: Snapshot | Origin, page: Json, bounds: Bounds) -> Fold | None:
+        """Begins a fold for its first page, unless the cached or saved state is of no use."""
+        saved = page.get("state")
+        if not saved and not isinstance(start, Snapshot):
+            if identity.model.has_shared_initial:
+                fact = "has one object in several places of its initial state. Each place begins with its own copy"
+                self._warn("shared initial", identity, fact)
+            return Fold(identity, Snapshot(identity.model.initial_json, 0, START, page.get("edition"), 0))
+        # `decode` can raise anything. A fold from the first event shows whether the model is at fault.
+        with suppress(Exception):
+            if isinstance(start, Snapshot):
+                return Fold(identity, start)
+            if saved and is_below(saved["position"], bounds.before):
+                text = json.dumps(saved["data"]["state"], separators=(",", ":"))
+                return Fold(identity, Snapshot(text, int(saved["data"]["timestamp"]), START, page.get("edition"), 0))
+        return None
+
+    def _cache_if_sound(self, folded: Folded) -> bool:
+        """Returns whether the state was cached."""
+        if folded.original:
+            fact = "has one object in two places of its state, of which encode and decode make two"
+            self._warn("lossy encoding", folded.identity, f"{fact}. So its events are folded again in each call")
+        if not folded.can_continue or folded.end == 0:
+            return False
+        self._cache.put(folded.identity.key, folded.snapshot)
+        return True
+
+    def _warn_about_skipped_units(self, identity: Identity, page: Json) -> None:
+        model = identity.model
+        is_skipping = identity.erased == "skip" and model.is_capacity and model.erased is None
+        if is_skipping and any(found.get("erased") for found in page["events"]):
+            fact = 'frees the unit of an erased event, because the client has erased="skip"'
+            remedy = 'To count it, give the capacity erased="deliver". With "skip" there, this warning ends'
+            self._warn("skipped unit", identity, f"{fact}. {remedy}")
+
+    def _warn(self, kind: str, identity: Identity, text: str) -> None:
+        self._routes.warn_once(kind, f"The model {identity.model.name!r} {text}")
 
 
-def size_of(key: str, folded: Folded) -> int:
-    return ENTRY_BYTES + len(key) + len(folded.json)
+def progress_of(fold: Fold, bounds: Bounds) -> Folded | None:
+    """The state so far, unless the fold is for the past. Only the last state of a fold must be fit for JSON."""
+    if bounds.before is None:
+        with suppress(Exception):
+            return fold.result()
+    return None
+
+
+def is_below(position: int | None, before: int | None) -> bool:
+    return before is None or count_up_to(position) <= before
+
+
+def cut_before(page: Json, before: int | None) -> Json:
+    """The part of a page below a position."""
+    if before is None or count_up_to(page["head"]) < before:
+        return page
+    events = [found for found in page["events"] if found["position"] < before]
+    return page | {"events": events, "head": before - 1 if before else None, "has_more": False}
+
+
+def size_of(key: str, snapshot: Snapshot) -> int:
+    return ENTRY_BYTES + len(key) + len(snapshot.json)

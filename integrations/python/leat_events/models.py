@@ -1,36 +1,34 @@
 """Models: how events become a state, and which events make a decision on that state wrong."""
 
 import json
+import math
 from collections.abc import Callable, Iterable, Sequence
 from inspect import iscoroutinefunction
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, Literal, TypeVar, get_args, overload
 
-from .codec import Codec
+from .codec import Codec, InitialEncoder, count_shared
 from .events import (
     AnyQuery,
     D,
-    Event,
     Query,
     QueryItem,
     StoredEvent,
     TypedQuery,
-    matches,
+    check_choice,
     normal_item,
     normal_query,
     typed,
 )
+from .tags import users_tags
 
 S = TypeVar("S")
+Erased = Literal["error", "deliver", "skip"]
+From = Literal["start", "oldest"]
 
-# Leat allows 512 bytes, of which the client needs some for its settings.
-NAME_BYTES_MAX = 400
+# Leat allows 512 bytes, and the client adds a hash to the name.
+NAME_BYTES_MAX = 480
 
-
-class Conflict(NamedTuple):
-    """An item of a condition, which fails if more than `tolerated` events match it."""
-
-    item: QueryItem
-    tolerated: int = 0
+ENCODER = json.JSONEncoder(separators=(",", ":"))
 
 
 class Model(Generic[S]):
@@ -45,24 +43,27 @@ class Model(Generic[S]):
         *,
         conflicts: AnyQuery | None = None,
         uses: QueryItem | None = None,
-        left: Callable[[S], int] | None = None,
+        left: Callable[[S], float] | None = None,
         classes: Sequence[type] = (),
         encode: Callable[[S], Any] | None = None,
         decode: Callable[[Any], S] | None = None,
+        erased: Erased | None = None,
+        from_: From = "start",
     ) -> None:
-        """`apply` returns the state after an event, and may change the state that it gets.
+        """`apply` returns the state after an event. It may change the state that it gets, and has no other effect.
 
-        `name` stands for `initial`, `apply`, `encode` and `decode`. **Change it when you change them,** or states that
-        the former code has saved are used.
+        Models share a state only if they have the same name, query, initial state and functions. For a difference that
+        the client cannot see, such as one in a library or a file, change the name or the client's `code_version`.
 
         Only events that match `conflicts` fail a decision. By default, that is the query.
 
         Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take
-        units then do not fail each other as long as there are enough. `uses` must be an item of the query, and the only
-        one that matches these events. A decision may only ask whether enough is left, and its events must not contain
-        anything that was derived from the count.
+        units then do not fail each other as long as there are enough. `uses` must be an item of the query. A decision
+        may only ask whether enough is left, and its events must not contain anything that was derived from the count.
 
         `classes` are the dataclasses and enums of a state that neither the class of `initial` nor its annotations name.
+
+        `erased` replaces the option of the client. With `from_="oldest"`, the model does without events that are gone.
         """
         if not isinstance(name, str) or not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
             raise ValueError(f"The name of a model must be a string of 1 to {NAME_BYTES_MAX} bytes, but is {name!r}")
@@ -70,30 +71,40 @@ class Model(Generic[S]):
             raise TypeError(f"The model {name!r} needs both uses and left, or neither")
         if (encode is None) != (decode is None):
             raise TypeError(f"The model {name!r} needs both encode and decode, or neither")
-        if any(map(iscoroutinefunction, (apply, left, encode, decode))):
+        if any(iscoroutinefunction(function) for function in (apply, left, encode, decode) if function):
             raise TypeError(f"The functions of the model {name!r} must not be asynchronous")
+        events = typed(query)
         self.name = name
-        self.query = normal_query(query)
-        self._decode_event: Callable[[StoredEvent], StoredEvent] = typed(query).decode
-        self._apply: Callable[[S, StoredEvent], S] = apply
-        self._conflicts = self.query if conflicts is None else normal_query(conflicts)
+        self.query = [without_copied_tag(item) for item in events.items]
         self.is_narrowed = conflicts is not None
-        self._uses = None if uses is None else normal_item(uses)
-        if self._uses is not None and not (self._uses in self.query and self._uses in self._conflicts):
-            raise ValueError(
-                f"uses must be an item of the query and of the conflicts of the model {name!r}, but is {uses!r}"
-            )
+        self.conflicts = self.query if conflicts is None else list(map(without_copied_tag, normal_query(conflicts)))
+        self.uses = None if uses is None else without_copied_tag(normal_item(uses))
+        if self.uses is not None and not (self.uses in self.query and self.uses in self.conflicts):
+            rule = f"uses must be an item of the query and of the conflicts of the model {name!r}"
+            raise ValueError(f"{rule}, but is {uses!r}")
+        self.erased = None if erased is None else check_choice(erased, get_args(Erased), "erased")
+        self.from_ = check_choice(from_, ("start", "oldest"), "from_")
+        self._decode_event: Callable[[StoredEvent], StoredEvent] = events.decode
+        self._apply: Callable[[S, StoredEvent], S] = apply
         self._left = left
         self._codec = Codec([type(initial), *classes] if encode is None else classes)
         self._encode = encode
         self._decode = decode
         # In any other model, `None` means that `apply` lacks its `return`.
         self._may_be_none = initial is None
-        self.initial_json = self.to_json(initial)
+        encoder = InitialEncoder(self._codec.classes)
+        self.initial_json = self._to_json(initial, lambda value: encoder.encode(value, "state"))
+        self.has_shared_initial = encoder.has_copied
+        self.code = apply, encode, decode, type(initial), *self._codec.classes.values(), *events.classes
+        """The functions that make a state, and the classes whose methods they can call."""
 
     @property
     def has_own_encoding(self) -> bool:
         return self._encode is not None
+
+    @property
+    def is_capacity(self) -> bool:
+        return self._apply is take_unit
 
     def fold(self, state: S, events: Iterable[StoredEvent]) -> S:
         for event in events:
@@ -102,47 +113,62 @@ class Model(Generic[S]):
                 raise TypeError(f"apply of the model {self.name!r} must return the state, but has returned None")
         return state
 
+    def units_left(self, state: S) -> float:
+        left = 0 if self._left is None else self._left(state)
+        if not isinstance(left, int | float) or math.isnan(left):
+            raise TypeError(f"left of the model {self.name!r} must return a number, but has returned {left!r}")
+        return left
+
     def to_json(self, state: S) -> str:
         """Raises `TypeError` for a state that `from_json` would not bring back."""
-        try:
-            encoded = self._codec.encode(state if self._encode is None else self._encode(state))
-            text = json.dumps(encoded, separators=(",", ":"))
-            if self.has_own_encoding and self.from_json(text) != state:
-                raise TypeError(
-                    "decode(encode(state)) does not equal the state. Both must keep all of it, and it needs __eq__"
-                )
-        except TypeError as error:
-            raise TypeError(
-                f"The state of the model {self.name!r} does not survive the way through JSON: {error}"
-            ) from error
-        return text
+        return self._to_json(state, self._codec.encode)
 
     def from_json(self, text: str) -> S:
         decoded = self._codec.decode(json.loads(text))
         state: S = decoded if self._decode is None else self._decode(decoded)
         return state
 
-    def conflicts_of(self, state_json: str, events: Sequence[Event]) -> list[Conflict]:
-        """The items of the condition for events that were decided on a state. Tolerances may exceed the limit."""
-        spare = 0
-        if self._uses is not None and self._left is not None:
-            taken = sum(matches(self._uses, event) for event in events)
-            if taken > 0:
-                # The decision may have changed its own copy of the state.
-                left = self._left(self.from_json(state_json))
-                if not isinstance(left, int):
-                    raise TypeError(f"left of the model {self.name!r} must return an int, but has returned {left!r}")
-                spare = max(0, left - taken)
-        return [Conflict(item, spare if item == self._uses else 0) for item in self._conflicts]
+    def keeps_shared_objects(self, state: S, text: str) -> bool:
+        """Whether an object that a state has twice comes back from its JSON as one. Equality does not show that."""
+        return not self.has_own_encoding or count_shared(state) == count_shared(self.from_json(text))
+
+    def _to_json(self, state: S, encode: Callable[[Any], Any]) -> str:
+        try:
+            text = ENCODER.encode(encode(state if self._encode is None else self._encode(state)))
+            if self.has_own_encoding and self.from_json(text) != state:
+                rule = "Both must keep all of it, and its class needs __eq__"
+                raise TypeError(f"decode(encode(state)) does not equal the state. {rule}")
+        except (TypeError, RecursionError) as error:
+            fact = f"The state of the model {self.name!r} does not survive the way through JSON"
+            raise TypeError(f"{fact}: {error}") from error
+        return text
 
 
-def capacity(total: int, uses: QueryItem) -> Model[int]:
-    """A resource of `total` units, of which each event that matches `uses` takes one.
+def without_copied_tag(item: QueryItem) -> QueryItem:
+    """Leaves out the tag of a command beside other tags. An item that has it alone asks for that command."""
+    tags = users_tags(item.get("tags", ()))
+    return {**item, "tags": tags} if tags else item
 
-    The state is the number of units that are left.
+
+@overload
+def capacity(uses: QueryItem, total: int, /, *, erased: Erased | None = None, from_: From = "start") -> Model[int]: ...
+
+
+@overload
+def capacity(total: int, uses: QueryItem, *, erased: Erased | None = None, from_: From = "start") -> Model[int]: ...
+
+
+def capacity(total: Any, uses: Any, *, erased: Erased | None = None, from_: From = "start") -> Model[int]:
+    """A resource of `total` units, of which each event that matches `uses` takes one. Both orders are allowed.
+
+    The state is the number of units that are left. An erased event counts, unless the client or `erased` skips it.
     """
+    if isinstance(total, dict):
+        total, uses = uses, total
     if not isinstance(total, int) or total < 0:
         raise ValueError(f"A capacity must be an int of at least 0, but is {total!r}")
-    return Model(
-        f"leat-capacity-{total}", [uses], total, lambda left, _: max(0, left - 1), uses=uses, left=lambda left: left
-    )
+    return Model(f"leat-capacity-{total}", [uses], total, take_unit, uses=uses, left=int, erased=erased, from_=from_)
+
+
+def take_unit(left: int, _: StoredEvent) -> int:
+    return max(0, left - 1)

@@ -1,7 +1,6 @@
 """The requests for one stream of events, and checks of their answers."""
 
 import logging
-import os
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 
@@ -24,7 +23,7 @@ class Routes:
         self.lost = lost
         self.basin = basin
         self._path = f"streams/{quote(name, safe='')}"
-        self._has_warned = False
+        self._warned: set[str] = set()
 
     async def set_up(self) -> None:
         basin = Request("POST", "basins", body={"basin": self.basin, "config": {"default_stream_config": FOREVER}})
@@ -36,11 +35,11 @@ class Routes:
                 if error.code != "resource_already_exists":
                     raise
 
-    async def page(self, query: Query, after: Cursor, **options: object) -> Json:
-        """Reads one page. The options are further parameters of the request."""
+    async def page(self, query: Query, after: Cursor, *, waited: float = 0, **options: object) -> Json:
+        """Reads one page. `waited` is that of a `Request`, and the options are further parameters."""
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
         try:
-            page = await self.api.call(read_request(f"{self._path}/events", parameters, query))
+            page = await self.api.call(read_request(f"{self._path}/events", parameters, query, waited))
         except LeatError as error:
             # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
             if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
@@ -54,7 +53,7 @@ class Routes:
 
     async def kept_page(self, query: Query, after: Cursor, **options: object) -> Json:
         """Reads one page forwards, and fails if events before it are gone."""
-        page = await self.page(query, after, **options)
+        page = await self.page(query, after, waited=0, **options)
         self.check_kept(page, after)
         return page
 
@@ -62,9 +61,21 @@ class Routes:
         """Leat accepts a read from the start although events are gone."""
         oldest = page["oldest"]
         if oldest > count_up_to(after.position):
-            fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
             remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
-            raise LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
+            raise self.events_gone(oldest, remedy)
+
+    def events_gone(self, oldest: int, remedy: str) -> LeatError:
+        fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
+        return LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
+
+    def other_edition(self) -> LeatError:
+        fact = f"Events of {self.name!r} have been erased or have expired during each attempt to read them"
+        return LeatError(f"{fact}. Repeat the call when that has ended, or raise the timeout", code="other_edition")
+
+    def warn_once(self, kind: str, message: str) -> None:
+        if kind not in self._warned:
+            self._warned.add(kind)
+            log.warning("%s", message)
 
     def accepted(
         self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None
@@ -85,19 +96,18 @@ class Routes:
                 )
                 raise self._without_content(found, "erased", f"Your state may depend on it. {remedy}")
 
-    async def append(self, events: Sequence[Event], condition: Json | None) -> Appended:
-        if not events:
-            raise ValueError("An append needs at least one event")
+    async def append(
+        self, events: Sequence[Event], condition: Json | None, *, has_own_id: bool, waited: float = 0
+    ) -> Appended:
+        """The first event must have an id. `has_own_id` says whether the user has chosen it."""
         batch = [encode_event(event) for event in events]
-        # Leat recognises a repeat by this id.
-        batch[0].setdefault("id", os.urandom(16).hex())
         # A later repeat sends the same bytes, also if the caller has changed its objects.
         body = compact({"events": batch, "condition": condition}).encode()
         # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
         if len(body) > REQUEST_BYTES_MAX:
             raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
-        pending = PendingAppend(self.basin, self.name, body, has_own_id=events[0].id is not None)
-        return await self._send(pending, may_be_stored=False)
+        pending = PendingAppend(self.basin, self.name, body, has_own_id)
+        return await self._send(pending, may_be_stored=False, waited=waited)
 
     async def repeat(self, pending: PendingAppend) -> Appended:
         if (pending.basin, pending.stream) != (self.basin, self.name):
@@ -105,11 +115,11 @@ class Routes:
             raise ValueError(f"{fact}, and this is a client of {self.name!r} of {self.basin!r}")
         return await self._send(pending, may_be_stored=True)
 
-    async def _send(self, pending: PendingAppend, *, may_be_stored: bool) -> Appended:
+    async def _send(self, pending: PendingAppend, *, may_be_stored: bool, waited: float = 0) -> Appended:
         request = Request("POST", f"{self._path}/events", {"basin": self.basin}, pending.body, expects="last")
         append = Append(self.api, lambda: self.api.exchange(request), may_be_stored=may_be_stored)
         try:
-            receipt, headers = await append.send()
+            receipt, headers = await append.send(waited)
         except LeatError as error:
             if append.may_be_stored:
                 raise self._unknown_outcome(pending, str(error)) from error
@@ -119,9 +129,8 @@ class Routes:
                 cause = f"The call was ended by {type(interruption).__name__}"
                 self._unknown_outcome(pending, cause).attach_to(interruption)
             raise
-        if "warning" in receipt and not self._has_warned:
-            self._has_warned = True
-            log.warning("Leat warns about the stream %r of %s: %s", self.name, self.basin, receipt["warning"])
+        if warning := receipt.get("warning"):
+            self.warn_once("retention", f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}")
         return Appended(receipt["first"], receipt["last"], pending.has_own_id and headers.get("leat-repeat") == "true")
 
     def _unknown_outcome(self, pending: PendingAppend, cause: str) -> UnknownOutcomeError:
@@ -136,6 +145,15 @@ class Routes:
             await self.api.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
         except (LeatError, UnicodeEncodeError) as error:
             log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
+
+    async def drop_states(self) -> None:
+        try:
+            await self.api.call(Request("DELETE", f"{self._path}/state", {"basin": self.basin}))
+        except LeatError as error:
+            if error.status != 405:
+                raise
+            message = "This release of Leat cannot drop states. Upgrade it to 0.1.5 or later, or change code_version"
+            raise LeatError(message, error.status, code="not_supported") from error
 
     async def erase(self, body: Json) -> Erasure:
         """Sends the request until the erasure is complete. A dry run is sent once, because another would begin anew."""

@@ -53,17 +53,28 @@ class EventStream(Handlers):
         timeout: float = 30,
         erased: Literal["error", "deliver", "skip"] = "error",
         lost: Literal["error", "skip"] = "error",
+        code_version: str = "",
         http: "httpx2.Client | Callable[[], httpx2.Client] | None" = None,
     ) -> None:
         """A failing request or a conflicting decision is repeated for `timeout` seconds.
 
         One attempt may be silent for half of that time.
 
+        Clients share the states of models only if they have the same `code_version`, such as the id of a deployment.
+
         `http` is a client of httpx2 with your own signatures, certificates or tracing, which you close. It can also be
         a function that creates one, which is called for each process and event loop, and after a failed connection.
         """
         self._core = BlockingCore(
-            url, basin, stream, token=token, timeout=timeout, erased=erased, lost=lost, http=cast(Any, http)
+            url,
+            basin,
+            stream,
+            token=token,
+            timeout=timeout,
+            erased=erased,
+            lost=lost,
+            code_version=code_version,
+            http=cast(Any, http),
         )
         self._receiver = self._core._receiver
 
@@ -119,6 +130,10 @@ class EventStream(Handlers):
     def state(self, model: Model[A]) -> A:
         """Returns the current state of a model. The caller may change it."""
         return finish(self._core.state(model))
+
+    def drop_states(self) -> None:
+        """Drops all saved states of the stream. Running clients drop theirs with their next read."""
+        finish(self._core.drop_states())
 
     @overload
     def decide(

@@ -9,7 +9,7 @@ from enum import Enum
 from threading import Barrier
 from unittest.mock import patch
 
-from support import ClientCase, call, everywhere, methods, needs_leat, recorded_requests
+from support import ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests
 
 from leat_events import Appended, Event, Model, capacity
 from leat_events.turns import Turns
@@ -96,7 +96,8 @@ class Models(ClientCase):
             with recorded_requests() as requests:
                 stream.decide(self.total, add)
             self.assertEqual(methods(requests), ["GET", "POST"])
-        self.assertEqual(self.applied, [1_200])
+        # Each command tries its own event.
+        self.assertEqual(self.applied, [1_200, 1_200, 1_201])
         self.assertEqual(self.stream.state(self.total), 4_800)
 
     def test_conflicting_commands_of_threads_take_turns(self):
@@ -187,16 +188,23 @@ class Models(ClientCase):
         for stream in [self.stream, self.new_stream()]:
             self.assert_fails("event_erased", stream.state, self.total)
 
-    def test_a_fold_whose_edition_keeps_changing_ends_and_is_not_kept(self):
+    def erasing_before_later_pages(self, positions):
+        victims = iter(positions)
+        return recorded_requests(lambda sent: "after=" in sent.target and self.stream.erase(positions=[next(victims)]))
+
+    def test_erasures_of_other_entities_cannot_stop_a_fold_and_its_state_is_not_kept(self):
+        self.stream.append(add(*[1] * 10, tag="b"))
         for _ in range(2):
             self.stream.append(add(*[1] * 600))
-        skipping, victims = self.new_stream(erased="skip"), iter(range(1_200))
-        with recorded_requests(
-            lambda request: "after=" in request.target and self.stream.erase(positions=[next(victims)])
-        ) as requests:
-            self.assertEqual(skipping.state(self.total), 1_197)
+        with self.erasing_before_later_pages(range(10)) as requests:
+            self.assertEqual(self.stream.state(self.total), 1_200)
         self.assertEqual((methods(requests).count("GET"), methods(requests).count("PUT")), (8, 0))
-        self.assertEqual(skipping.state(self.total), 1_196)
+
+    def test_a_fold_whose_own_events_keep_being_erased_fails_when_its_time_is_over(self):
+        for _ in range(2):
+            self.stream.append(add(*[1] * 600))
+        with attempts(2), self.erasing_before_later_pages(range(10)):
+            self.assert_fails("other_edition", self.new_stream(erased="skip").state, self.total)
 
     @needs_leat
     def test_a_cached_state_of_another_history_is_dropped(self):
@@ -233,11 +241,12 @@ class Models(ClientCase):
             ("plain", {}, plain, {}),
             ("money", Decimal(0), Decimal("1.10"), {"encode": str, "decode": Decimal}),
         ]:
-            self.stream.state(Model(name, A, initial, lambda *_, state=state: state, **options))
-            loaded = self.new_stream().state(
-                Model(name, A, initial, lambda *_: self.fail("the state was not saved"), **options)
+            model = Model(
+                name, A, initial, lambda _, event, state=state: self.applied.append(event) or state, **options
             )
-            self.assertEqual(repr(loaded), repr(state))
+            self.stream.state(model)
+            self.applied.clear()
+            self.assertEqual((repr(self.new_stream().state(model)), self.applied), (repr(state), []))
 
     def test_a_state_that_would_change_is_refused(self):
         self.stream.append(add(1))

@@ -1,17 +1,13 @@
 """The limits of Leat that the client does not check itself."""
 
-import json
 from base64 import b64decode
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any
 
 from ..api import NAME_BYTES_MAX, Json, compact
-from ..events import Event, QueryItem
+from ..events import DEPTH_MAX, Event, QueryItem, data_of, depth_of
 
 BATCH_BYTES_MAX = 1 << 20
 TAGS_MAX = 100
-DEPTH_MAX = 100
 QUERY_ITEMS_MAX = 256
 QUERY_NAMES_MAX = 1_024
 QUERY_BYTES_MAX = 64 << 10
@@ -69,30 +65,6 @@ def checked_event(given: Json) -> Event:
     check_count(depth_of(given.get("data")), 0, DEPTH_MAX, "the nesting of `data`")
     data = data_of(b64decode(given["data_base64"])) if "data_base64" in given else given.get("data")
     return Event(given["type"], given["tags"], data, id=given.get("id"), metadata=dict(sorted(metadata.items())))
-
-
-def data_of(body: bytes) -> Any:
-    """Leat returns a body as JSON if it is JSON without white space around it."""
-    if body == body.strip():
-        with suppress(ValueError, RecursionError):
-            # `int` refuses the constants that JSON lacks, such as NaN.
-            data = json.loads(body.decode() or "null", parse_constant=int)
-            if depth_of(data) <= DEPTH_MAX:
-                return data
-    return body
-
-
-def depth_of(data: Any) -> int:
-    depth = 0
-    level = [data]
-    while containers := [value for value in level if isinstance(value, list | dict)]:
-        depth += 1
-        level = [
-            value
-            for container in containers
-            for value in (container.values() if isinstance(container, dict) else container)
-        ]
-    return depth
 
 
 def size_of(given: Json) -> int:

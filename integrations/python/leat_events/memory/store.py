@@ -144,6 +144,8 @@ class MemoryStore:
                 self._basin(parameters["basin"]).setdefault(body["stream"], MemoryStream())
             case "PUT", ["streams", name, "state"]:
                 self._stream(parameters["basin"], name).save_state(body)
+            case "DELETE", ["streams", name, "state"]:
+                self._stream(parameters["basin"], name).drop_states()
             case "POST", ["streams", name, "erase"]:
                 return self._stream(parameters["basin"], name).erase(body)
             case _, ["basins", basin, "subscriptions", name]:

@@ -113,6 +113,10 @@ class MemoryStream:
             raise RefusalError(409, "other_edition", "the stream has another `edition`, so the state was not saved")
         self._states[compact([body["name"], body["query"]])] = {"position": body["position"], "data": body["data"]}
 
+    def drop_states(self) -> None:
+        self._edition = urandom(8).hex()
+        self._states.clear()
+
     def erase(self, body: Json) -> Json:
         events = [event for event in self._selected(body) if not event.erased]
         answer = {"records": len(events), "copies": 0, "searched": len(self.events), "is_complete": True}
@@ -130,8 +134,7 @@ class MemoryStream:
             self.events[event.position] = erased
             self._sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
         if events:
-            self._edition = urandom(8).hex()
-            self._states.clear()
+            self.drop_states()
         return answer
 
     def _selected(self, erasure: Json) -> Iterator[StoredEvent]:

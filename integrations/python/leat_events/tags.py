@@ -1,0 +1,34 @@
+"""Keeps the tag of a command out of the events and decisions of others.
+
+Programs copy `event.tags` into new events and queries, and may have tags that begin with `command:` themselves. So an
+event names the client's tag in its metadata. Reads remove that mark, and remember the tag.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+
+from .runtime import GUARD
+
+COMMAND_PREFIX = "command:"
+MARK = "client-tag"
+REMEMBERED_TAGS_MAX = 10_000
+
+# All clients share these, because a program can copy tags from one stream to another. The oldest comes first.
+remembered = OrderedDict[str, None]()
+
+
+def unmarked(metadata: dict[str, str], tags: Sequence[str]) -> dict[str, str]:
+    """Takes the mark out of the metadata of an event that Leat has sent."""
+    tag = metadata.get(MARK)
+    if tag is None or tag not in tags:
+        return metadata
+    with GUARD:
+        remembered[tag] = None
+        remembered.move_to_end(tag)
+        if len(remembered) > REMEMBERED_TAGS_MAX:
+            remembered.popitem(last=False)
+    return {name: value for name, value in metadata.items() if name != MARK}
+
+
+def users_tags(tags: Sequence[str]) -> list[str]:
+    return [tag for tag in tags if tag not in remembered]

@@ -1,0 +1,265 @@
+"""Clients run random commands on shared models, and all results are compared with plain folds.
+
+Meanwhile answers are lost, calls are cancelled, events are erased, and clients are replaced by ones with other code.
+LEAT_TEST_SEEDS=100-200 runs other seeds.
+"""
+
+import asyncio
+import json
+import os
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+from typing import NamedTuple
+from unittest import TestCase
+from unittest.mock import patch
+
+from simulation import in_lockstep, simulate, wait_for
+
+from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, unknown_outcome
+from leat_events.connections import Response
+from leat_events.memory import MemorySender
+from leat_events.runtime import finish
+
+TIMEOUT = 30
+# A call can wait, meet an outage, and then send a request that is never answered.
+CALL_SECONDS_MAX = 3 * TIMEOUT
+PAGE_EVENTS = 6
+CLIENTS = 3
+CALLS = 70
+BASIN = "unit-tests"
+
+
+class Moment(NamedTuple):
+    """The stream at one time."""
+
+    tail: int
+    erased: frozenset
+
+
+class Fold(NamedTuple):
+    model: Model
+    tag: str
+    initial: int
+    apply: Callable
+
+
+@dataclass
+class Call:
+    folds: list
+    event: Event
+    allows: Callable
+    first_moment: int = 0
+    copies: tuple = (0,)
+    """How often the stream may have the event."""
+
+
+def deploy(random):
+    """Models with the same names in all deployments, but other initial states, functions and captured values."""
+    initial = random.choice([0, 10])
+    fees = {"moved": random.choice([0, 1])}
+    is_generous = random.random() < 0.3
+
+    def account(tag):
+        def generous(cents, event):
+            return cents + event.data["amounts"][tag] + 1
+
+        def strict(cents, event):
+            return cents + event.data["amounts"][tag] - fees[event.type]
+
+        apply = generous if is_generous else strict
+        return Fold(Model("account", [{"tags": [tag]}], initial, apply), tag, initial, apply)
+
+    def restock(left, event):
+        return left + event.data["amounts"]["stock"]
+
+    uses = {"types": ["ordered"]}
+    stock = Model("stock", [uses, {"types": ["restocked"]}], 4, restock, uses=uses, left=int)
+    return account("a"), account("b"), Fold(stock, "stock", 4, restock)
+
+
+class World:
+    def __init__(self, client_class, seed):
+        self.client_class = client_class
+        self.random = Random(seed)
+        self.store = MemoryStore()
+        self.log = []
+        self.moments = [Moment(0, frozenset())]
+        self.calls = []
+        self.tasks = []
+        self.findings = []
+        self.outage_end = 0
+
+    def chance(self, probability):
+        return self.random.random() < probability
+
+    def check(self, is_right, finding):
+        if not is_right:
+            self.findings.append(finding)
+
+    async def run(self):
+        loop = asyncio.get_running_loop()
+        clients = [self.open() for _ in range(CLIENTS)]
+        for _ in range(CALLS):
+            await asyncio.sleep(1 if self.chance(0.1) else self.random.uniform(0, 0.025))
+            index = self.random.randrange(CLIENTS)
+            if self.chance(0.1):
+                clients[index] = self.open()
+            if self.chance(0.003):
+                self.outage_end = time.monotonic() + self.random.uniform(0, 2 * TIMEOUT)
+            if self.chance(0.2):
+                loop.call_later(self.random.uniform(0, 0.2), self.erase)
+            self.tasks.append(asyncio.create_task(self.call(*clients[index])))
+        # Requests go on after their calls, and add their tasks to the list.
+        for task in self.tasks:
+            await task
+        for number, call in enumerate(self.calls):
+            copies = sum(event.data["call"] == number for event in self.log)
+            self.check(copies in call.copies, f"call {number} has {copies} events instead of {call.copies}")
+
+    def open(self):
+        return self.client_class(self.store, BASIN, "events", erased="skip", timeout=TIMEOUT), deploy(self.random)
+
+    def plan(self, number, a, b, stock):
+        """Chooses the models of a call, its event and its rule. An event without amounts would stop all models."""
+        is_poison = self.chance(0.03)
+
+        def change(kind, **amounts):
+            return Event(
+                kind, [*amounts, f"call:{number}"], {"call": number, "amounts": None if is_poison else amounts}
+            )
+
+        cents = self.random.randint(-20, 20)
+        units = 3 if self.chance(0.3) else 1
+        order = Call([stock], change("ordered", stock=-units), lambda left: left >= units)
+        others = [
+            Call([a, b], change("moved", a=cents, b=-cents), lambda a, b: a + b > -5),
+            Call([a, b], change("moved", a=cents), lambda a, b: a + cents >= b),
+            Call([b], change("moved", b=cents), lambda b: b + cents >= -20),
+            Call([stock], change("restocked", stock=4), lambda left: left < 2),
+        ]
+        return self.random.choice([order, order, *others])
+
+    async def call(self, stream, folds):
+        number = len(self.calls)
+        call = self.plan(number, *folds)
+        call.first_moment = len(self.moments) - 1
+        self.calls.append(call)
+        is_stuck = self.chance(0.02)
+        began_at = time.monotonic()
+        try:
+            async with asyncio.timeout(self.random.uniform(0, 0.15) if self.chance(0.1) else None):
+                await (self.ask(stream, number) if self.chance(0.25) else self.decide(stream, number, is_stuck))
+        except Exception as error:  # noqa: BLE001 (each kind is checked)
+            call.copies = (0, 1) if unknown_outcome(error) else (0,)
+            amounts = call.event.data["amounts"]
+            is_refusable = isinstance(error, TypeError) and (not amounts or amounts.get("stock") == -3)
+            is_temporary = isinstance(error, LeatError | TimeoutError) or unknown_outcome(error)
+            self.check(is_refusable or is_temporary, f"call {number} fails with {error!r}")
+        seconds = time.monotonic() - began_at
+        self.check(is_stuck or seconds <= CALL_SECONDS_MAX, f"call {number} takes {seconds} seconds")
+
+    async def perform(self, method, *arguments, **options):
+        if self.client_class is AsyncEventStream:
+            return await method(*arguments, **options)
+        return await in_lockstep(lambda: method(*arguments, **options))
+
+    async def ask(self, stream, number):
+        call = self.calls[number]
+        state = await self.perform(stream.state, call.folds[0].model)
+        has_existed = any(self.states(call, moment)[0] == state for moment in self.moments_of(call))
+        self.check(has_existed, f"call {number} gets the state {state}, which has not existed during it")
+
+    async def decide(self, stream, number, is_stuck):
+        call = self.calls[number]
+        seen = []
+
+        async def decision(*states):
+            if is_stuck and not seen:
+                await wait_for(asyncio.sleep(10 * CALL_SECONDS_MAX))
+            seen.append(list(states))
+            return [call.event] if call.allows(*states) else []
+
+        def blocking_decision(*states):
+            return finish(decision(*states))
+
+        models = [fold.model for fold in call.folds]
+        chosen = decision if self.client_class is AsyncEventStream else blocking_decision
+        if await self.perform(stream.decide, models, chosen, command_id=f"{number}" if self.chance(0.2) else None):
+            call.copies = (1,)
+        else:
+            has_existed = any(self.states(call, moment) == seen[-1] for moment in self.moments_of(call))
+            self.check(has_existed, f"call {number} is refused on {seen[-1]}, which has not existed during it")
+
+    async def send(self, message):
+        """A request can still arrive when its call has given up."""
+        request = asyncio.create_task(self.exchange(message))
+        self.tasks.append(request)
+        await asyncio.wait([request], timeout=TIMEOUT / 2)
+        if not request.done() or request.result() is None:
+            raise LeatError("There is no answer")
+        return request.result()
+
+    async def exchange(self, message):
+        """Delays a request and its answer, and loses some of both. Pages are short, so that folds need several."""
+        await asyncio.sleep(self.random.uniform(0, 0.15 if self.chance(0.1) else 0.015))
+        if time.monotonic() < self.outage_end:
+            return Response(503, "{}", {})
+        if self.chance(0.02):
+            return None
+        target = f"{message.target}&limit={PAGE_EVENTS}" if message.method == "GET" else message.target
+        response = self.store.answer(message.method, target, message.body)
+        if message.method == "POST" and response.status == 200 and "leat-repeat" not in response.headers:
+            self.record(json.loads(message.body)["events"][0]["data"]["call"])
+        await asyncio.sleep(TIMEOUT if self.chance(0.002) else self.random.uniform(0, 0.015))
+        return None if self.chance(0.03) else response
+
+    def record(self, number):
+        """Notes a stored event, and checks that its rule has allowed it there. No condition notices an erasure."""
+        call = self.calls[number]
+        tail = len(self.log)
+        is_allowed = any(call.allows(*self.states(call, Moment(tail, erased))) for _, erased in self.moments_of(call))
+        self.check(is_allowed and call.event.data["amounts"], f"call {number} stores a forbidden event")
+        self.log.append(call.event)
+        self.moments.append(Moment(tail + 1, self.moments[-1].erased))
+
+    def erase(self):
+        """Erases two events at once, which can lie on different pages."""
+        tail, erased = self.moments[-1]
+        if tail > 0:
+            victims = [self.random.randrange(tail) for _ in range(2)]
+            body = json.dumps({"positions": victims, "dry_run": False})
+            self.store.answer("POST", f"/v1/streams/events/erase?basin={BASIN}", body)
+            self.moments.append(Moment(tail, erased.union(victims)))
+
+    def moments_of(self, call):
+        return self.moments[call.first_moment :]
+
+    def states(self, call, moment):
+        states = []
+        for _, tag, state, apply in call.folds:
+            for position, event in enumerate(self.log[: moment.tail]):
+                if tag in event.tags and position not in moment.erased and event.data["amounts"]:
+                    state = apply(state, event)
+            states.append(state)
+        return states
+
+
+class RandomCommands(TestCase):
+    def run_seeds(self, client_class):
+        first, _, last = os.environ.get("LEAT_TEST_SEEDS", "1-10").partition("-")
+        for seed in range(int(first), int(last or first) + 1):
+            world = World(client_class, seed)
+            EventStream(world.store, BASIN, "events").set_up()
+            with self.subTest(seed=seed):
+                with patch.object(MemorySender, "send", lambda _, message, world=world: wait_for(world.send(message))):
+                    simulate(world.run(), seed)
+                self.assertEqual(world.findings, [])
+                self.assertNotEqual(world.log, [])
+
+    def test_the_blocking_client_gives_only_results_of_plain_folds(self):
+        self.run_seeds(EventStream)
+
+    def test_the_client_for_asyncio_gives_only_results_of_plain_folds(self):
+        self.run_seeds(AsyncEventStream)
