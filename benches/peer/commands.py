@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures commands on long and busy entities, and prints tables. Needs Linux, and `leat_events` in PYTHONPATH.
+"""Measures commands on long and busy entities, and prints tables. Needs Linux, and `leat_events` with `httpx2`.
 
 The load `peers` runs on a folder, beside UmaDB and PostgreSQL. It needs their servers, and the Python packages `umadb`, `psycopg`
 and `psycopg_pool`. All other loads run on the simulated S3. A load fails if a command fails, decides on a wrong state, or sells
@@ -139,10 +139,12 @@ class Shop:
         outcome.check((await read_tag(self.server, tag))[0], expected)
         return {"stored": outcome.stored, "s": outcome.seconds, "stored a second": outcome.stored / outcome.seconds, **requests}
 
-    async def sell(self, urls: list[str]) -> Figures:
+    async def sell(self, rush: Callable[[str, int, int], Rush]) -> Figures:
+        """`rush` gets the tag of a show, the number of buyers, and that of the seats."""
+
         async def show(tag: str, seats: int) -> Figures:
             buyers = self.size.buyers
-            return await self.rush(tag, min(buyers, seats), partial(entities.rush_of_buyers, urls, tag, buyers, seats))
+            return await self.rush(tag, min(buyers, seats), partial(rush, tag, buyers, seats))
 
         figures = named("first rush of the processes", await show("show:first", self.size.seats[0]))
         for seats in self.size.seats:
@@ -173,13 +175,20 @@ async def long(size: Size, notes: list[str], deployment: Deployment) -> Figures:
 
 async def servers(size: Size, deployment: Deployment) -> Figures:
     shop = await Shop.open(size, deployment)
-    return await shop.sell([url_of(await deployment.add_server(NO_SWEEPS)) for _ in range(SERVERS)])
+    urls = [url_of(await deployment.add_server(NO_SWEEPS)) for _ in range(SERVERS)]
+    return await shop.sell(partial(entities.rush_of_buyers, urls))
 
 
 async def functions(size: Size, deployment: Deployment) -> Figures:
     shop = await Shop.open(size, deployment)
     await shop.cloud.replace_functions(deployment.product.binary, size.functions)
-    return await shop.sell([shop.cloud.url])
+    return await shop.sell(partial(entities.rush_of_buyers, [shop.cloud.url]))
+
+
+async def tasks(size: Size, deployment: Deployment) -> Figures:
+    shop = await Shop.open(size, deployment)
+    url = url_of(await deployment.add_server(NO_SWEEPS))
+    return await shop.sell(partial(entities.rush_of_tasks, url))
 
 
 async def conflicts(size: Size, deployment: Deployment) -> Figures:
@@ -190,7 +199,7 @@ async def conflicts(size: Size, deployment: Deployment) -> Figures:
 
 
 def main() -> None:
-    names = ["peers", "long", "servers", "functions", "conflicts"]
+    names = ["peers", "long", "servers", "functions", "tasks", "conflicts"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--leat", type=program, required=True, help="an optimised build of Leat")
     parser.add_argument("--umadb", type=program, help="the server of UmaDB")
@@ -212,6 +221,7 @@ def main() -> None:
         "long": Load("S3", partial(long, size, notes), seconds_max=600),
         "servers": Load("S3", partial(servers, size), seconds_max=300),
         "functions": Load("S3", partial(functions, size), seconds_max=300),
+        "tasks": Load("S3", partial(tasks, size), seconds_max=300),
         "conflicts": Load("S3", partial(conflicts, size), seconds_max=300),
     }
     arguments.loads = [name for name in arguments.loads if name in loads]

@@ -1,5 +1,6 @@
 """Long and busy entities, and commands on them with the Python client of Leat."""
 
+import asyncio
 import json
 import random
 import threading
@@ -12,7 +13,7 @@ from typing import Any
 from unittest.mock import patch
 
 from functions import TOKEN
-from leat_events import Event, EventStream, LeatError, Model, capacity
+from leat_events import AsyncEventStream, Event, EventStream, LeatError, Model, capacity
 from leat_events.api import Api
 from servers import BASIN, LoadError, Server
 from tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE
@@ -106,10 +107,15 @@ def first_command(url: str, tag: str, name: str = "count") -> int:
         return count_and_append(client, tag, name)
 
 
+def purchase(tag: str, seats: int) -> tuple[Model[int], Callable[[int], list[Event]]]:
+    """The model and the decision of a buyer."""
+    return capacity({"tags": [tag]}, seats), lambda left: [Event(TYPE, [tag], DATA)] if left else []
+
+
 def buy(url: str, tag: str, seats: int) -> bool:
     """Buys a seat with a new client, unless all are sold."""
     with connect(url) as client:
-        return client.decide(capacity(seats, {"tags": [tag]}), lambda left: [Event(TYPE, [tag], DATA)] if left else []) is not None
+        return client.decide(*purchase(tag, seats)) is not None
 
 
 def check_count(found: int, expected: int) -> None:
@@ -131,6 +137,12 @@ def recorded_requests() -> Iterator[list[object]]:
         yield requests
 
 
+def load_library(url: str, tag: str) -> None:
+    """The first request of a process imports the library for HTTP, which is no part of a rush."""
+    with connect(url) as client:
+        client.last([{"tags": [tag]}])
+
+
 def rush(count: int, command: Callable[[int], bool]) -> Rush:
     """Starts numbered commands at once, each in its own thread. A command returns whether it has stored an event."""
     starts: list[float] = []
@@ -149,7 +161,26 @@ def rush(count: int, command: Callable[[int], bool]) -> Rush:
 
 
 def rush_of_buyers(urls: list[str], tag: str, buyers: int, seats: int) -> Rush:
+    load_library(urls[0], tag)
     return rush(buyers, lambda number: buy(urls[number % len(urls)], tag, seats))
+
+
+def rush_of_tasks(url: str, tag: str, buyers: int, seats: int) -> Rush:
+    """All buyers are tasks of one event loop, and share one client."""
+
+    async def run() -> Rush:
+        async with AsyncEventStream(url, BASIN, STREAM.rpartition("/")[2], token=TOKEN, timeout=60) as client:
+            # The first request imports the library for HTTP.
+            await client.last([{"tags": [tag]}])
+            with recorded_requests() as requests:
+                began = time.monotonic()
+                sales = await asyncio.gather(*[client.decide(*purchase(tag, seats)) for _ in range(buyers)])
+                return Rush(buyers - sales.count(None), time.monotonic() - began, len(requests))
+
+    try:
+        return asyncio.run(run())
+    except LeatError as error:
+        raise LoadError(f"a command has failed: {error}") from error
 
 
 def rush_of_conflicts(url: str, tag: str, commands: int) -> Rush:
@@ -160,6 +191,7 @@ def rush_of_conflicts(url: str, tag: str, commands: int) -> Rush:
         counts.append(count_and_append(client, tag))
         return True
 
+    load_library(url, tag)
     with connect(url) as client:
         outcome = rush(commands, command)
     if sorted(counts) != list(range(commands)):

@@ -1,62 +1,30 @@
-"""Sends HTTP requests with httpx2, and decides when its connections can no longer be trusted.
-
-That library is slow to import, so the first request imports it.
-"""
+"""Replaces the connections to Leat when they can no longer be trusted."""
 
 import os
 import time
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from .errors import LeatError, NotSentError
+from .pools import IDLE_SECONDS_MAX, CorePool, HttpClient, Message, Response, Sender, UsersPool
 from .runtime import Runtime
 
 if TYPE_CHECKING:
     import ssl
 
-    import httpx2
+__all__ = ["IDLE_SECONDS_MAX", "Connections", "HttpOption", "Message", "Response", "Sender"]
 
-HttpClient: TypeAlias = "httpx2.Client | httpx2.AsyncClient"
 HttpOption: TypeAlias = "HttpClient | Callable[[], HttpClient] | None"
-
-# Firewalls and load balancers forget idle connections, often without telling either end.
-IDLE_SECONDS_MAX = 30
-
-
-class Message(NamedTuple):
-    """A request as it travels."""
-
-    method: str
-    target: str
-    """The path from `/v1/` on, with the parameters."""
-    headers: Mapping[str, str]
-    body: bytes | None
+# The id of a process, and the scope of its runtime.
+Owner = tuple[int, Hashable]
 
 
-class Response(NamedTuple):
-    status: int
-    text: str
-    headers: Mapping[str, str]
-    """They are found by their names in lower case."""
+class Lease:
+    """A pool, and its requests that are under way."""
 
-
-class Sender(Protocol):
-    """The way to a store."""
-
-    url: str
-
-    async def send(self, message: Message) -> Response:
-        """Sends a request once. Raises `NotSentError` or `LeatError` if there is no response."""
-
-    async def close(self) -> None: ...
-
-
-class Pool:
-    """A client of httpx2, and its requests that are under way."""
-
-    def __init__(self, client: HttpClient) -> None:
-        self.client = client
+    def __init__(self, pool: Sender) -> None:
+        self.pool = pool
         self.requests: set[object] = set()
         self.used_at = time.time()
         self.is_retired = False
@@ -64,6 +32,12 @@ class Pool:
     def is_stale(self) -> bool:
         """The library uses the monotonic clock, which can stand still while a function is frozen."""
         return not self.requests and abs(time.time() - self.used_at) > IDLE_SECONDS_MAX
+
+    async def retire(self) -> None:
+        """A pool that has requests is closed by the last of them."""
+        self.is_retired = True
+        if not self.requests:
+            await self.pool.close()
 
 
 class Connections:
@@ -77,125 +51,85 @@ class Connections:
         self.url = url.rstrip("/")
         self._timeout = timeout
         self._runtime = runtime
-        self._new_client = http if callable(http) else self._default_client
-        # The user closes this client.
-        self._given = None if http is None or callable(http) else self._checked(http)
-        self._pools: dict[tuple[int, Hashable], Pool] = {}
+        self._new_client = http if callable(http) else None
+        # The user closes this one.
+        self._given = None if http is None or callable(http) else UsersPool(self.url, timeout, runtime, http)
+        self._owner_of_given: Owner | None = None
+        self._leases: dict[Owner, Lease] = {}
         self._is_closed = False
 
     async def send(self, message: Message) -> Response:
-        import httpx2
-
+        if self._given:
+            self._check_owner_of_given()
+            return await self._given.send(message)
         request = object()
-        pool = await self._enter(request)
+        lease = await self._enter(request)
         try:
-            return await self._send(pool.client, message)
-        except (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout, httpx2.ProxyError) as error:
-            raise NotSentError(f"Leat at {self.url} cannot be reached: {error!r}") from error
-        except (httpx2.RequestError, OSError) as error:
+            return await lease.pool.send(message)
+        except LeatError as error:
             # If this connection has gone silent, the others probably have too, and each would take a timeout.
-            pool.is_retired = True
-            raise LeatError(f"Leat at {self.url} has not answered: {error!r}") from error
+            lease.is_retired |= not isinstance(error, NotSentError)
+            raise
         finally:
-            pool.used_at = time.time()
-            pool.requests.remove(request)
-            if pool.is_retired or self._is_closed:
-                await self._retire(pool)
+            lease.used_at = time.time()
+            lease.requests.remove(request)
+            if lease.is_retired or self._is_closed:
+                await lease.retire()
 
     async def close(self) -> None:
-        """A pool that has requests is closed by the last of them."""
         self._is_closed = True
-        if pool := self._pools.get((os.getpid(), self._runtime.scope())):
-            await self._retire(pool)
-        self._pools = {}
+        lease = self._leases.get(self._owner())
+        self._leases = {}
+        if lease:
+            await lease.retire()
 
-    async def _send(self, client: HttpClient, message: Message) -> Response:
-        # A redirect could turn an append into a read, or send the events to another host.
-        returned = client.request(
-            message.method,
-            self.url + message.target,
-            content=message.body,
-            headers=message.headers,
-            timeout=self._timeout,
-            follow_redirects=False,
-        )
-        response: httpx2.Response = await self._runtime.result(returned, "http")
-        return Response(response.status_code, response.content.decode(errors="replace"), response.headers)
+    def _owner(self) -> Owner:
+        return os.getpid(), self._runtime.scope()
 
-    async def _enter(self, request: object) -> Pool:
-        while True:
-            pool = await self._pool()
-            pool.requests.add(request)
-            # Another thread may have closed the pool just before it had this request.
-            if not pool.is_retired or pool.client is self._given:
-                return pool
-            pool.requests.remove(request)
-            await self._retire(pool)
-
-    async def _pool(self) -> Pool:
-        owner = os.getpid(), self._runtime.scope()
-        pool = self._pools.get(owner)
-        if self._given is not None:
-            return pool or self._adopt(owner, self._given)
-        if pool and not pool.is_retired and not pool.is_stale():
-            return pool
-        new = Pool(self._checked(self._new_client()))
-        # The pools of a parent process or a closed loop cannot be closed from here. Dropping them frees their sockets.
-        for key in list(self._pools):
-            if not self._is_alive(*key):
-                self._pools.pop(key, None)
-        if pool and self._pools.get(owner) is pool:
-            self._pools.pop(owner, None)
-        # Of the threads that get here at once, the first one provides the pool for all.
-        current = self._pools.setdefault(owner, new)
-        for unused in (pool, new):
-            if unused and unused is not current:
-                await self._retire(unused)
-        return current
-
-    def _adopt(self, owner: tuple[int, Hashable], given: HttpClient) -> Pool:
+    def _check_owner_of_given(self) -> None:
         """Two processes on one socket would get each other's answers."""
-        if self._pools.keys() - {owner}:
+        self._owner_of_given = self._owner_of_given or self._owner()
+        if self._owner_of_given != self._owner():
             fact = "The client in the option http has connections of another process or event loop"
             raise NotSentError(f"{fact}. Pass a function that creates the client instead", code="shared_connections")
-        return self._pools.setdefault(owner, Pool(given))
 
-    def _is_alive(self, pid: int, scope: Hashable) -> bool:
-        return pid == os.getpid() and not self._runtime.has_ended(scope)
+    async def _enter(self, request: object) -> Lease:
+        while True:
+            lease = await self._current()
+            lease.requests.add(request)
+            # Another thread may have closed the pool just before it had this request.
+            if not lease.is_retired:
+                return lease
+            lease.requests.remove(request)
+            await lease.retire()
 
-    async def _retire(self, pool: Pool) -> None:
-        import httpx2
+    async def _current(self) -> Lease:
+        owner = self._owner()
+        former = self._leases.get(owner)
+        if former and not former.is_retired and not former.is_stale():
+            return former
+        new = Lease(self._new_pool())
+        # The pools of a parent process or a closed loop cannot be closed from here. Dropping them frees their sockets.
+        for pid, scope in list(self._leases):
+            if pid != os.getpid() or self._runtime.has_ended(scope):
+                self._leases.pop((pid, scope), None)
+        if former and self._leases.get(owner) is former:
+            self._leases.pop(owner, None)
+        # Of the threads that get here at once, the first one provides the pool for all.
+        current = self._leases.setdefault(owner, new)
+        for unused in (former, new):
+            if unused and unused is not current:
+                await unused.retire()
+        return current
 
-        pool.is_retired = True
-        if pool.requests or pool.client is self._given:
-            return
-        if isinstance(pool.client, httpx2.AsyncClient):
-            await pool.client.aclose()
-        else:
-            pool.client.close()
-
-    def _default_client(self) -> HttpClient:
-        import httpx2
-
-        # With a limit, reads that wait for events could keep all other requests from a connection.
-        limits = httpx2.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=IDLE_SECONDS_MAX)
-        kind = httpx2.AsyncClient if self._runtime.is_async else httpx2.Client
-        return kind(verify=self._tls, limits=limits)
+    def _new_pool(self) -> Sender:
+        if self._new_client:
+            return UsersPool(self.url, self._timeout, self._runtime, self._new_client())
+        return CorePool(self.url, self._timeout, self._runtime, self._tls)
 
     @cached_property
-    def _tls(self) -> "ssl.SSLContext":
-        """Loading the certificates is slow, so only an address that needs them gets them."""
+    def _tls(self) -> "ssl.SSLContext | None":
+        """Loading the certificates is slow, so it happens once, and only for an address that needs them."""
         import ssl
 
-        if self.url.startswith("https:"):
-            return ssl.create_default_context()
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-
-    def _checked(self, client: HttpClient) -> HttpClient:
-        import httpx2
-
-        kind = httpx2.AsyncClient if self._runtime.is_async else httpx2.Client
-        if not isinstance(client, kind):
-            wanted = f"an httpx2.{kind.__name__}, or a function that returns one"
-            raise TypeError(f"http must be {wanted}, but is {client!r}")
-        return client
+        return ssl.create_default_context() if self.url.startswith("https:") else None

@@ -1,22 +1,43 @@
 """What the client needs of its HTTP library: proxies, compression, redirects, forks and clients of users."""
 
 import asyncio
+import gzip
 import os
 import socket
+import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from ipaddress import ip_address
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Barrier, Thread
 from types import SimpleNamespace
 from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import httpx2
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import TOKEN, URL, WAIT_SECONDS, ClientCase, attempts, in_loop, on_both_clients, positions
 
 from leat_events import Appended, AsyncEventStream, Event, EventStream, UnknownOutcomeError, unknown_outcome
+
+
+def self_signed_certificate():
+    """It is for 127.0.0.1, and comes with its key."""
+    key = Ed25519PrivateKey.generate()
+    name = x509.Name.from_rfc4514_string("CN=test")
+    start, end = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, start, end)
+    address = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
+    pem = serialization.Encoding.PEM
+    certificate = builder.add_extension(address, critical=False).sign(key, None).public_bytes(pem)
+    return certificate + key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 
 class Gateway(BaseHTTPRequestHandler):
@@ -75,21 +96,42 @@ class Connections(GatewayCase):
 
     def test_the_proxy_of_the_environment_is_used_except_for_the_hosts_in_no_proxy(self):
         for excepted, paths in [("127.0.0.1", []), ("other", [f"{URL}/v1/streams/shop/events?basin={self.basin}"])]:
-            with patch.dict(os.environ, http_proxy=self.url, no_proxy=excepted):
+            with patch.dict(os.environ, http_proxy=self.url.replace("//", "//ann:p%40ss@"), no_proxy=excepted):
                 self.new_stream().append([Event("t")])
             self.assertEqual([request.path for request in self.gateway.requests], paths)
+        self.assertEqual(self.gateway.requests[0].headers["proxy-authorization"], "Basic YW5uOnBAc3M=")
 
     def test_a_long_answer_travels_compressed(self):
         self.stream.append([Event("t", data="x" * 100)] * 1_000)
         self.assertEqual(len(self.new_stream(self.url).read().events), 1_000)
         self.assertLess(sum(self.gateway.sizes), 20_000)
 
+    def test_a_compressed_answer_that_ends_early_is_no_answer(self):
+        self.gateway.answer = 200, [("content-encoding", "gzip")], gzip.compress(b'{"first":0,"last":0}')[:-4]
+        with attempts(1):
+            self.assertRaises(UnknownOutcomeError, self.new_stream(self.url).append, [Event("t")])
+
+    def test_https_needs_a_certificate_that_the_system_trusts(self):
+        folder = self.enterContext(TemporaryDirectory())
+        certificate = Path(folder, "certificate.pem")
+        certificate.write_bytes(self_signed_certificate())
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(certificate)
+        accept = self.gateway.socket.accept
+        self.gateway.get_request = lambda: (tls.wrap_socket(accept()[0], server_side=True), ("127.0.0.1", 0))
+        url = self.url.replace("http:", "https:")
+        with attempts(1):
+            self.assertIn("CERTIFICATE", str(self.assert_fails("no_answer", self.new_stream(url).append, [Event("t")])))
+        with patch.dict(os.environ, SSL_CERT_FILE=str(certificate)):
+            self.assertEqual(self.new_stream(url).append([Event("t")]), Appended(0, 0))
+
     def test_a_redirect_is_an_error_that_names_its_target(self):
         for status in [301, 302, 303, 307, 308]:
             self.gateway.answer = status, [("location", f"{self.url}/moved")], b""
-            stream = self.new_stream(self.url, http=self.new_http(follow_redirects=True))
-            self.assertIn(f"{self.url}/moved", str(self.assert_fails("redirect", stream.append, [Event("t")])))
-        self.assertEqual(len(self.gateway.requests), 5)
+            for http in [None, self.new_http(follow_redirects=True)]:
+                stream = self.new_stream(self.url, http=http)
+                self.assertIn(f"{self.url}/moved", str(self.assert_fails("redirect", stream.append, [Event("t")])))
+        self.assertEqual(len(self.gateway.requests), 10)
 
     def test_the_library_does_not_repeat_an_append_on_a_connection_that_breaks(self):
         stream = self.new_stream(self.proxy(lambda _: None))
@@ -220,7 +262,7 @@ else:
 
     def test_the_import_leaves_out_what_is_slow_or_optional(self):
         loaded = self.run_program("EventStream(*address)\nprint(*sys.modules)")
-        slow = {"asyncio", "cryptography", "eventsourcing", "httpx2", "pydantic", "ssl"}
+        slow = {"asyncio", "cryptography", "eventsourcing", "httpcore2", "httpx2", "pydantic", "ssl"}
         self.assertEqual(slow.intersection(loaded), set())
 
     def test_a_receiver_without_cryptography_names_the_extra(self):

@@ -253,7 +253,11 @@ class RandomCommands(TestCase):
             world = World(client_class, seed)
             EventStream(world.store, BASIN, "events").set_up()
             with self.subTest(seed=seed):
-                with patch.object(MemorySender, "send", lambda _, message, world=world: wait_for(world.send(message))):
+                with (
+                    patch.object(MemorySender, "send", lambda _, message, world=world: wait_for(world.send(message))),
+                    # Erasures would remove most states before they have ten events.
+                    patch("leat_events.folding.SAVE_AFTER_EVENTS", 1),
+                ):
                     simulate(world.run(), seed)
                 self.assertEqual(world.findings, [])
                 self.assertNotEqual(world.log, [])
