@@ -251,4 +251,5 @@ def is_outage_of_leat(error: Exception) -> bool:
     failure = error.__cause__ if isinstance(error, UnknownOutcomeError) else error
     if not isinstance(failure, LeatError):
         return False
-    return failure.is_temporary() or failure.status == 401 or failure.code in ("closed", "redirect", "timed_out")
+    is_for_later = failure.code in ("closed", "other_edition", "redirect", "timed_out")
+    return failure.is_temporary() or failure.status == 401 or is_for_later
