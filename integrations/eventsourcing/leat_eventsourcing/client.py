@@ -1,7 +1,9 @@
-"""Adapts the transport to the errors of the library, and to data that must keep its bytes."""
+"""Adapts the client `leat_events` to the errors of the library, and to data that must keep its bytes."""
 
 import json
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from threading import Event
 from urllib.parse import quote
 
@@ -18,24 +20,33 @@ from leat_events.transport import (
     compact,
 )
 
-from .errors import NotSentError, RequestError
+from .errors import NotSentError, RequestError, UnknownOutcomeError
 
-__all__ = ["FOREVER", "RECORDS_MAX", "Client", "Json", "Request", "compact", "parse", "stream_path"]
+__all__ = ["FOREVER", "RECORDS_MAX", "Client", "Json", "Request", "compact", "library_errors", "parse", "stream_path"]
 
 # This cannot match within a string, where a backslash precedes each quotation mark.
 DATA_FIELD = re.compile(r'[{,]\s*"data"\s*:\s*')
 
 
+@contextmanager
+def library_errors() -> Iterator[None]:
+    """Gives the errors of `leat_events` the classes that the library expects."""
+    try:
+        yield
+    except errors.UnknownOutcomeError as error:
+        raise UnknownOutcomeError(str(error)) from error
+    except errors.NotSentError as error:
+        raise NotSentError(str(error)) from error.__cause__
+    except errors.LeatError as error:
+        if error.code == "closed":
+            raise InterfaceError(str(error)) from None
+        raise RequestError(str(error), error.status, error.answer, code=error.code) from error.__cause__
+
+
 class Client(Transport):
     def exchange(self, request: Request, stop: Event | None = None) -> Answer:
-        try:
+        with library_errors():
             return super().exchange(request, stop)
-        except errors.NotSentError as error:
-            raise NotSentError(str(error)) from error.__cause__
-        except errors.LeatError as error:
-            if error.code == "closed":
-                raise InterfaceError(str(error)) from None
-            raise RequestError(str(error), error.status, error.answer) from error.__cause__
 
     def _parse(self, text: str) -> Json | None:
         return parse(text)

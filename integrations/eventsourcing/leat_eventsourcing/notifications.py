@@ -155,7 +155,7 @@ class LeatSubscription(Subscription[LeatApplicationRecorder]):
 
     def stop(self) -> None:
         super().stop()
-        self._client.connections.interrupt(self._stop)
+        self._client.interrupt(self._stop)
 
     def __next__(self) -> Notification:
         try:

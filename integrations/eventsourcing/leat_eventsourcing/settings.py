@@ -33,7 +33,7 @@ class BaseFactory(InfrastructureFactory[TrackingRecorder]):
         self._client = Client(url, token, int(timeout))
 
     def close(self) -> None:
-        self._client.connections.close()
+        self._client.close()
 
     def _open_basin(self, purpose: str) -> str:
         basin = self._basin

@@ -152,6 +152,9 @@ class Notifications(LeatCase):
             runner.wait(runner.app.recorder.max_notification_id(), timeout=60)
             self.assertEqual(runner.projection.get_count(Aggregate.Created), 1)
             self.assertRaisesRegex(NotSupportedError, "max_notification_id", runner.wait, recording.notification.id)
+            # On exit, the runner closes its database before it waits for the thread that uses it.
+            runner.stop()
+            runner._processing_thread.join()
 
     def test_runners_that_pull_notifications_work_and_one_that_pushes_them_is_refused(self):
         system = System([[Application, FollowingCounters]])

@@ -1,12 +1,45 @@
 """Reads that take several pages."""
 
+import threading
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Generic, Self
 
 from .api import RECORDS_MAX, Json
 from .errors import LeatError
-from .events import Batch, Cursor, D, StoredEvent, TypedQuery
+from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery
 from .routes import Routes, cursor_of
+
+
+@dataclass(frozen=True)
+class Span:
+    """The events that a read has yet to cover."""
+
+    query: Query
+    after: Cursor
+    before: int | None = None
+    is_backwards: bool = False
+
+    async def next_page(
+        self, routes: Routes, *, limit: int | None = None, wait: int | None = None, stop: threading.Event | None = None
+    ) -> tuple[Json, "Span"]:
+        """Returns a page, and what is left after it.
+
+        Backwards, removed events matter only if the caller reads that far. It then calls `Routes.check_kept` itself.
+        """
+        page = await routes.page(
+            self.query,
+            self.after,
+            stop=stop,
+            before=self.before,
+            limit=None if limit is None else min(limit, RECORDS_MAX),
+            wait=wait,
+            backwards="true" if self.is_backwards else None,
+        )
+        if self.is_backwards:
+            return page, replace(self, after=Cursor(self.after.position, page["history"]), before=page["next"])
+        routes.check_kept(page, self.after)
+        return page, replace(self, after=cursor_of(page))
 
 
 class Reader(Generic[D]):
@@ -22,29 +55,25 @@ class Reader(Generic[D]):
 
     async def forwards(self, after: Cursor, before: int | None, limit: int | None) -> Batch[D]:
         events: list[StoredEvent[D]] = []
+        rest = Span(self.query, after, before)
         while True:
-            page_size = None if limit is None else min(limit - len(events), RECORDS_MAX)
-            page = await self.routes.kept_page(self.query, after, before=before, limit=page_size)
+            page, rest = await rest.next_page(self.routes, limit=None if limit is None else limit - len(events))
             events += self.events_of(page)
-            after = cursor_of(page)
             if len(events) == limit or not page["has_more"]:
-                return Batch(events, after)
+                return Batch(events, rest.after)
 
     async def backwards(self, after: Cursor, before: int | None, limit: int | None) -> Batch[D]:
         events: list[StoredEvent[D]] = []
-        page_size = None if limit is None else min(limit, RECORDS_MAX)
-        page = await self.routes.page(self.query, after, before=before, limit=page_size, backwards="true")
+        page, rest = await Span(self.query, after, before, is_backwards=True).next_page(self.routes, limit=limit)
         cursor = cursor_of(page)
         while True:
             events += self.events_of(page, None if limit is None else limit - len(events))
             if len(events) == limit:
                 return Batch(events, cursor)
             if not page["has_more"]:
-                # Removed events matter only if the caller reads that far.
                 self.routes.check_kept(page, after)
                 return Batch(events, cursor)
-            start = Cursor(after.position, cursor.history)
-            page = await self.routes.page(self.query, start, before=page["next"], backwards="true")
+            page, rest = await rest.next_page(self.routes)
 
 
 class Batches(Generic[D]):
@@ -55,7 +84,7 @@ class Batches(Generic[D]):
 
     def __init__(self, reader: Reader[D], after: Cursor) -> None:
         self._reader = reader
-        self._after = after
+        self._rest = Span(reader.query, after)
         self._is_at_end = False
 
     def __aiter__(self) -> Self:
@@ -68,12 +97,12 @@ class Batches(Generic[D]):
         raise StopAsyncIteration
 
     async def _next_page(self, wait_seconds: int | None) -> Batch[D] | None:
-        page = await self._reader.routes.kept_page(self._reader.query, self._after, wait=wait_seconds)
-        batch = Batch(self._reader.events_of(page), cursor_of(page))
+        page, rest = await self._rest.next_page(self._reader.routes, wait=wait_seconds)
+        batch = Batch(self._reader.events_of(page), rest.after)
         self._is_at_end = not page["has_more"]
-        if batch.cursor.position == self._after.position:
+        if rest.after.position == self._rest.after.position:
             return None
-        self._after = batch.cursor
+        self._rest = rest
         return batch
 
 

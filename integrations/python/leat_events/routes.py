@@ -1,6 +1,7 @@
 """The requests for one stream of events, and checks of their answers."""
 
 import logging
+import threading
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 
@@ -16,13 +17,16 @@ LOST_CHOICES = ("error", "skip")
 
 
 class Routes:
-    def __init__(self, api: Api, basin: str, name: str, *, erased: str, lost: str) -> None:
+    def __init__(
+        self, api: Api, basin: str, name: str, *, erased: str, lost: str, warnings: logging.Logger | None = log
+    ) -> None:
         self.api = api
         self.name = name
         self.erased = erased
         self.lost = lost
         self.basin = basin
         self._path = f"streams/{quote(name, safe='')}"
+        self._warnings = warnings
         self._warned: set[str] = set()
 
     async def set_up(self) -> None:
@@ -35,11 +39,13 @@ class Routes:
                 if error.code != "resource_already_exists":
                     raise
 
-    async def page(self, query: Query, after: Cursor, *, waited: float = 0, **options: object) -> Json:
-        """Reads one page. `waited` is that of a `Request`, and the options are further parameters."""
+    async def page(
+        self, query: Query, after: Cursor, *, waited: float = 0, stop: threading.Event | None = None, **options: object
+    ) -> Json:
+        """Reads one page. `waited` is that of a `Request`, `stop` ends a wait, and the options are further parameters."""
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
         try:
-            page = await self.api.call(read_request(f"{self._path}/events", parameters, query, waited))
+            page = await self.api.call(read_request(f"{self._path}/events", parameters, query, waited), stop)
         except LeatError as error:
             # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
             if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
@@ -53,7 +59,7 @@ class Routes:
 
     async def kept_page(self, query: Query, after: Cursor, **options: object) -> Json:
         """Reads one page forwards, and fails if events before it are gone."""
-        page = await self.page(query, after, waited=0, **options)
+        page = await self.page(query, after, waited=0, stop=None, **options)
         self.check_kept(page, after)
         return page
 
@@ -73,9 +79,9 @@ class Routes:
         return LeatError(f"{fact}. Repeat the call when that has ended, or raise the timeout", code="other_edition")
 
     def warn_once(self, kind: str, message: str) -> None:
-        if kind not in self._warned:
+        if self._warnings and kind not in self._warned:
             self._warned.add(kind)
-            log.warning("%s", message)
+            self._warnings.warning("%s", message)
 
     def accepted(
         self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None

@@ -5,12 +5,14 @@ from typing import NamedTuple
 from uuid import uuid4
 
 from eventsourcing.persistence import IntegrityError, OperationalError
+from leat_events.api import fits_url
+from leat_events.routes import condition_of
 
 from ..client import compact
 from ..errors import RequestError
 from .event import Event, Query
 from .readers import Reader
-from .stream import EventStream, Selection, fits_url, position_of
+from .stream import EventStream, Selection
 
 QUERY_ITEMS_MAX = 256
 QUERY_BYTES_MAX = 64 << 10
@@ -27,19 +29,17 @@ class Condition(NamedTuple):
 
 def append(stream: EventStream, events: Sequence[Event], condition: Condition | None) -> range:
     """Stores all events once, and returns their numbers. Raises `IntegrityError` if the condition fails."""
-    batch = [event.to_json() for event in events]
-    # Leat recognises a repeat by this.
-    batch[0]["id"] = uuid4().hex
+    # Leat recognises a repeat by the id of the first event.
+    batch = [events[0].to_client(uuid4().hex), *(event.to_client() for event in events[1:])]
     if condition is None:
-        return stream.send({"events": batch})
+        return stream.append(batch, None)
     query, after = condition.query, condition.after
     if not fits(query):
         after = search_conflict(stream, query, after)
         query = condition.wider if condition.wider and fits(condition.wider) else []
     for _ in stream.client.attempts():
         try:
-            guard = {"fail_if_events_match": query, "after": position_of(after), "history": stream.history}
-            return stream.send({"events": batch, "condition": guard})
+            return stream.append(batch, condition_of(query, stream.cursor_at(after)))
         except RequestError as error:
             if error.code != "condition_failed":
                 raise

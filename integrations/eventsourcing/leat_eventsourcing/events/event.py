@@ -1,14 +1,16 @@
 """Events and queries as Leat's route `/events` has them."""
 
 import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from dataclasses import dataclass, field
 
+import leat_events
 from eventsourcing.persistence import DataError
+from leat_events import QueryItem
 
 from ..client import Json
 
-Query = list[dict[str, list[str]]]
+Query = list[QueryItem]
 
 JSON_SPACE = b" \t\r\n"
 
@@ -35,12 +37,12 @@ class Event:
                 return found[1], int(found[2])
         raise DataError(f"This module has not written the event at position {self.number - 1}: it has no tag {kind}:NAME:NUMBER")
 
-    def to_json(self) -> Json:
+    def to_client(self, event_id: str | None = None) -> leat_events.Event:
         # Earlier releases of Leat return data that is JSON without the white space around it.
         value = self.data.strip(JSON_SPACE)
         before, _, after = self.data.partition(value) if value else (b"", b"", b"")
         spaces = {name: space.decode() for name, space in [("space-before", before), ("space-after", after)] if space}
-        return {"type": self.type, "tags": self.tags, "data_base64": b64encode(self.data).decode(), "metadata": self.metadata | spaces}
+        return leat_events.Event(self.type, self.tags, bytes(self.data), id=event_id, metadata=self.metadata | spaces)
 
     @staticmethod
     def from_json(event: Json) -> "Event":

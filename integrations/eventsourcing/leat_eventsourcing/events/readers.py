@@ -3,11 +3,12 @@
 import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 
 from eventsourcing.persistence import DataError, PersistenceError
 from eventsourcing.utils import get_topic
+from leat_events.reads import Span
 
+from ..client import Json
 from ..erasure import ErasedEvent
 from ..errors import ErasedEventError
 from .event import Event, Query
@@ -19,10 +20,12 @@ class Reader(Iterator[Event]):
 
     def __init__(self, stream: EventStream, selection: Selection) -> None:
         self._stream = stream
-        self._rest = selection
+        self._selection = selection
+        self._rest = Span(selection.query, stream.cursor_at(selection.after), selection.until, selection.backwards)
+        self._last_page: Json | None = None
         self._events = deque[Event]()
         self._has_more = True
-        self._oldest = 0
+        self._wait_seconds: int | None = None
         self._stop = threading.Event()
         self.head = 0
         """The highest number at which the read has looked."""
@@ -35,25 +38,22 @@ class Reader(Iterator[Event]):
                 return self._events.popleft()
             else:
                 self._events.popleft()
-        self._stream.check_kept(self._rest.after, self._oldest)
+        if self._rest.is_backwards and self._last_page:
+            self._stream.check_kept(self._last_page, self._rest.after)
         raise StopIteration
 
     def load(self) -> None:
         """Reads the next page."""
-        page = self._stream.read_page(self._rest, self._stop)
-        if self._rest.backwards:
-            # Removed events matter only if the caller reads that far.
-            self._oldest = page["oldest"]
-            self._rest = replace(self._rest, until=page["next"], expected=None)
-        else:
-            self._stream.check_kept(self._rest.after, page["oldest"])
-            self._rest = replace(self._rest, after=number_of(page["next"]), expected=None)
-        self.head, self._has_more = max(self.head, number_of(page["head"])), page["has_more"]
+        limit = None if self._last_page else self._selection.expected or None
+        page, self._rest = self._stream.next_page(self._rest, limit, self._wait_seconds, self._stop)
+        self._last_page = page
+        self.head = max(self.head, number_of(page["head"]))
+        self._has_more = page["has_more"]
         self._events.extend(map(Event.from_json, page["events"]))
 
     def check_start(self) -> None:
         """A reader that continues after an event has got it from the stream, so that cannot be shorter."""
-        after, until = self._rest.after, self._rest.until
+        after, until = self._selection.after, self._selection.until
         if self.head < after and (until is None or self.head < until):
             raise DataError(f"Id {after} is beyond the end of {self._stream.name!r}. If the stream was restored, rebuild the view")
 
@@ -88,14 +88,14 @@ class Follower(ContentReader):
     """A reader that waits for new events until it is stopped."""
 
     def stop(self) -> None:
-        self._stream.client.connections.interrupt(self._stop)
+        self._stream.client.interrupt(self._stop)
 
     def load(self) -> None:
         super().load()
         self._has_more = True
         self.check_start()
         # The first read does not wait, or new events could hide a start beyond the end.
-        self._rest = replace(self._rest, waits=True)
+        self._wait_seconds = self._stream.client.wait_seconds
 
     def __next__(self) -> Event:
         try:

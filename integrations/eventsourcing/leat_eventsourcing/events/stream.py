@@ -1,20 +1,26 @@
-"""The requests for one stream of events, and checks of its completeness."""
+"""One stream of events, with the numbers and the errors of the library."""
 
 import logging
 import threading
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
-from eventsourcing.persistence import DataError, InterfaceError
-from leat_events.transport import REQUEST_BYTES_MAX, Append, fits_url, read_request
+import leat_events
+from eventsourcing.persistence import DataError
+from leat_events import Cursor
+from leat_events.reads import Span
+from leat_events.routes import Routes
+from leat_events.routes import count_up_to as number_of
+from leat_events.runtime import finish
 
 from ..basins import warn_if_finite
-from ..client import RECORDS_MAX, Client, Json, Request, compact, stream_path
+from ..client import Client, Json, Request, library_errors, stream_path
 from ..erasure import Erasure
-from ..errors import LostEventError, RequestError, UnknownOutcomeError
+from ..errors import LostEventError, RequestError
 from .event import Event, Query
 
-__all__ = ["EventStream", "Selection", "SnapshotStream", "fits_url", "number_of", "position_of"]
+__all__ = ["EventStream", "Selection", "SnapshotStream", "number_of"]
 
 # The retention of a stream for which nobody has chosen one.
 BUILT_IN_RETENTION_SECS = 604_800
@@ -30,68 +36,52 @@ class Selection:
     backwards: bool = False
     expected: int | None = None
     """Size of the first page."""
-    waits: bool = False
-    """Whether a request waits some seconds for a match."""
 
 
 class EventStream:
+    _log: logging.Logger | None = logging.getLogger("leat_eventsourcing")
+
     def __init__(self, client: Client, basin: str, name: str, erasure: Erasure, *, skips_lost: bool) -> None:
         self.client = client
         self.name = name
         self.erasure = erasure
-        self._basin = basin
-        self._path = f"{stream_path(name)}/events"
+        self._path = stream_path(name)
+        self._routes = Routes(client.api, basin, name, erased="deliver", lost="skip", warnings=self._log)
         self._skips_lost = skips_lost
-        self._has_warned = False
         self.history: str | None = None
 
     def check_retention(self) -> None:
         """Warns if the stream will delete events."""
-        config = self.client.call(Request("GET", stream_path(self.name), {"basin": self._basin}))
+        basin = self._routes.basin
+        config = self.client.call(Request("GET", self._path, {"basin": basin}))
         if config["retention_policy"].get("age") == BUILT_IN_RETENTION_SECS:
             # A token that sets streams up need not be allowed to read them.
             with suppress(RequestError):
-                page = self.read_page(Selection([], expected=1), threading.Event())
+                page = self._last_page()
                 # If Leat has warnings, the first event makes this retention infinite, or the answer to its append warns.
                 if page["head"] is None and "warning" in page:
                     return
-        warn_if_finite(f"The stream {self.name!r} of {self._basin}", config)
+        warn_if_finite(f"The stream {self.name!r} of {basin}", config)
 
-    def read_page(self, selection: Selection, stop: threading.Event) -> Json:
-        """Also returns a page if the selection begins outside the stream. Its `head` or `oldest` shows that, and the reader judges."""
-        try:
-            return self._request_page(selection, stop)
-        except RequestError as error:
-            if error.code == "events_gone":
-                if not selection.backwards:
-                    self.check_kept(selection.after, error.answer["oldest"])
-                return self._request_page(replace(selection, after=0), stop)
-            if error.code != "beyond_end":
-                raise
-        end = self._request_page(Selection([], until=selection.until, backwards=True, expected=1), stop)
+    def cursor_at(self, number: int) -> Cursor:
+        return Cursor(number - 1 if number > 0 else None, self.history)
+
+    def next_page(self, span: Span, limit: int | None, wait: int | None, stop: threading.Event) -> tuple[Json, Span]:
+        """Also returns a page if the span begins beyond the end. Its `head` shows that, and the reader judges."""
+        with self._data_errors():
+            try:
+                return self._read(span, limit, wait, stop)
+            except RequestError as error:
+                if error.code != "beyond_end":
+                    raise
+            last = self._last_page()
         # The stream may have grown meanwhile, and this page has not looked at those events.
-        head = min(number_of(end["head"]), selection.after - 1)
-        return end | {"events": [], "head": position_of(head), "next": position_of(selection.after), "has_more": False}
+        head = min(number_of(last["head"]), number_of(span.after.position) - 1)
+        return last | {"events": [], "head": self.cursor_at(head).position, "has_more": False}, span
 
-    def _request_page(self, selection: Selection, stop: threading.Event) -> Json:
-        parameters = {
-            "basin": self._basin,
-            "after": position_of(selection.after),
-            "before": selection.until,
-            "history": self.history,
-            "backwards": "true" if selection.backwards else None,
-            "limit": min(selection.expected or RECORDS_MAX, RECORDS_MAX),
-            "wait": self.client.wait_seconds if selection.waits else None,
-        }
-        try:
-            page = self.client.call(read_request(self._path, parameters, selection.query), stop)
-        except RequestError as error:
-            # Earlier releases of Leat have no code for this.
-            if error.code == "other_history" or (error.code == "invalid" and "another `history`" in str(error)):
-                raise self._replaced() from error
-            raise
-        self._note_history(page["history"])
-        return page
+    def check_kept(self, page: Json, after: Cursor) -> None:
+        with self._data_errors(), library_errors():
+            self._routes.check_kept(page, after)
 
     def accepts(self, event: Event) -> bool:
         """Whether readers get this event."""
@@ -102,62 +92,69 @@ class EventStream:
             )
         return not event.is_lost
 
-    def check_kept(self, after: int, oldest: int) -> None:
-        if oldest > after:
-            raise DataError(f"The first {oldest} events of {self.name!r} have expired or were trimmed")
-
-    def send(self, body: Json) -> range:
+    def append(self, events: Sequence[leat_events.Event], condition: Json | None) -> range:
         """Appends events of which the first has an id, and returns their numbers."""
-        # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
-        if len(compact(body).encode()) > REQUEST_BYTES_MAX:
-            raise DataError(f"Leat saves up to {RECORDS_MAX} events and 1 MiB at once, and these {len(body['events'])} are larger")
-        append = Append(self.client, Request("POST", self._path, {"basin": self._basin}, body, expects="last"))
         try:
-            answer = append.send().body
-        except (RequestError, InterfaceError) as error:
-            if append.may_be_stored:
-                raise UnknownOutcomeError(f"The append to {self.name!r} may or may not be stored. {error}") from error
-            if isinstance(error, RequestError) and error.code == "other_history":
-                raise self._replaced() from error
-            if isinstance(error, RequestError) and error.code in ("invalid", "events_gone", "beyond_end"):
+            with self._data_errors(), library_errors():
+                appended = finish(self._routes.append(events, condition, has_own_id=False))
+        except RequestError as error:
+            if error.code in ("invalid", "beyond_end"):
                 raise DataError(str(error)) from error
             raise
-        if "warning" in answer:
-            self._warn(answer["warning"])
-        return range(number_of(answer["first"]), number_of(answer["last"]) + 1)
+        return range(number_of(appended.first), number_of(appended.last) + 1)
+
+    def _read(
+        self, span: Span, limit: int | None, wait: int | None = None, stop: threading.Event | None = None
+    ) -> tuple[Json, Span]:
+        with library_errors():
+            page, rest = finish(span.next_page(self._routes, limit=limit, wait=wait, stop=stop))
+        self._note_history(page["history"])
+        return page, rest
+
+    def _last_page(self) -> Json:
+        page, _ = self._read(Span([], self.cursor_at(0), is_backwards=True), 1)
+        return page
 
     def _note_history(self, history: str | None) -> None:
         self.history = self.history or history
 
-    def _warn(self, warning: str) -> None:
-        # A filter can turn `warnings.warn` into an error, and the events are stored already.
-        if not self._has_warned:
-            logging.getLogger("leat_eventsourcing").warning("Leat warns about the stream %r of %s: %s", self.name, self._basin, warning)
-        self._has_warned = True
-
-    def _replaced(self) -> DataError:
-        return DataError(f"{self.name!r} was deleted, restored or recovered: start the application again, and rebuild its views")
+    @contextmanager
+    def _data_errors(self) -> Iterator[None]:
+        """The advice of `leat_events` names its cursors, which users of the library do not have."""
+        try:
+            yield
+        except RequestError as error:
+            if error.code == "events_gone":
+                fact = f"The first {error.oldest} events of {self.name!r} have expired or were trimmed"
+                raise DataError(fact) from error
+            if error.code == "other_history":
+                fact = f"{self.name!r} was deleted, restored or recovered"
+                raise DataError(f"{fact}: start the application again, and rebuild its views") from error
+            raise
 
 
 class SnapshotStream(EventStream):
     """The events can replace any snapshot, so missing ones are no error."""
 
+    _log = None
+
     def accepts(self, event: Event) -> bool:
         return not (event.is_lost or event.is_erased)
 
-    def check_kept(self, after: int, oldest: int) -> None:
+    def check_kept(self, page: Json, after: Cursor) -> None:
         pass
+
+    def _read(
+        self, span: Span, limit: int | None, wait: int | None = None, stop: threading.Event | None = None
+    ) -> tuple[Json, Span]:
+        # Each attempt begins later, so this ends.
+        while True:
+            try:
+                return super()._read(span, limit, wait, stop)
+            except RequestError as error:
+                if error.code != "events_gone" or error.oldest is None:
+                    raise
+                span = replace(span, after=self.cursor_at(error.oldest))
 
     def _note_history(self, history: str | None) -> None:
         pass
-
-    def _warn(self, warning: str) -> None:
-        pass
-
-
-def number_of(position: int | None) -> int:
-    return 0 if position is None else position + 1
-
-
-def position_of(number: int) -> int | None:
-    return number - 1 if number > 0 else None
