@@ -4,6 +4,7 @@ import asyncio
 import logging
 from datetime import timedelta
 from unittest import IsolatedAsyncioTestCase
+from unittest.mock import patch
 
 from leat_events import AsyncEventStream, Event, MemoryStore
 
@@ -102,6 +103,15 @@ class Shop(IsolatedAsyncioTestCase):
         payment = await shop.last(PAID.query("customer:c1"))
         self.assertEqual(self.store.parked("mails"), [payment.position])
         self.assertEqual([mail.to for mail in self.mails], ["c2@example.com"])
+
+    async def test_a_mail_service_that_hangs_is_an_outage(self):
+        shop = await self.open_shop(1)
+        await order(shop, ticket())
+        await pay(shop, "o1")
+        handler = shop.asgi_handler(reactions(shop, lambda _: asyncio.Future()))
+        self.enterContext(patch("reactions.MAIL_TIMEOUT_SECONDS", 0))
+        with self.assertLogs("leat_events", logging.ERROR), self.assertRaisesRegex(RuntimeError, "503"):
+            await self.store.deliver_async("mails", handler)
 
     async def test_50_buyers_at_once_get_exactly_the_20_seats(self):
         shop = await self.open_shop(20)
