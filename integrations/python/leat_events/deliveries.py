@@ -99,7 +99,9 @@ class Reception:
         for event in found:
             if "expired" in event:
                 await self._report(Gap(name, event["position"], event["expired"]))
-        return Delivery(events, name, envelope.get("resent", False), envelope.get("history"))
+        # The position of a resent event can belong to an earlier history.
+        history = envelope.get("parked_in") or envelope.get("history")
+        return Delivery(events, name, envelope.get("resent", False), history)
 
     async def _report(self, gap: Gap) -> None:
         if self._on_expired is None:

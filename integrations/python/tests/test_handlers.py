@@ -319,6 +319,13 @@ class Handlers(TestCase):
         self.assertRaises(ValueError, self.store.deliver, "others", reporting)
         self.assertEqual(self.store.deliver("others", self.stream.sqs_handler(self.logged())), 2)
 
+    def test_a_resent_event_has_the_history_in_which_it_was_parked(self):
+        sent = json.loads(records({})["Records"][0]["body"]) | {"history": "new", "parked_in": "old", "resent": True}
+        seen = []
+        handler = self.stream.sqs_handler({"mails": lambda _, context: seen.append(context)})
+        handler({"Records": [{"body": json.dumps(sent)}]})
+        self.assertEqual(seen, [ReactionContext("mails", is_resent=True, history="old")])
+
     def test_a_function_whose_time_runs_out_keeps_the_messages_that_are_done(self):
         pass_time = self.stop_clock()
         handler = self.stream.sqs_handler(self.logged(lambda *_: pass_time(9.6)), report_batch_item_failures=True)

@@ -12,7 +12,15 @@ import type { Options } from "./types.js";
 type Sent = Found & { reference?: true; expired?: number };
 
 /** The body of a call or message. */
-export type Envelope = { subscription_id: string; basin: string; history?: string; resent?: boolean; events: Sent[] };
+export type Envelope = {
+  subscription_id: string;
+  basin: string;
+  history?: string;
+  /** The earlier history to which the position of a resent event belongs. */
+  parked_in?: string;
+  resent?: boolean;
+  events: Sent[];
+};
 
 export class Receiver {
   readonly #reader: Reader;
@@ -48,14 +56,15 @@ export class Receiver {
 
   /** Reads the events that were too large to send, and applies the options for those without content. */
   async resolve(envelope: Envelope, options: HandlerOptions): Promise<Delivery> {
-    const { subscription_id: subscription, history, resent, events: sent } = envelope;
+    const { subscription_id: subscription, resent, events: sent } = envelope;
+    const history = envelope.parked_in ?? envelope.history ?? undefined;
     const events: Found[] = [];
     for (const element of sent) {
       const event = element.reference ? await this.#read(element) : element;
       if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
       else if (this.#accepts(event, options)) events.push(event);
     }
-    return withHidden({ subscription, events, isResent: resent === true }, { history: history ?? undefined });
+    return withHidden({ subscription, events, isResent: resent === true }, { history });
   }
 
   #open(text: string, subscriptions: readonly string[]): Envelope {

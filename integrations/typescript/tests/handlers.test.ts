@@ -254,6 +254,12 @@ test("a queue's handler throws if it cannot name the failed messages, or if all 
   await assert.rejects(store.deliverSqs(report), /reported its message/);
 });
 
+test("a resent event has the history in which it was parked", async (context) => {
+  const { stream } = await setUp(context);
+  const sent = { ...JSON.parse(records({}).Records[0]!.body), history: "new", parked_in: "old", resent: true };
+  assert.equal((await stream.receiveSqs(JSON.stringify(sent), { subscription: "mails" })).history, "old");
+});
+
 test("a function whose time runs out keeps the messages that are done", async (context) => {
   const { stream, tried, logged } = await setUp(context);
   const pass = stopClock(context);
