@@ -135,7 +135,9 @@ class Shop:
         self.cloud.reset()
         with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as clients:
             outcome = await asyncio.wrap_future(clients.submit(run))
-        requests = {"HTTP requests": outcome.http_requests, "requests to S3": self.cloud.store_requests()}
+        requests: Figures = {"HTTP requests": outcome.http_requests, "requests to S3": self.cloud.store_requests()}
+        if outcome.cpu_seconds is not None:
+            requests["CPU of the client, s"] = outcome.cpu_seconds
         outcome.check((await read_tag(self.server, tag))[0], expected)
         return {"stored": outcome.stored, "s": outcome.seconds, "stored a second": outcome.stored / outcome.seconds, **requests}
 

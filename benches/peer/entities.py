@@ -51,6 +51,8 @@ class Rush:
     stored: int
     seconds: float
     http_requests: int = 0
+    # Only the rush of tasks measures it.
+    cpu_seconds: float | None = None
 
     def check(self, found: int, expected: int) -> None:
         if not self.stored == found == expected:
@@ -174,8 +176,10 @@ def rush_of_tasks(url: str, tag: str, buyers: int, seats: int) -> Rush:
             await client.last([{"tags": [tag]}])
             with recorded_requests() as requests:
                 began = time.monotonic()
+                cpu_before = time.process_time()
                 sales = await asyncio.gather(*[client.decide(*purchase(tag, seats)) for _ in range(buyers)])
-                return Rush(buyers - sales.count(None), time.monotonic() - began, len(requests))
+                seconds = time.monotonic() - began
+                return Rush(buyers - sales.count(None), seconds, len(requests), time.process_time() - cpu_before)
 
     try:
         return asyncio.run(run())

@@ -71,6 +71,7 @@ class Command:
         self._id = None if command_id is None else CommandId(routes, command_id)
         self._waits_until = time.monotonic() + (1 - HOLD_SHARE) * routes.api.timeout
         self._waited = 0.0
+        self._unsaved: list[Folded] = []
         self._is_first_attempt = True
         self._is_deciding = False
 
@@ -107,14 +108,16 @@ class Command:
             return await self._repeat(search)
         searched = [search.cursor] if search else []
         self._check_one_history(states, searched)
-        for folded in states:
-            await self._states.keep(folded)
+        self._unsaved += filter(self._states.cache, states)
 
         # A condition catches appends between the reads, unless it is narrower. It misses erasures.
         aligns_first = self._is_narrowed or not have_one_edition(states)
         if aligns_first:
             states = await self._align(states)
         verdict = await self._judge(states)
+        if isinstance(verdict, Refusal):
+            # This command will hardly fail the next one, which therefore need not wait for further reads.
+            turn.close()
         # No condition checks a refusal, so it must rest on current states of one moment.
         if isinstance(verdict, Refusal) and max_age_ms is not None:
             return await self._decide(turn, None)
@@ -125,7 +128,7 @@ class Command:
             states = aligned
         if isinstance(verdict, Approval):
             return await self._append(turn, verdict, states, lowest([*cursors_of(states), *searched]))
-        turn.close()
+        await self._save()
         return await self._refuse(verdict, states, search)
 
     async def _read(self, max_age_ms: int | None) -> tuple[list[Folded], Search | None]:
@@ -215,6 +218,7 @@ class Command:
         # The next command waits only if these events would fail it.
         if not any(matches(item, event) for item, tolerated in conflicts if tolerated == 0 for event in events):
             turn.close()
+        await self._save()
         items: list[object] = [{**item, "tolerate": tolerated} if tolerated else item for item, tolerated in conflicts]
         if self._id:
             items.append(self._id.item)
@@ -230,6 +234,11 @@ class Command:
             if approval == strict or error.status != 400 or "`tolerate`" not in str(error):
                 raise
         return await self._append(turn, strict, states, after)
+
+    async def _save(self) -> None:
+        """It comes after the end of the turn if it can, and before the append, whose result must not get lost."""
+        while self._unsaved:
+            await self._states.save(self._unsaved.pop())
 
     async def _find_by_id(self, events: Sequence[Event], states: list[Folded], after: Cursor) -> Appended | None:
         """Leat looks for an id only after the cursor of a condition, and a later command has a later cursor.

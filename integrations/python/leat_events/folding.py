@@ -103,12 +103,21 @@ class States:
 
     async def keep(self, folded: Folded) -> None:
         """Caches a state, and saves it if that spares other processes enough events."""
-        identity, snapshot = folded.identity, folded.snapshot
+        if self.cache(folded):
+            await self.save(folded)
+
+    def cache(self, folded: Folded) -> bool:
+        """Returns whether the caller must also save the state. Other calls then count it as saved."""
+        snapshot = folded.snapshot
         if not self._cache_if_sound(folded):
-            return
+            return False
         if snapshot.unsaved < SAVE_AFTER_EVENTS or len(snapshot.json) > STATE_BYTES_MAX:
-            return
-        self._cache.put(identity.key, snapshot._replace(unsaved=0))
+            return False
+        self._cache.put(folded.identity.key, snapshot._replace(unsaved=0))
+        return True
+
+    async def save(self, folded: Folded) -> None:
+        identity, snapshot = folded.identity, folded.snapshot
         question = {"name": identity.saved_name, "query": identity.model.query}
         data = {"state": json.loads(snapshot.json), "timestamp": snapshot.timestamp}
         answer = {"position": snapshot.cursor.position, "edition": snapshot.edition, "data": data}

@@ -64,7 +64,7 @@ class CorePool:
         self._runtime = runtime
         self._address = urlsplit(url)
         self._host = (self._address.hostname or "").encode("idna")
-        self._headers = {"host": self._address.netloc.encode("idna").decode(), "accept-encoding": "gzip"}
+        self._headers = {"Host": self._address.netloc.encode("idna").decode(), "accept-encoding": "gzip"}
         self._extensions = {"timeout": dict.fromkeys(["connect", "read", "write", "pool"], timeout)}
         kind = httpcore2.AsyncConnectionPool if runtime.is_async else httpcore2.ConnectionPool
         # With a limit, reads that wait for events could keep all other requests from a connection.

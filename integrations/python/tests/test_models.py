@@ -9,7 +9,7 @@ from enum import Enum
 from threading import Barrier
 from unittest.mock import patch
 
-from support import ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests
+from support import WAIT_SECONDS, ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests
 
 from leat_events import Appended, Event, Model, capacity
 from leat_events.turns import Turns
@@ -121,6 +121,22 @@ class Models(ClientCase):
         with recorded_requests(wait) as requests, ThreadPoolExecutor(20) as pool:
             list(pool.map(lambda _: self.stream.decide(capacity(21, BOOKED), buy), range(20)))
         self.assertEqual((len(requests), self.stream.state(capacity(21, BOOKED))), (40, 0))
+
+    def test_a_command_that_saves_a_state_or_checks_its_refusal_keeps_no_buyer_waiting(self):
+        self.stream.append([BOOKING] * 10)
+        # A buyer that had to wait would go on only after a sixth of this time.
+        stream = self.new_stream(timeout=12 * WAIT_SECONDS)
+        seats = capacity(99, BOOKED)
+        for decision in [buy, lambda _: []]:
+
+            def overtake(_):
+                if len(requests) == 2:
+                    with ThreadPoolExecutor(1) as other:
+                        other.submit(stream.decide, seats, buy).result(WAIT_SECONDS)
+
+            with as_if_after_waiting(), recorded_requests(overtake) as requests:
+                stream.decide(seats, decision)
+        self.assertEqual(stream.state(seats), 86)
 
     def test_a_buyer_tolerates_exactly_the_spare_seats(self):
         for show, (rivals, seen) in enumerate([(2, [(4,)]), (3, [(4,), (1,)])]):

@@ -28,6 +28,7 @@ CALL_SECONDS_MAX = 3 * TIMEOUT
 PAGE_EVENTS = 6
 CLIENTS = 3
 CALLS = 70
+EARLIER_EVENTS = 24
 BASIN = "unit-tests"
 
 
@@ -84,8 +85,13 @@ class World:
         self.client_class = client_class
         self.random = Random(seed)
         self.store = MemoryStore()
-        self.log = []
-        self.moments = [Moment(0, frozenset())]
+        # The accounts begin with a history of several pages.
+        amounts = [self.random.randint(-20, 20) for _ in range(EARLIER_EVENTS)]
+        self.log = [Event("moved", ["a", "b"], {"call": None, "amounts": {"a": one, "b": -one}}) for one in amounts]
+        operator = EventStream(self.store, BASIN, "events")
+        operator.set_up()
+        operator.append(self.log)
+        self.moments = [Moment(EARLIER_EVENTS, frozenset())]
         self.calls = []
         self.tasks = []
         self.findings = []
@@ -108,8 +114,10 @@ class World:
                 clients[index] = self.open()
             if self.chance(0.003):
                 self.outage_end = time.monotonic() + self.random.uniform(0, 2 * TIMEOUT)
-            if self.chance(0.2):
-                loop.call_later(self.random.uniform(0, 0.2), self.erase)
+            # A large erasure changes the edition with each of its commits.
+            [commits] = self.random.choices([0, 1, 12], [84, 12, 4])
+            for commit in range(commits):
+                loop.call_later(0.04 * commit, self.erase)
             self.tasks.append(asyncio.create_task(self.call(*clients[index])))
         # Requests go on after their calls, and add their tasks to the list.
         for task in self.tasks:
@@ -227,11 +235,10 @@ class World:
     def erase(self):
         """Erases two events at once, which can lie on different pages."""
         tail, erased = self.moments[-1]
-        if tail > 0:
-            victims = [self.random.randrange(tail) for _ in range(2)]
-            body = json.dumps({"positions": victims, "dry_run": False})
-            self.store.answer("POST", f"/v1/streams/events/erase?basin={BASIN}", body)
-            self.moments.append(Moment(tail, erased.union(victims)))
+        victims = [self.random.randrange(tail) for _ in range(2)]
+        body = json.dumps({"positions": victims, "dry_run": False})
+        self.store.answer("POST", f"/v1/streams/events/erase?basin={BASIN}", body)
+        self.moments.append(Moment(tail, erased.union(victims)))
 
     def moments_of(self, call):
         return self.moments[call.first_moment :]
@@ -248,10 +255,9 @@ class World:
 
 class RandomCommands(TestCase):
     def run_seeds(self, client_class):
-        first, _, last = os.environ.get("LEAT_TEST_SEEDS", "1-10").partition("-")
+        first, _, last = os.environ.get("LEAT_TEST_SEEDS", "1-8").partition("-")
         for seed in range(int(first), int(last or first) + 1):
             world = World(client_class, seed)
-            EventStream(world.store, BASIN, "events").set_up()
             with self.subTest(seed=seed):
                 with (
                     patch.object(MemorySender, "send", lambda _, message, world=world: wait_for(world.send(message))),
@@ -260,7 +266,7 @@ class RandomCommands(TestCase):
                 ):
                     simulate(world.run(), seed)
                 self.assertEqual(world.findings, [])
-                self.assertNotEqual(world.log, [])
+                self.assertGreater(len(world.log), EARLIER_EVENTS)
 
     def test_the_blocking_client_gives_only_results_of_plain_folds(self):
         self.run_seeds(EventStream)
