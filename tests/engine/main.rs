@@ -47,6 +47,7 @@ mod feeds;
 mod fixtures;
 mod fork_trees;
 mod forks;
+mod guards;
 mod idle_processes;
 mod inbox;
 mod index;

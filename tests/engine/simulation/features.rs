@@ -85,9 +85,12 @@ pub(super) fn damage() -> Plan {
     }
 }
 
-/// One stream with many appends and reads of events.
+/// One stream with many appends and reads of events. In a fifth of the seeds, its edition changes during reads.
 pub(super) fn events() -> Plan {
     let mut plan = Plan::mixed();
+    if one_in(5) {
+        return races::of_editions(plan);
+    }
     plan.streams = vec![if one_in(3) {
         Kind::S2(RETENTIONS[0])
     } else {
@@ -121,6 +124,10 @@ pub(super) fn events() -> Plan {
     let mut plan = with_events(plan);
     plan.incidents
         .extend(EventHarm::some().into_iter().map(HarmEvents));
+    if one_in(4) {
+        plan.actions
+            .extend([Events(EventJob::CrowdBesidePlaceholders); 3]);
+    }
     plan.calls_per_incident = pick(&[2, 3, 10]);
     plan
 }
@@ -128,6 +135,9 @@ pub(super) fn events() -> Plan {
 /// Erasures beside appends, rolls, merges, journals, collections and backups.
 pub(super) fn erasure() -> Plan {
     let mut plan = Plan::mixed();
+    if one_in(8) {
+        return races::of_erasures(plan);
+    }
     // Unchanged rows make it worthwhile for generations to share a pack.
     plan.idle_streams = pick(&[0, 6, 6]);
     plan.streams = vec![KEPT; pick(&[1, 2]) + plan.idle_streams];
@@ -207,6 +217,8 @@ fn with_events(plan: Plan) -> Plan {
     let mut plan = with_searches(plan);
     let mut jobs = [Decide, Decide, Decide, Guess, Repeat, Read].repeat(3);
     jobs.extend([NextPage; 5]);
+    jobs.push(Crowd);
+    jobs.extend(plan.erases().then_some(Watch));
     jobs.extend(one_in(2).then_some(Index));
     if !one_in(3) {
         jobs.extend([Fold; 6]);

@@ -24,6 +24,9 @@ pub(super) enum Soundness {
     Damaged,
 }
 
+/// Type of the records that a client marks as placeholders, as an import does.
+pub(super) const PLACEHOLDER: &str = "placeholder";
+
 /// The type and the tags of a record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Terms {

@@ -48,6 +48,9 @@ const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
+/// Seeds that differ by a multiple of this have the same plan, and different courses.
+const PLANS: u64 = 1_000_000_000;
+
 fn one_in(n: u32) -> bool {
     fastrand::u32(..n) == 0
 }
@@ -63,8 +66,12 @@ fn subset<T: Copy>(choices: &[T]) -> Vec<T> {
 
 /// Runs and checks one seed. All chance comes from the generator of this thread.
 fn run(plan: fn() -> Plan, seed: u64, trace: Trace) {
-    fastrand::seed(seed);
-    Scenario::new(plan(), trace).run();
+    fastrand::seed(seed % PLANS);
+    let plan = plan();
+    if seed >= PLANS {
+        fastrand::seed(seed);
+    }
+    Scenario::new(plan, trace).run();
 }
 
 /// The seeds in `LEAT_SEEDS`, or else the fixed ones.

@@ -468,6 +468,12 @@ impl Plan {
         self.actions.contains(&Action::ErasePositions)
     }
 
+    /// Whether an S2 stream has a finite retention, or can get one.
+    pub(super) fn may_expire(&self, stream: usize) -> bool {
+        self.streams[stream] != Kind::S2(RetentionPolicy::Infinite)
+            || self.actions.contains(&Action::ConfigureOrFork)
+    }
+
     pub(super) fn has_damage(&self) -> bool {
         self.incidents.contains(&Incident::Repair)
     }

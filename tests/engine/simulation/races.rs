@@ -5,6 +5,7 @@
 use leat::types::config::RetentionPolicy;
 use leat::types::feed::FeedConfig;
 
+use super::events::EventJob::{Decide, Fold, SaveState, Watch};
 use super::plan::Action::*;
 use super::plan::Fault::*;
 use super::plan::Incident::*;
@@ -35,6 +36,94 @@ pub(super) fn random(plan: Plan) -> Plan {
         None => [longer_retention, longer_retention, deleted_containers],
     });
     pick(&races)(plan)
+}
+
+pub(super) fn of_editions(plan: Plan) -> Plan {
+    pick::<fn(Plan) -> Plan>(&[expiring_states, erasures_during_reads])(plan)
+}
+
+pub(super) fn of_erasures(plan: Plan) -> Plan {
+    pick::<fn(Plan) -> Plan>(&[quiet_owner, erasures_during_reads])(plan)
+}
+
+/// Events expire one by one, while readers wait for their states.
+fn expiring_states(plan: Plan) -> Plan {
+    Plan {
+        streams: vec![Kind::S2(RetentionPolicy::Age(1))],
+        creates_on_use: true,
+        cipher: None,
+        actions: [
+            vec![Events(Fold); 6],
+            vec![Events(Decide), Events(SaveState)],
+        ]
+        .concat(),
+        bursts: 1..2,
+        calls: 70..90,
+        gap_ms_max: 600,
+        incidents: vec![HeldResponses],
+        calls_per_incident: 2,
+        incident_ms: Some(SECOND..2 * SECOND),
+        pauses_ms: &[MINUTE],
+        weak_keys: "events/",
+        ..plan
+    }
+}
+
+/// Erasures change a stream and its feed while they are being read. No append makes a reader of the feed search again.
+fn erasures_during_reads(mut plan: Plan) -> Plan {
+    plan.roles.truncate(2);
+    plan.incidents.retain(|incident| *incident != Backup);
+    Plan {
+        streams: vec![KEPT],
+        creates_on_use: true,
+        cipher: None,
+        feed: Some(FeedConfig {
+            retention_policy: Some(RetentionPolicy::Infinite),
+            ..FeedConfig::default()
+        }),
+        actions: [
+            vec![Events(Watch); 10],
+            vec![Events(Fold); 4],
+            vec![Events(SaveState), EraseTag, EraseTag, ErasePositions],
+        ]
+        .concat(),
+        record_sizes: &[0, 20],
+        bursts: 2..3,
+        begins_with_appends: true,
+        calls: 25..35,
+        gap_ms_max: 400,
+        calls_per_incident: 20,
+        pauses_ms: &[SECOND],
+        requests_per_fault: 300,
+        weak_keys: pick(&["feed-markers/", "events/"]),
+        ..plan
+    }
+}
+
+/// Other processes erase in a stream whose owner needs no manifest to answer reads, because it gets no further appends.
+fn quiet_owner(mut plan: Plan) -> Plan {
+    plan.roles[0] = Role::Server;
+    Plan {
+        streams: vec![KEPT],
+        creates_on_use: true,
+        cipher: None,
+        has_express_store: false,
+        has_small_manifests: true,
+        has_caches: true,
+        journal: Some(eager()),
+        actions: [vec![Read; 8], vec![EraseTag, EraseTag, ErasePositions]].concat(),
+        record_sizes: &[0, 20],
+        appends_per_stray: 1_000,
+        tags: 20,
+        bursts: 2..3,
+        begins_with_appends: true,
+        calls: 20..30,
+        gap_ms_max: 400,
+        incidents: Vec::new(),
+        pauses_ms: &[SECOND],
+        requests_per_fault: 300,
+        ..plan
+    }
 }
 
 /// Tail checks wait in one process for responses that the commits of another have made stale.

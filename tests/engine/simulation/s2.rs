@@ -13,7 +13,7 @@ use leat::types::record::{
 
 use super::client::Client;
 use super::history::{Batch, COMMAND, Clause, Mark, ReadStart, Request, Response, Status, body};
-use super::ledger::Terms;
+use super::ledger::{PLACEHOLDER, Terms};
 use super::plan::{Kind, Plan, millis};
 use super::{SECOND, one_in, pick};
 use crate::cluster::{self, basin};
@@ -40,6 +40,9 @@ fn input(client: &Client, batch: &Batch) -> AppendInput {
         record.timestamp = one_in(4).then(|| fastrand::u64(..5_000));
         if client.plan.has_terms() {
             let Terms { event_type, tags } = client.ledger.lock().sent[mark].terms.clone();
+            if event_type == PLACEHOLDER {
+                record = record.with_header("leat-lost", "true");
+            }
             record = record
                 .with_header("type", event_type)
                 .with_header("id", mark.to_string());

@@ -178,7 +178,11 @@ impl Scenario {
             Job::Call(Request::Append(_)) | Job::Session(_) | Job::Resend(..) => true,
             Job::Events(job, _) => !matches!(
                 job,
-                EventJob::Read | EventJob::NextPage | EventJob::Fold | EventJob::SaveState
+                EventJob::Read
+                    | EventJob::NextPage
+                    | EventJob::Fold
+                    | EventJob::SaveState
+                    | EventJob::Watch
             ),
             _ => false,
         };
@@ -400,6 +404,8 @@ impl Scenario {
                 self.run_job(process, events::STREAM, Job::Events(job, tail));
             }
         }
+        let crowd = Job::Events(EventJob::CalmCrowd, 0);
+        self.run_job(self.site.any_process(), events::STREAM, crowd);
     }
 
     fn sweep_after(&mut self, pauses_ms: &[u64]) {

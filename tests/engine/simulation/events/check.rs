@@ -109,10 +109,10 @@ impl Era {
             .within(0..u64::MAX)
             .rfind(may_expire)
             .map(|last| last.seq_num + 1);
-        // A placeholder may stand for a trim.
+        // A placeholder of a repair may stand for a trim. Those of clients have a mark.
         let lost = self
             .within(0..u64::MAX)
-            .rfind(|record| values(record, "leat-lost").next().is_some())
+            .rfind(|record| values(record, "leat-lost").next().is_some() && mark(record).is_none())
             .map(|last| last.seq_num + 1);
         trimmed.max(expired).max(lost).unwrap_or(0)
     }

@@ -1,5 +1,6 @@
 //! Clients that read and append events, and what they have sent and received.
 
+use futures::future::join_all;
 use leat::service::Error;
 use leat::service::s2::{EventReader, StreamRef};
 use leat::types::event::EventPage;
@@ -8,12 +9,13 @@ use leat::{Appended, Condition, Declined, Direction, EventRead, NewEvent, Query,
 
 use super::STREAM;
 use super::check::matches;
+use super::editions::Editions;
 use super::folds::{Folded, Folder};
 use crate::cluster;
 use crate::erasure::secret;
 use crate::simulation::client::Client;
 use crate::simulation::history::{Batch, Mark, ORIGIN, Request, Response, Status};
-use crate::simulation::ledger::{Soundness, Terms};
+use crate::simulation::ledger::{PLACEHOLDER, Soundness, Terms};
 use crate::simulation::plan::{Plan, millis};
 use crate::simulation::workload::{any_tag, any_terms, any_type};
 use crate::simulation::{one_in, pick, s2};
@@ -26,6 +28,12 @@ pub(in crate::simulation) enum EventJob {
     Guess,
     /// Sends an earlier append again, or uses its ids for other events.
     Repeat,
+    /// Sends several appends at once, each of which tolerates some of the others.
+    Crowd,
+    /// Does so while an import adds placeholders.
+    CrowdBesidePlaceholders,
+    /// Checks that appends which tolerate each other need no second attempt. Nothing else may run meanwhile.
+    CalmCrowd,
     /// Appends events of the largest sizes.
     Large,
     Read,
@@ -35,6 +43,8 @@ pub(in crate::simulation) enum EventJob {
     Fold,
     /// Saves a state that was folded earlier.
     SaveState,
+    /// Reads the stream or the feed several times in a row.
+    Watch,
     Index,
     /// Gives the feed an index, and reads it by a query.
     QueryFeed,
@@ -71,6 +81,7 @@ pub(in crate::simulation) struct Answers {
     unfinished: Vec<EventRead>,
     /// States that a later job saves.
     pub(super) unsaved: Vec<Folded>,
+    pub(super) editions: Editions,
     /// Whether all damage is repaired.
     pub(in crate::simulation) has_recovered: bool,
     /// Whether there are no faults any more.
@@ -203,7 +214,10 @@ impl EventJob {
                     .await;
             }
             Self::Repeat => calls.repeat().await,
-            Self::Large => calls.append(large_events(plan), None).await,
+            Self::Crowd => calls.crowd(0).await,
+            Self::CrowdBesidePlaceholders => calls.crowd(fastrand::usize(1..4)).await,
+            Self::CalmCrowd => calls.check_calm_crowd().await,
+            Self::Large => _ = calls.append(large_events(plan), None).await,
             Self::NextPage => calls.read_next_page().await,
             Self::Read => {
                 let bound = || one_in(3).then(|| fastrand::u64(..tail + 3));
@@ -217,6 +231,7 @@ impl EventJob {
                 Box::pin(Folder::new(client).fold()).await;
             }
             Self::SaveState => Folder::new(client).save_earlier().await,
+            Self::Watch => _ = Box::pin(Folder::new(client).watch()).await,
             Self::Index => drop(client.service.events().index(&calls.target).await),
             Self::QueryFeed => {
                 drop(client.service.events().index(&feed).await);
@@ -331,14 +346,80 @@ impl EventCalls<'_> {
             .await;
     }
 
-    async fn append(&self, mut events: Vec<NewEvent>, condition: Option<Condition>) {
+    /// Appends an event that has its tag twice, unless more than `tolerated` others with this tag follow a page.
+    async fn buy(&self, tag: &str, page: &EventPage, tolerated: u32) -> Option<u64> {
+        let event = NewEvent::new(any_type(), "").with_id(new_id());
+        let event = event.with_tag(tag).with_tag(tag);
+        let item = QueryItem::tag(tag).tolerating(tolerated);
+        let condition = Condition::no_match(Query::from(item)).after(page.head);
+        self.append(vec![event], Some(condition)).await
+    }
+
+    /// The searches of these appends cannot see the others, so only their commits can count them.
+    async fn crowd(&self, placeholders: usize) {
+        let tag = any_tag(&self.client.plan);
+        let Some(page) = self.read(Query::tag(&tag).into()).await else {
+            return;
+        };
+        let buyers = (0..fastrand::u8(2..5)).map(|_| self.buy(&tag, &page, fastrand::u32(..4)));
+        tokio::join!(biased; self.import_placeholders(placeholders), join_all(buyers));
+    }
+
+    async fn import_placeholders(&self, count: usize) {
+        if count == 0 {
+            return;
+        }
+        let terms = Terms {
+            event_type: PLACEHOLDER.to_owned(),
+            tags: Vec::new(),
+        };
+        let now_ms = self.client.host.now_ms();
+        let add = |_| {
+            self.client
+                .ledger
+                .lock()
+                .add(STREAM, terms.clone(), 0, now_ms)
+        };
+        let batch = Batch {
+            records: (0..count).map(add).collect(),
+            clauses: Vec::new(),
+        };
+        Box::pin(s2::call(self.client, STREAM, Request::Append(batch))).await;
+    }
+
+    /// A guard that counts too much changes no outcome, but its append is searched again, and so overtaken by the next one.
+    async fn check_calm_crowd(&self) {
+        let plan = &self.client.plan;
+        // Otherwise the searches need requests, which end in any order.
+        let has_instant_searches = plan.has_caches && !plan.may_expire(STREAM);
+        if !has_instant_searches || !self.answers(|answers| answers.must_succeed) {
+            return;
+        }
+        let tag = any_tag(plan);
+        let mut attempts = Vec::new();
+        // The cached record of the basin can become too old at any moment, which also takes a request.
+        for _ in 0..2 {
+            let page = self.read(Query::tag(&tag).into()).await.expect("no faults");
+            let buyers = [0, 1, 2, 100].map(|tolerated| self.buy(&tag, &page, tolerated));
+            let positions = join_all(buyers).await;
+            if positions[0].is_some() && positions.is_sorted() {
+                return;
+            }
+            attempts.push(positions);
+        }
+        panic!("appends that tolerate all earlier ones were overtaken: {attempts:?}");
+    }
+
+    /// Returns the position of the first event, if the append has succeeded.
+    async fn append(&self, mut events: Vec<NewEvent>, condition: Option<Condition>) -> Option<u64> {
         let client = self.client;
         if condition.as_ref().is_some_and(is_tolerant) && events[0].id.is_none() {
             if one_in(8) {
                 let calls = client.service.events();
                 let answer = calls.append(&self.target, events, condition).await;
                 let is_refused = matches!(answer, Err(Error::Invalid(_)));
-                return assert!(is_refused, "a tolerant append needs an id: {answer:?}");
+                assert!(is_refused, "a tolerant append needs an id: {answer:?}");
+                return None;
             }
             events[0].id = Some(new_id());
         }
@@ -388,6 +469,10 @@ impl EventCalls<'_> {
             Err(error) => error.clone().into(),
         };
         client.end(call, response);
+        let first = match &answer {
+            Ok(Ok(appended)) => Some(appended.first),
+            _ => None,
+        };
         self.answers(|answers| {
             assert!(
                 answer.is_ok() || !answers.must_succeed,
@@ -395,6 +480,7 @@ impl EventCalls<'_> {
             );
             answers.appends[index].answer = Some((client.host.now_ms(), answer));
         });
+        first
     }
 
     /// Reads all pages, and returns the last one.

@@ -8,7 +8,7 @@ use super::STREAM;
 use crate::cluster::basin;
 use crate::library::send;
 use crate::simulation::client::Client;
-use crate::simulation::history::{Mark, ORIGIN};
+use crate::simulation::history::{Mark, marks_in};
 use crate::simulation::ledger::Soundness;
 use crate::simulation::{one_in, pick};
 
@@ -25,15 +25,33 @@ pub(super) struct Folded {
 
 impl Folded {
     /// The records whose content it has.
-    fn marks(&self) -> impl Iterator<Item = Mark> {
-        self.entries.iter().filter_map(|entry| {
-            let secret = entry[1]["metadata"][ORIGIN].as_str()?;
-            secret
-                .strip_prefix("<secret ")?
-                .strip_suffix('>')?
-                .parse()
-                .ok()
-        })
+    fn marks(&self) -> Vec<Mark> {
+        marks_in(json!(self.entries).to_string().as_bytes())
+    }
+
+    /// What a state of this fold is valid for.
+    fn label(&self) -> Value {
+        json!({"name": self.name, "query": self.query, "edition": self.edition})
+    }
+
+    /// Continues with the state of a page.
+    fn begin_with(&mut self, state: &Value, page: &Value) {
+        assert_eq!(
+            state["data"]["label"],
+            self.label(),
+            "a state was saved for another question or edition"
+        );
+        assert!(
+            state["position"].as_u64() <= page["head"].as_u64(),
+            "a state lies beyond the head of its page: {page}"
+        );
+        let entries = state["data"]["entries"].as_array().expect("entries");
+        let is_gone = |entry: &Value| entry[1]["position"].as_u64() < page["oldest"].as_u64();
+        assert!(
+            !entries.iter().any(is_gone),
+            "a state has events that its page no longer has: {page}"
+        );
+        self.entries.clone_from(entries);
     }
 }
 
@@ -60,11 +78,43 @@ impl<'a> Folder<'a> {
     }
 
     async fn page(&self, fold: &Folded, parameters: &str) -> Option<Value> {
-        let path = format!("{}/events/query?{parameters}", fold.stream);
-        let (status, page) = self
-            .call("POST", &path, &json!({"query": fold.query}))
-            .await;
-        (status == 200).then_some(page)
+        self.query(&fold.stream, &fold.query, parameters).await
+    }
+
+    async fn query(&self, stream: &str, query: &Value, parameters: &str) -> Option<Value> {
+        let path = format!("{stream}/events/query?{parameters}");
+        let sent_ms = self.client.host.now_ms();
+        let (status, page) = self.call("POST", &path, &json!({"query": query})).await;
+        if status != 200 {
+            return None;
+        }
+        let is_current = !parameters.contains("max_age_ms");
+        let current_ms = if is_current { sent_ms } else { 0 };
+        let editions = &mut self.client.history.lock().answers.editions;
+        editions.note(stream, &page, current_ms, &self.client.ledger.lock());
+        Some(page)
+    }
+
+    /// Reads all events again and again, so that a change often falls into a read.
+    pub(super) async fn watch(&self) -> Option<()> {
+        let stream = self.any_stream(2);
+        for _ in 0..8 {
+            let page = self.query(&stream, &json!([]), "").await?;
+            if page.get("edition").is_none() {
+                let path = format!("{stream}/index");
+                self.call("PUT", &path, &json!({})).await;
+            }
+        }
+        Some(())
+    }
+
+    /// The stream of events, or once in so many times the feed.
+    fn any_stream(&self, feed_once_in: u32) -> String {
+        if self.client.plan.feed.is_some() && one_in(feed_once_in) {
+            "$all".to_owned()
+        } else {
+            format!("s{STREAM}")
+        }
     }
 
     /// Adds all pages of a read to an empty fold. `None` if that fails, or the edition changes meanwhile.
@@ -75,13 +125,7 @@ impl<'a> Folder<'a> {
             .await?;
         fold.edition = page.get("edition")?.clone();
         if let Some(state) = page.get("state") {
-            let is_within = state["position"].as_u64() <= page["head"].as_u64();
-            assert!(
-                is_within,
-                "a state lies beyond the head of its page: {page}"
-            );
-            fold.entries
-                .clone_from(state["data"].as_array().expect("entries"));
+            fold.begin_with(state, &page);
         }
         loop {
             for event in page["events"].as_array().expect("events") {
@@ -102,13 +146,8 @@ impl<'a> Folder<'a> {
 
     /// Folds from a state, compares that with the fold of all events, and saves it now or leaves that to a later job.
     pub(super) async fn fold(&self) -> Option<()> {
-        let is_of_feed = self.client.plan.feed.is_some() && one_in(4);
         let empty = Folded {
-            stream: if is_of_feed {
-                "$all".to_owned()
-            } else {
-                format!("s{STREAM}")
-            },
+            stream: self.any_stream(4),
             name: pick(&["one", "one", "one", "two"]),
             query: pick(&[
                 json!([{"types": ["type0", "type1"]}]),
@@ -119,11 +158,12 @@ impl<'a> Folder<'a> {
             head: 0,
             entries: Vec::new(),
         };
-        let max_age_ms = pick(&[0, 0, 0, 60_000]);
+        let may_be_old = one_in(4);
+        let max_age = if may_be_old { "&max_age_ms=60000" } else { "" };
         let began_ms = self.client.host.now_ms();
-        let start = format!("state={}&max_age_ms={max_age_ms}", empty.name);
+        let start = format!("state={}{max_age}", empty.name);
         let folded = self.read(empty.clone(), &start, "").await?;
-        if max_age_ms == 0 {
+        if !may_be_old {
             self.assert_nothing_erased(&folded, began_ms, "a later read");
         }
         if one_in(3) {
@@ -176,7 +216,8 @@ impl<'a> Folder<'a> {
             head,
             entries,
         } = folded;
-        let body = json!({"name": name, "query": query, "position": head, "edition": edition, "data": entries});
+        let data = json!({"label": folded.label(), "entries": entries});
+        let body = json!({"name": name, "query": query, "position": head, "edition": edition, "data": data});
         let sent_ms = self.client.host.now_ms();
         if self.call("PUT", &format!("{stream}/state"), &body).await.0 == 204 {
             self.assert_nothing_erased(folded, sent_ms, "a state that was saved later");

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `clients` | the calls, and what they have sent and received |
 //! | `folds` | the calls with saved states, and their checks |
+//! | `editions` | the check of the editions that pages have |
 //! | `observer` | scans the stream between calls, and harms it |
 //! | `check` | the checks |
 
 mod check;
 mod clients;
+mod editions;
 mod folds;
 mod observer;
 

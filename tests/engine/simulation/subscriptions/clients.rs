@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::{runtime::Runtime, sync::watch, time::sleep};
 use tower::ServiceExt;
 
+use super::format::{EventsRead, Format};
 use super::single::{self, Single};
 use crate::simulation::client::Client;
 use crate::simulation::plan::{Role, millis};
@@ -30,8 +31,9 @@ const STREAMS: [&str; 4] = ["chats/a", "chats/b", "chats/c", "chats/x/named"];
 pub(in crate::simulation) struct Deliveries {
     /// Whether receivers and workers have stopped failing.
     pub(in crate::simulation) is_calm: bool,
-    /// Events in the order in which they were first confirmed: position and body.
-    events: Vec<(u64, Value)>,
+    /// Events in the order in which they were first confirmed.
+    events: Vec<Value>,
+    feed_format: Format,
     /// Position at which the subscription of the feed began.
     feed_start: u64,
     repeats: usize,
@@ -134,6 +136,21 @@ impl Node {
         self.send("GET", path, "", Value::Null).await
     }
 
+    /// Reads all events of a stream or feed while there are no faults.
+    pub(super) async fn read_events(&self, stream: &str) -> EventsRead {
+        let mut read = EventsRead::default();
+        let mut path = format!("streams/{stream}/events");
+        loop {
+            let (status, page) = self.get(&path).await;
+            assert_eq!(status, 200, "{page}");
+            read.add(&page);
+            if page["has_more"] == false {
+                return read;
+            }
+            path = format!("streams/{stream}/events?after={}", page["next"]);
+        }
+    }
+
     pub(super) fn fails(&self, once_in: u32) -> bool {
         !self.seen().is_calm && one_in(once_in)
     }
@@ -168,7 +185,11 @@ impl Node {
 
     pub(super) async fn set_up(&self) {
         let wakes = |kind, field: &str, target| json!({"type": kind, field: target, "pattern": "chats/*", "streams": [STREAMS[3]], "lease_ttl_ms": 2_000});
-        let events = json!({"url": "events", "prefix": "s0", "timeout_ms": 2_000, "batch_events": pick(&[1, 3, 1_000])});
+        let format = Format::any();
+        self.seen().feed_format = format;
+        let events = json!({
+            "url": "events", "prefix": "s0", "timeout_ms": 2_000, "batch_events": pick(&[1, 3, 1_000]), "format": format.name(),
+        });
         let requests = [
             (format!("basins/{BASIN}/subscriptions/events"), events),
             ("stream/chats/wakes".to_owned(), Value::Null),
@@ -344,15 +365,14 @@ impl Node {
         }
         let mut ledger = self.seen();
         for event in items(&batch["events"]) {
-            let event = (number(&event["position"]), event["body"].clone());
             let is_repeat = ledger
                 .events
                 .iter()
-                .any(|(position, _)| *position == event.0);
+                .any(|earlier| earlier["position"] == event["position"]);
             if is_repeat {
                 ledger.repeats += 1;
             } else {
-                ledger.events.push(event);
+                ledger.events.push(event.clone());
             }
         }
         Some(Bytes::new())
@@ -399,15 +419,25 @@ impl Node {
         )
         .await;
         let mut selected = feed.expect("no faults");
+        let read = self.read_events("$all").await;
         let seen = self.seen();
         selected.retain(|event| event.headers[1].value == "s0" && event.seq_num >= seen.feed_start);
-        let delivered: Vec<_> = seen.events.iter().map(|(position, _)| *position).collect();
+        let delivered: Vec<_> = seen
+            .events
+            .iter()
+            .map(|event| number(&event["position"]))
+            .collect();
         let expected: Vec<_> = selected.iter().map(|event| event.seq_num).collect();
         assert_eq!(
             delivered, expected,
             "the receiver did not get the feed: {shown}"
         );
-        for ((_, body), event) in seen.events.iter().zip(selected) {
+        if seen.feed_format == Format::Events {
+            read.check(&seen.events);
+            return seen.repeats;
+        }
+        for (delivered, event) in seen.events.iter().zip(selected) {
+            let body = &delivered["body"];
             let is_same = body.as_str().unwrap_or("") == String::from_utf8_lossy(&event.body);
             let is_erased = event
                 .headers

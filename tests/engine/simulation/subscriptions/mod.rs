@@ -3,6 +3,7 @@
 //! One follows the feed of the basin, and one the first stream. Those of Durable Streams have a bucket of their own.
 
 mod clients;
+mod format;
 mod single;
 
 pub(super) use self::clients::{Deliveries, Node};

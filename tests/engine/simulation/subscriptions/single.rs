@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::clients::{Node, items, number};
+use super::format::{Format, expired, has_type};
 use crate::simulation::client::Client;
 use crate::simulation::events::STREAM;
 use crate::simulation::history::{Batch, Mark, Request, marks_in};
@@ -22,6 +23,9 @@ pub(super) struct Single {
     /// Number of the last call that has confirmed a position, and its mark unless it has expired or is erased.
     received: BTreeMap<u64, (u64, Option<Mark>)>,
     calls: u64,
+    format: Format,
+    /// The events as they were confirmed.
+    events: Vec<Value>,
     delay_ms: u64,
     /// Calls before the last confirmed move to the start began.
     rewound_after: u64,
@@ -62,11 +66,7 @@ fn appended(node: &Node) -> BTreeMap<u64, Mark> {
 /// An event of type `expired` stands for several.
 fn positions_of(event: &Value) -> std::ops::RangeInclusive<u64> {
     let last = number(&event["position"]);
-    last + 1 - event["count"].as_u64().unwrap_or(1)..=last
-}
-
-fn has_type(event: &Value, event_type: &str) -> bool {
-    items(&event["headers"]).contains(&json!(["type", event_type]))
+    last + 1 - expired(event).unwrap_or(1)..=last
 }
 
 pub(super) async fn set_up(node: &Node) {
@@ -77,9 +77,11 @@ pub(super) async fn set_up(node: &Node) {
         delay_ms = delay_ms.min(secs * SECOND - 1);
     }
     node.seen().single.delay_ms = delay_ms;
+    let format = Format::any();
+    node.seen().single.format = format;
     let settings = json!({
         "url": "single", "stream": "s0", "query": [{"types": TYPES}], "timeout_ms": 2_000, "park_after": pick(&[1, 2]),
-        "delay_ms": delay_ms,
+        "delay_ms": delay_ms, "format": format.name(),
     });
     let (status, answer) = node.send("PUT", PATH, "", settings).await;
     assert_eq!(status, 201, "{answer}");
@@ -177,10 +179,11 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
                 "has overtaken another",
             ),
             (
-                event["type"] == "expired" && !expires(node),
+                expired(event).is_some() && !expires(node),
                 "cannot have expired",
             ),
             (has_type(event, "type2"), "does not match"),
+            (Format::of(event) != single.format, "has another format"),
             (
                 mark.is_some_and(|mark| single.held_back.contains(&mark)),
                 "was sent during a pause",
@@ -195,6 +198,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         single
             .received
             .extend(positions_of(event).map(|position| (position, (single.calls, mark))));
+        single.events.push(event.clone());
     }
     200
 }
@@ -220,7 +224,11 @@ pub(super) async fn check(node: &Node) {
             && shown["position"] == shown["tail"],
         "{shown}"
     );
+    let read = node.read_events("s0").await;
     let single = &node.seen().single;
+    if single.format == Format::Events {
+        read.check(&single.events);
+    }
     assert!(single.violations.is_empty(), "{:?}", single.violations);
     for (position, mark) in &appended(node) {
         let (call, received) = single
