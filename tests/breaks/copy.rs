@@ -23,8 +23,17 @@ const SOURCES: [&str; 7] = [
     "tests/support",
 ];
 
+/// How the copy is compiled.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Build {
+    /// Only what has changed is compiled again. That suits a few breaks.
+    Incremental,
+    /// The build takes longer, and the seeds are several times as fast.
+    Optimised,
+}
+
 /// Returns the path of the executable. It shares the compiled dependencies with the other tests.
-pub(crate) fn build(breaks: &[Break]) -> PathBuf {
+pub(crate) fn build(breaks: &[Break], build: Build) -> PathBuf {
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("breaks");
     for source in SOURCES {
         copy_changed(Path::new(source), &copy, breaks);
@@ -39,6 +48,14 @@ pub(crate) fn build(breaks: &[Break]) -> PathBuf {
             cargo.env_remove(name);
         }
     }
+    if build == Build::Optimised {
+        let profile = format!("--config=profile.dev.package.{PACKAGE}");
+        cargo
+            .arg(format!("{profile}.opt-level=1"))
+            // One unit takes a quarter of the CPU time of many.
+            .arg(format!("{profile}.codegen-units=1"))
+            .env("CARGO_INCREMENTAL", "0");
+    }
     let built = cargo
         .args([
             "test",
@@ -46,14 +63,6 @@ pub(crate) fn build(breaks: &[Break]) -> PathBuf {
             "--test=engine",
             "--message-format=json-render-diagnostics",
         ])
-        .arg(format!(
-            "--config=profile.dev.package.{PACKAGE}.opt-level=1"
-        ))
-        // One unit takes a quarter of the CPU time of many.
-        .arg(format!(
-            "--config=profile.dev.package.{PACKAGE}.codegen-units=1"
-        ))
-        .env("CARGO_INCREMENTAL", "0")
         .arg("--manifest-path")
         .arg(copy.join("Cargo.toml"))
         .arg("--target-dir")
@@ -97,7 +106,7 @@ fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
         }
     } else if path != "src/main.rs" {
         let content = match String::from_utf8(fs::read(root().join(path)).expect("readable")) {
-            Ok(text) => adapt(path, with_switches(path, text, breaks)).into_bytes(),
+            Ok(text) => adapt(path, with_switches(path, text, breaks), breaks).into_bytes(),
             Err(binary) => binary.into_bytes(),
         };
         let target = copy.join(path);
@@ -128,8 +137,8 @@ fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
     text
 }
 
-/// Renames the package, adds the switch, and leaves out the binary and the other tests, which take long to build.
-fn adapt(path: &Path, text: String) -> String {
+/// Renames the package, adds the switch, and leaves out the binary and the tests that no break names, which take long to build.
+fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
     let renamed = || {
         text.replace(
             concat!('"', env!("CARGO_PKG_NAME"), '"'),
@@ -154,11 +163,18 @@ fn adapt(path: &Path, text: String) -> String {
              static NAME: LazyLock<String> = LazyLock::new(|| std::env::var({SWITCH:?}).unwrap_or_default());\n    \
              *NAME == name\n}}\n"
         ),
-        _ if path.starts_with("tests/engine") && !path.starts_with("tests/engine/simulation") => {
+        _ if has_only_other_tests(path, breaks) => {
             ["#[test]", "#[tokio::test", "#[apply(simulated_test!)]"]
                 .into_iter()
                 .fold(text, disable)
         }
         _ => text,
     }
+}
+
+fn has_only_other_tests(path: &Path, breaks: &[Break]) -> bool {
+    let module = path.with_extension("");
+    let module = module.strip_prefix("tests/engine").ok();
+    let module = module.and_then(|below| below.iter().next()?.to_str());
+    module.is_some_and(|module| !breaks.iter().any(|of| of.is_tested_in(module)))
 }

@@ -44,6 +44,18 @@ pub(crate) fn load() -> Vec<Break> {
     breaks
 }
 
+impl Break {
+    /// Whether its test is a subset of the simulation. Other tests have no seeds.
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.test.starts_with("simulation::")
+    }
+
+    /// Whether its test lies in this file or folder below `tests/engine`.
+    pub(crate) fn is_tested_in(&self, module: &str) -> bool {
+        self.test.split("::").next() == Some(module)
+    }
+}
+
 impl Edit {
     /// The bytes of the old expression in its file.
     pub(crate) fn find(&self) -> Result<Range<usize>, String> {

@@ -3,7 +3,8 @@
 # name         selects the break on the command line
 # invariant    its number in docs/design/invariants.md
 # description  what the broken product does
-# test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`
+# test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`. A rule that no race
+#              concerns, such as a permission, can name another test in tests/engine.
 # survives     why no seed can catch it, if that is so
 # edits        each replaces the expression `old` in a `file` by the expression `new`, which has the same type. `old` must occur
 #              once in the file, or once in the `function` if that is given. White space and commas do not count.
@@ -864,7 +865,7 @@
 - name: edition-outlasts-erasure
   invariant: I-43
   description: The edition does not depend on the collection epoch.
-  test: &everything simulation::seeds_pass_with::everything
+  test: *events
   edits:
     - file: src/storage/format/state.rs
       old: 'epoch.to_le_bytes()'
@@ -894,16 +895,111 @@
 - name: outdated-state-saved
   invariant: I-43
   description: A save does not check the edition.
-  test: *everything
+  test: *events
   edits:
     - file: src/engine/stream/states.rs
       old: 'state::edition(version, oldest) == Some(state.edition)'
       new: 'true'
 
+- name: state-checked-in-known-version
+  invariant: I-43
+  description: A save checks the edition of the version that its process happens to know.
+  test: *events
+  edits:
+    - file: src/engine/stream/states.rs
+      function: save
+      old: 'self.0.refresh_live().await?'
+      new: 'match self.0.known_live() { Ok(known) => known, Err(_) => self.0.refresh_live().await? }'
+
+- name: edition-of-last-version
+  invariant: I-43
+  description: A page has the edition of the last version that its read has loaded.
+  test: *events
+  edits:
+    - file: src/service/s2/event_reader.rs
+      old: 'state::edition(&began.doc, oldest)'
+      new: 'state::edition(manifest, oldest)'
+
+- name: state-of-expired-events
+  invariant: I-43
+  description: A state is served although events have expired since it was loaded.
+  test: *events
+  edits:
+    - &unchecked-edition
+      file: src/service/s2/event_reader.rs
+      old: 'page.edition == Some(state.edition)'
+      new: 'true'
+
+- name: state-of-another-edition
+  invariant: I-43
+  description: A read uses a state of any edition.
+  test: *events
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'format!("{}{edition}-", self.prefix)'
+      new: 'self.prefix.clone()'
+    - *unchecked-edition
+
+- name: edition-changes-with-appends
+  invariant: I-43
+  description: Each append begins another edition.
+  test: states::sweeps_keep_a_state_and_its_edition_until_nobody_has_saved_it_for_months
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'version.header.history().0'
+      new: 'version.header.history().0 ^ version.log.next_seq_num'
+
+- name: state-for-part-of-a-read
+  invariant: I-43
+  description: A read with bounds may ask for a state.
+  test: &whole-reads states::a_state_is_only_for_a_whole_read_and_a_tolerance_only_for_a_condition
+  edits:
+    - file: src/api/s2/events/params.rs
+      old: '!is_whole'
+      new: 'false'
+
+- name: states-outside-their-stream
+  invariant: I-44
+  description: States lie where the purge of a deleted stream does not look.
+  test: states::a_state_goes_with_its_expired_events_and_with_its_stream
+  edits:
+    - file: src/storage/format/state.rs
+      old: 'key::pages(&stream.hash, stream.header.incarnation)'
+      new: 'format!("index/states/{}/", stream.header.incarnation)'
+
+- name: state-saved-by-reader
+  invariant: I-44
+  description: Saving a state needs no permission to append.
+  test: &permissions states::a_caller_needs_all_events_to_get_a_state_and_also_append_to_save_one
+  edits:
+    - file: src/api/s2/events/mod.rs
+      function: save_state
+      old: Operation::Append
+      new: Operation::Read
+
+- name: state-saved-by-writer
+  invariant: I-44
+  description: Saving a state needs no permission to read.
+  test: *permissions
+  edits:
+    - file: src/api/s2/events/mod.rs
+      function: save_state
+      old: Operation::Read
+      new: Operation::Append
+
+- name: state-for-limited-reader
+  invariant: I-44
+  description: A token with `read_events` gets the states of others.
+  test: *permissions
+  edits:
+    - file: src/api/http/permitted_events.rs
+      old: read.state = None
+      new: ()
+
 - name: states-outlast-cleanup
   invariant: I-44
   description: Sweeps and the cleanup of an erasure leave the states of other editions.
-  test: *everything
+  test: *events
   edits:
     - file: src/sweeper/states.rs
       old: '!state.key.starts_with(&current)'
@@ -935,6 +1031,54 @@
     - file: src/types/query.rs
       old: 'terms.is_lost || item.matches(terms)'
       new: 'terms.is_lost && item.tolerate == 0 || item.matches(terms)'
+
+- name: placeholders-count-as-one
+  invariant: I-45
+  description: A guard counts several placeholders as one.
+  test: *events
+  edits:
+    - file: src/engine/append/guards.rs
+      old: 'matches + lost'
+      new: 'matches + lost.min(1)'
+
+- name: repeated-tag-counts-twice
+  invariant: I-45
+  description: A guard counts an event once for each time that it has a tag.
+  test: *events
+  edits:
+    - file: src/engine/append/guards.rs
+      old: 'listed.last() != Some(&at)'
+      new: 'true'
+
+- name: submission-tolerates-too-much
+  invariant: I-45
+  description: A submission stores other tolerances than its search has left.
+  test: *events
+  edits:
+    - file: src/storage/format/submission.rs
+      old: 'item.tolerate'
+      new: 'item.tolerate + 1'
+
+- name: refusal-names-first-match
+  invariant: I-45
+  description: A failed condition names the first match of its search, and not the first that is one too many.
+  test: *events
+  edits:
+    - file: src/engine/stream/events.rs
+      old: 'Some(record.seq_num)'
+      new: 'Some(found.records[0].seq_num)'
+
+- name: read-with-tolerance
+  invariant: I-45
+  description: A read accepts a query with a tolerance.
+  test: *whole-reads
+  edits:
+    - file: src/api/s2/events/input.rs
+      old: 'item.tolerate.is_some()'
+      new: 'false'
+    - file: src/types/query.rs
+      old: 'self.tolerated() > 0'
+      new: 'false'
 
 - name: tolerance-without-id
   invariant: I-45

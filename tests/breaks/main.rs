@@ -1,6 +1,7 @@
 //! Deliberate breaks of the product, and the number of seeds that the simulation needs to catch each.
 //!
-//! `list.yaml` has the breaks, `list` reads them, and `copy` builds the simulation with a switch for each.
+//! `list.yaml` has the breaks, `list` reads them, and `copy` builds the simulation with a switch for each. `seeds` chooses the seeds,
+//! and `runs` runs them.
 
 #![allow(
     clippy::indexing_slicing,
@@ -11,15 +12,19 @@
 
 mod copy;
 mod list;
+mod runs;
+mod seeds;
 
-use std::io::{BufRead, BufReader};
+use std::num::NonZero;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::time::Instant;
 
+use parking_lot::Mutex;
+
+use self::copy::Build;
 use self::list::Break;
-
-/// Seeds within which a break must be caught, unless `LEAT_SEEDS` names others.
-const SEEDS: &str = "0..2000";
+use self::runs::{Outcome, Runner};
+use self::seeds::Seeds;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -82,109 +87,72 @@ fn the_simulation_catches_every_break() {
             .unwrap_or_else(|| panic!("no break is `{name}`"))
     };
     let named: Vec<_> = names.split_whitespace().map(find).collect();
-    let seeds = std::env::var("LEAT_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
-    let first = seeds
-        .split("..")
-        .next()
-        .and_then(|first| first.parse::<u64>().ok())
-        .expect("a range of seeds");
-    let simulation = copy::build(&breaks);
-    let mut problems = Vec::new();
-    println!("| Invariant | Break | Seeds | Failure |\n|---|---|---|---|");
-    for it in if named.is_empty() {
-        breaks.iter().collect()
+    let (chosen, build) = if named.is_empty() {
+        (breaks.iter().collect(), Build::Optimised)
     } else {
-        named
-    } {
-        let (needed, note) = match (
-            first_failure(&simulation, it, &it.name, &seeds),
-            &it.survives,
-        ) {
-            (None, Some(reason)) => ("survives".to_owned(), reason.clone()),
-            (None, None) => {
-                problems.push(format!(
-                    "`{}` survives the seeds {seeds}: {}",
-                    it.name, it.description
-                ));
-                ("survives".to_owned(), String::new())
-            }
-            (Some((seed, message)), survives) => {
-                if first_failure(&simulation, it, "", &seed.to_string()).is_some() {
-                    problems.push(format!(
-                        "seed {seed} of `{}` also fails without a break",
-                        it.test
-                    ));
-                } else if survives.is_some() {
-                    problems.push(format!(
-                        "`{}` is caught, so the reason why it survives is wrong",
-                        it.name
-                    ));
+        (named, Build::Incremental)
+    };
+    let runner = Runner::new(copy::build(&breaks, build));
+    let seeds = Seeds::load();
+    let waiting = Mutex::new(chosen.into_iter());
+    let next = || waiting.lock().next();
+    let problems = Mutex::new(Vec::new());
+    println!("| Invariant | Break | Runs | Seconds | Failure |\n|---|---|---|---|---|");
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(|| {
+                while let Some(of) = next() {
+                    let problem = try_break(of, &runner, &seeds).err();
+                    problems.lock().extend(problem);
                 }
-                (
-                    (seed - first + 1).to_string(),
-                    format!("seed {seed}: {message:.150}"),
-                )
-            }
-        };
-        println!("| {} | `{}` | {needed} | {note} |", it.invariant, it.name);
-    }
+            });
+        }
+    });
+    let problems = problems.into_inner();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
-/// Runs the test of a break with one switch, until a seed fails. Returns that seed, and the message of its first panic.
-fn first_failure(
-    simulation: &Path,
-    of: &Break,
-    switch: &str,
-    seeds: &str,
-) -> Option<(u64, String)> {
-    let test = || {
-        let mut test = Command::new(simulation);
-        test.args(["--exact", &of.test])
-            .env(copy::SWITCH, switch)
-            .env("LEAT_SEEDS", seeds);
-        test.env("RUST_BACKTRACE", "0");
-        test
-    };
-    let listed = test()
-        .arg("--list")
-        .output()
-        .expect("the simulation starts")
-        .stdout;
-    assert!(
-        listed.starts_with(of.test.as_bytes()),
-        "`{}` names no test of the simulation",
-        of.name
-    );
-    let running = test()
-        .arg("--nocapture")
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut running = running.expect("the simulation starts");
-    let mut lines = BufReader::new(running.stderr.take().expect("piped"))
-        .lines()
-        .map_while(Result::ok);
-    let message = lines
-        .by_ref()
-        .skip_while(|line| !line.contains("panicked at"))
-        .nth(1)
-        .unwrap_or_default();
-    let seed = lines.find_map(|line| {
-        line.strip_prefix("seed ")?
-            .split_once(" failed")?
-            .0
-            .parse()
-            .ok()
+/// Runs a break until its test fails, and prints its row. Fails unless the list is right about it.
+fn try_break(of: &Break, runner: &Runner, seeds: &Seeds) -> Result<(), String> {
+    let Break {
+        name,
+        invariant,
+        test,
+        ..
+    } = of;
+    runner.check_exists(test)?;
+    let started = Instant::now();
+    let mut runs = 0;
+    let caught = seeds.to_try(of).into_iter().find_map(|seed| {
+        runs += 1;
+        match runner.run(test, name, seed) {
+            Outcome::Failed(message) => Some((seed, message)),
+            Outcome::Passed | Outcome::Endless => None,
+        }
     });
-    if seed.is_some() {
-        running.kill().expect("the simulation can be stopped");
+    let print_row = |note: &str| {
+        let seconds = started.elapsed().as_secs();
+        println!("| {invariant} | `{name}` | {runs} | {seconds} | {note} |");
+    };
+    let Some((seed, message)) = caught else {
+        let Some(reason) = &of.survives else {
+            print_row("SURVIVES");
+            return Err(format!("`{name}` survives: {}", of.description));
+        };
+        print_row(&format!("survives: {reason}"));
+        return Ok(());
+    };
+    print_row(&format!("seed {seed}: {message:.150}"));
+    if !runner.passes_unbroken(test, seed) {
+        return Err(format!(
+            "seed {seed} of `{test}` also fails without a break"
+        ));
     }
-    let status = running.wait().expect("the simulation ends");
-    assert!(
-        seed.is_some() || status.success(),
-        "`{}` ended with {status}, but no seed failed",
-        of.name
-    );
-    seed.map(|seed| (seed, message))
+    if of.survives.is_some() {
+        return Err(format!(
+            "`{name}` is caught, so the reason why it survives is wrong"
+        ));
+    }
+    seeds.remember(of, seed);
+    Ok(())
 }
