@@ -1341,6 +1341,7 @@ paths:
                 required: [access_token]
                 properties:
                   access_token: { type: string }
+                  warning: { type: string, description: 'Present if the scope has `read_events` beside a right to write, which that does not limit' }
         '400': { $ref: '#/components/responses/Malformed' }
         '409': { $ref: '#/components/responses/Conflict' }
         '422': { $ref: '#/components/responses/Invalid' }
@@ -1396,7 +1397,7 @@ paths:
                   minimum: 1
                   maximum: 2592000
                   default: 3600
-                  description: Lifetime in seconds
+                  description: Lifetime in seconds. The link ends earlier if its token does, and `expires_at` says so
             example:
               basin: orders-eu
               stream: order-42
@@ -3030,8 +3031,8 @@ components:
     PermittedEvents:
       type: [array, 'null']
       description: >-
-        The only events that a link or token may read, at `…/events` and `…/events/query`. Each item needs a type or a tag, and
-        cannot name a stream
+        The query to which a link or token is limited. It then reads only at `…/events` and `…/events/query`. Each item needs a
+        type or a tag, and cannot name a stream
       items:
         type: object
         properties:
@@ -3223,7 +3224,14 @@ components:
             basin: { $ref: '#/components/schemas/Permissions' }
             stream: { $ref: '#/components/schemas/Permissions' }
         erase: { type: [boolean, 'null'], description: Permits to erase records. No group or operation includes that }
-        read_events: { $ref: '#/components/schemas/PermittedEvents' }
+        read_events:
+          $ref: '#/components/schemas/PermittedEvents'
+          description: The events that the token may read, in the place of the operation `read`. It limits no other operation
+        only_events:
+          $ref: '#/components/schemas/PermittedEvents'
+          description: >-
+            Limits every operation to these events: reads, appends, conditions, ids, states, erasures by query, and the tokens and
+            links that it creates. All other routes answer 403. It must not be null, and excludes `read_events`
         ops:
           type: [array, 'null']
           description: Operations, besides those of the groups

@@ -11,6 +11,7 @@ use crate::api::http::link::{Claims, sign};
 use crate::api::http::{auth::bearer, body, respond::json};
 use crate::api::state::Api;
 use crate::types::access::Operation;
+use crate::types::capped::is_too_many;
 use crate::types::config::Patch;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
@@ -49,6 +50,13 @@ pub(crate) async fn create(
     headers: HeaderMap,
     body: axum::body::Body,
 ) -> Result<Response, HttpError> {
+    // It has no key with which to sign.
+    if access.has_link() {
+        return Err(HttpError::new(
+            Code::PermissionDenied,
+            "a link only permits to read, not to sign links: send a token",
+        ));
+    }
     let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
     let bytes = body::read(&headers, body, limits).await;
     let bytes = bytes.map_err(|error| HttpError::new(Code::Invalid, error.to_string()))?;
@@ -58,8 +66,14 @@ pub(crate) async fn create(
         prefix,
         query,
         expires_in,
-    } = parse_json(&bytes)
-        .map_err(|error| HttpError::new(Code::BadJson, format!("body: {error}")))?;
+    } = parse_json(&bytes).map_err(|error| {
+        let code = if is_too_many(&error) {
+            Code::Invalid
+        } else {
+            Code::BadJson
+        };
+        HttpError::new(code, format!("body: {error}"))
+    })?;
     let invalid = |why: String| HttpError::new(Code::Invalid, why);
     let container = ContainerName::try_from(basin.as_str())
         .map_err(|error| invalid(format!("`basin`: {error}")))?;
@@ -71,7 +85,7 @@ pub(crate) async fn create(
     }
     let query = query.apply(None);
     // Each read with the link also keeps to the query of its token.
-    let (access, permitted) = access.for_query();
+    let (access, permitted) = access.for_reading();
     if let Some(query) = &query {
         query
             .check_as_permission()
@@ -102,7 +116,12 @@ pub(crate) async fn create(
             "`expires_in` must be 1 to {longest} seconds, got {expires_in}"
         )));
     }
-    let exp = api.options.clock.now_ms() / 1_000 + expires_in;
+    // A link ends with its token.
+    let token_end_ns = access
+        .issuer()
+        .and_then(|issuer| issuer.token.expires_at_ns);
+    let latest = token_end_ns.map_or(u64::MAX, |end_ns| end_ns / 1_000_000_000);
+    let exp = latest.min(api.options.clock.now_ms() / 1_000 + expires_in);
     let signer = access.issuer().map(|issuer| &issuer.token.id);
     // A server without a token does not check links.
     let key = SigningKey::of_token(bearer(&headers).unwrap_or_default());
@@ -114,6 +133,7 @@ pub(crate) async fn create(
             stream,
             prefix,
             query,
+            nbf: None,
             exp,
         },
     );

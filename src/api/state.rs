@@ -8,7 +8,9 @@ use tokio::sync::{Semaphore, watch};
 use crate::api::http::forward::Forwarder;
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::shared_events::SharedEvents;
-use crate::api::http::{access::Protected, auth::Auth, body::BodyLimits, browser::BrowserAccess};
+use crate::api::http::{
+    auth::Auth, body::BodyLimits, browser::BrowserAccess, protected::Protected,
+};
 use crate::service::Service;
 use crate::types::time::Clock;
 

@@ -32,6 +32,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio_util::task::TaskTracker;
 
+pub(crate) use crate::storage::feed_role::is_parked;
 pub use erasure::Erasures;
 pub(crate) use error::{Denial, stream_error};
 pub use error::{Error, Result, Source};

@@ -325,17 +325,65 @@ pub(crate) struct StoredToken {
     /// The events that it may read although its scope lacks [`Operation::Read`]. So code and releases that do not know this field
     /// let it read nothing.
     pub(crate) read_events: Option<Query>,
+    /// What it may do within a query. The scope of `token` then has no operation, so code and releases that do not know this
+    /// field let it do nothing.
+    pub(crate) only_events: Option<OnlyEvents>,
+}
+
+/// Rights that hold only for the events of a query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OnlyEvents {
+    pub(crate) query: Query,
+    /// The scope as it was issued.
+    pub(crate) scope: Scope,
 }
 
 impl StoredToken {
+    /// This token, with all its operations limited to the events of a query.
+    pub(crate) fn limited_to(mut self, query: Query) -> Self {
+        let scope = self.token.scope.clone();
+        self.token.scope.groups = Groups::default();
+        self.token.scope.operations = Operations::default();
+        self.only_events = Some(OnlyEvents { query, scope });
+        self
+    }
+
+    /// Its scope, including the operations that `only_events` limits.
+    pub(crate) fn issued_scope(&self) -> &Scope {
+        self.only_events
+            .as_ref()
+            .map_or(&self.token.scope, |only| &only.scope)
+    }
+
+    /// The query of `only_events`.
+    pub(crate) fn only_query(&self) -> Option<&Query> {
+        self.only_events.as_ref().map(|only| &only.query)
+    }
+
     /// Whether `other` permits everything that this token permits, apart from their times.
     pub(crate) fn is_within(&self, other: &Self) -> bool {
-        let reads_no_more = match (&self.read_events, &other.read_events) {
-            (None, _) => true,
-            (Some(own), Some(permitted)) => own.is_within(permitted),
-            (Some(_), None) => other.token.scope.permits(Operation::Read),
-        };
-        reads_no_more && self.token.scope.is_within(&other.token.scope)
+        let reads_no_more = self
+            .read_events
+            .as_ref()
+            .is_none_or(|query| other.may_read(query));
+        let is_as_limited = self.only_events.as_ref().is_none_or(|own| {
+            own.scope.is_within(other.issued_scope()) && other.may_use(&own.query)
+        });
+        reads_no_more && is_as_limited && self.token.scope.is_within(&other.token.scope)
+    }
+
+    /// Whether it may read all events of a query.
+    fn may_read(&self, query: &Query) -> bool {
+        match &self.read_events {
+            Some(permitted) => query.is_within(permitted),
+            None => self.issued_scope().permits(Operation::Read) && self.may_use(query),
+        }
+    }
+
+    /// Whether its operations hold for all events of a query.
+    fn may_use(&self, query: &Query) -> bool {
+        self.only_query()
+            .is_none_or(|permitted| query.is_within(permitted))
     }
 }
 
@@ -345,6 +393,7 @@ impl From<IssuedToken> for StoredToken {
             token,
             public_key,
             read_events: None,
+            only_events: None,
         }
     }
 }

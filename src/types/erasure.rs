@@ -10,6 +10,8 @@ use crate::types::query::{Query, Terms};
 
 /// Name of the header that marks an erased record. Its value is `true`.
 pub(crate) const ERASED: &str = "leat-erased";
+/// Name of the header that marks the placeholder of a lost record. Its value is `true`.
+pub(crate) const LOST: &str = "leat-lost";
 
 /// Types, and tags, that a dry run counts. It keeps the first ones that it finds.
 const COUNTED_NAMES_MAX: usize = 100;

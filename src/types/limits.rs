@@ -77,6 +77,8 @@ pub const BUCKET_STREAM_NAME_BYTES_MAX: usize = 122;
 
 /// Request body after decompression. Does not apply to append sessions.
 pub const REQUEST_BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Elements of a list or an object in a request, unless it has a limit of its own.
+pub(crate) const REQUEST_ELEMENTS_MAX: usize = 10_000;
 /// Names in one page of a listing; also the default page size.
 pub const LIST_PAGE_NAMES_MAX: usize = 1_000;
 /// Longest `wait` of a read that is not a session.

@@ -18,12 +18,13 @@
 //! | [`id`] | identifiers and random numbers |
 //! | [`time`], `store_time` | clocks and deadlines; what responses say about the time of the store |
 //! | [`usage`] | what is counted for metrics |
-//! | [`limits`] | limits of the product |
+//! | [`limits`], `capped` | limits of the product; lists whose parsers enforce them |
 //! | [`error`] | errors that several layers use, formatting of errors |
 //! | [`display`] | formatting of sizes and durations |
 //! | `spelling`, `text` | misspelled names; byte order marks and encodings |
 
 pub mod access;
+pub(crate) mod capped;
 pub mod config;
 pub mod details;
 pub mod display;

@@ -1,7 +1,11 @@
 //! Queries for events, and the parts of a record that they match.
 
+use std::fmt;
+
+use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::types::capped::{Capped, too_many};
 use crate::types::error::{Invalid, check_length};
 use crate::types::id::ObjectId;
 use crate::types::limits::{
@@ -26,7 +30,7 @@ pub(crate) const ONLY_CONDITIONS_TOLERATE: &str =
 /// let query = Query::from(QueryItem::tag("course:c1").with_type("subscribed")).or(QueryItem::tag("student:s7"));
 /// assert_eq!(query.items().len(), 2);
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Query(Vec<QueryItem>);
 
@@ -38,14 +42,14 @@ pub struct QueryItem {
     /// Types, of which the event must have one.
     #[serde(
         default,
-        deserialize_with = "list",
+        deserialize_with = "parse_terms",
         skip_serializing_if = "Vec::is_empty"
     )]
     pub types: Vec<String>,
     /// Tags, of which the event must have all.
     #[serde(
         default,
-        deserialize_with = "list",
+        deserialize_with = "parse_terms",
         skip_serializing_if = "Vec::is_empty"
     )]
     pub tags: Vec<String>,
@@ -58,9 +62,60 @@ pub struct QueryItem {
     pub tolerate: u32,
 }
 
-/// Reads `null` as an empty list.
-fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+impl<'de> Deserialize<'de> for Query {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let count_terms = |item: &QueryItem| item.texts().count();
+        parse_items(deserializer, count_terms).map(Self)
+    }
+}
+
+/// Parses the items of a query, and fails as soon as they exceed its limits.
+pub(crate) fn parse_items<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+    count_terms: fn(&T) -> usize,
+) -> Result<Vec<T>, D::Error> {
+    deserializer.deserialize_seq(ItemsVisitor { count_terms })
+}
+
+struct ItemsVisitor<T> {
+    count_terms: fn(&T) -> usize,
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for ItemsVisitor<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
+        let mut items = Vec::new();
+        let mut terms = 0;
+        while let Some(item) = list.next_element()? {
+            if items.len() == QUERY_ITEMS_MAX {
+                return Err(too_many("a query", QUERY_ITEMS_MAX, "items"));
+            }
+            terms += (self.count_terms)(&item);
+            if terms > QUERY_TERMS_MAX {
+                return Err(too_many("a query", QUERY_TERMS_MAX, "types and tags"));
+            }
+            items.push(item);
+        }
+        Ok(items)
+    }
+}
+
+/// Parses the types or the tags of an item. `null` is an empty list.
+pub(crate) fn parse_terms<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<String>, D::Error> {
+    match Option::<Capped<String, QUERY_TERMS_MAX>>::deserialize(deserializer)? {
+        None => Ok(Vec::new()),
+        Some(terms) if terms.count > QUERY_TERMS_MAX => {
+            Err(too_many("a query", QUERY_TERMS_MAX, "types and tags"))
+        }
+        Some(terms) => Ok(terms.kept),
+    }
 }
 
 impl QueryItem {
@@ -242,14 +297,14 @@ impl Query {
         self.check_size()
     }
 
-    fn check_size(&self) -> Result<(), Invalid> {
-        let too_many = |what, max, got| {
+    pub(crate) fn check_size(&self) -> Result<(), Invalid> {
+        let exceeded = |what, max, got| {
             Err(Invalid(format!(
                 "a query may have at most {max} {what}, got {got}"
             )))
         };
         if self.0.len() > QUERY_ITEMS_MAX {
-            return too_many("items", QUERY_ITEMS_MAX, self.0.len());
+            return exceeded("items", QUERY_ITEMS_MAX, self.0.len());
         }
         let mut count = 0;
         let mut bytes = 0;
@@ -260,10 +315,10 @@ impl Query {
             bytes += text.len();
         }
         if count > QUERY_TERMS_MAX {
-            return too_many("types and tags", QUERY_TERMS_MAX, count);
+            return exceeded("types and tags", QUERY_TERMS_MAX, count);
         }
         if bytes > QUERY_BYTES_MAX {
-            return too_many("bytes of types and tags", QUERY_BYTES_MAX, bytes);
+            return exceeded("bytes of types and tags", QUERY_BYTES_MAX, bytes);
         }
         Ok(())
     }

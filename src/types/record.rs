@@ -90,6 +90,16 @@ impl SequencedRecord {
     }
 }
 
+/// Checks the number of messages in an append to a Durable Stream.
+pub(crate) fn check_message_count(count: usize) -> Result<(), Invalid> {
+    if count > DURABLE_APPEND_RECORDS_MAX {
+        return Err(Invalid(format!(
+            "an append must hold at most {DURABLE_APPEND_RECORDS_MAX} messages, got {count}"
+        )));
+    }
+    Ok(())
+}
+
 /// Fencing token of a stream, at most 36 bytes.
 ///
 /// Writers that hold an outdated token cannot append: see [`AppendInput::fencing_token`]. A new stream has the empty
@@ -275,12 +285,7 @@ impl AppendInput {
         records: Vec<Record>,
         conditions: AppendConditions,
     ) -> Result<Self, Invalid> {
-        if records.len() > DURABLE_APPEND_RECORDS_MAX {
-            return Err(Invalid(format!(
-                "an append must hold at most {DURABLE_APPEND_RECORDS_MAX} messages, got {}",
-                records.len()
-            )));
-        }
+        check_message_count(records.len())?;
         let bytes: usize = records.iter().map(|record| record.body.len()).sum();
         if bytes > DURABLE_APPEND_BYTES_MAX {
             return Err(Invalid(format!(

@@ -30,16 +30,23 @@ impl FromStr for Edition {
 
 /// Name of a fold and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StateName(String);
+pub(crate) struct StateName {
+    text: String,
+    /// The query to which the caller is limited. Callers with another limit have other states of the same name.
+    pub(crate) limit: Option<Query>,
+}
 
 impl StateName {
     pub(crate) fn new(name: String) -> Result<Self, Invalid> {
         check_length("the name of a state", name.len(), 1..=TERM_BYTES_MAX)?;
-        Ok(Self(name))
+        Ok(Self {
+            text: name,
+            limit: None,
+        })
     }
 
     pub(crate) fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 

@@ -41,6 +41,7 @@ mod feeds;
 mod habits;
 mod lifecycle;
 mod listing;
+mod long_lists;
 mod metrics;
 mod names;
 mod observability;

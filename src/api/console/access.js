@@ -50,24 +50,27 @@ async function list(place, show) {
 
 const names = (names, what) => (!names ? `no ${what}` : names.exact !== undefined ? visible(names.exact) : names.prefix === "" ? `all ${what}` : `${visible(names.prefix)}…`)
 
+const limit = (label, query) => query && h("div", { class: "limit" }, `${label}: `, h("code", {}, formatQuery(query)))
+
 function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }, show) {
   const groups = GROUPS.flatMap(([group, name]) => {
     const { read, write } = scope.op_groups?.[group] ?? {}
     return read || write ? badge(`${name}: ${[read && "read", write && "write"].filter(Boolean).join(", ")}`, write ? "accent" : "") : []
   })
+  const operations = [...(scope.ops ?? []).map((name) => badge(name)), scope.erase && badge("erase", "accent")]
   const remove = async () => {
     await call("DELETE", `v1/access-tokens/${encodeURIComponent(id)}`)
     toast(`Revoked ${id}`)
     show()
   }
-  const warning = "Its clients are refused within a minute, and its links stop working."
+  const warning = "Its clients and links are refused within a minute. Tokens that it has issued stay valid."
   const revoke = () => confirmName("Revoke the token", warning, id, remove, "Revoke")
   return h(
     "tr",
     {},
     h("td", {}, visible(id)),
     h("td", {}, `${names(scope.basins, "basins")} / ${names(scope.streams, "streams")}`, isPrefixed && badge("own names", "", "The prefix is added to the names of streams and removed in answers.")),
-    h("td", {}, groups, scope.read_events && h("div", { class: "limit" }, "Read events: ", h("code", {}, formatQuery(scope.read_events))), (scope.ops ?? []).map((name) => badge(name)), scope.erase && badge("erase", "accent")),
+    h("td", {}, groups, limit("Read events", scope.read_events), operations, limit("Only events", scope.only_events)),
     h("td", { class: "soft" }, expires ? since(expires) : "never"),
     h("td", {}, button("Revoke", revoke, "danger quiet", { "aria-label": `Revoke ${id}` })),
   )
@@ -93,19 +96,14 @@ function issue(done) {
   const permissions = GROUPS.map(([group, name, read, write], index) =>
     h("tr", {}, h("th", { scope: "row" }, name), h("td", {}, check(read, { name: `${group}-read`, checked: index === 0 })), h("td", {}, check(write, { name: `${group}-write` }))),
   )
-  const readsAll = permissions[0].querySelector("input")
-  // With the right to read all records, the query would limit nothing.
-  const oninput = () => {
-    readsAll.disabled = query.value.trim() !== ""
-    if (readsAll.disabled) readsAll.checked = false
-  }
-  const query = queryInput({ oninput })
+  const query = queryInput({ placeholder: "All, or tenant:ann" })
+  const queryHint = "Optional. The client then reads, appends and erases only these events, and cannot list or configure."
   const content = [
     field("Id", id, "A name for the client, for example “web”"),
     scope("basins", "Basins and buckets", "basins"),
     scope("streams", "Streams", "streams"),
     h("table", { class: "permissions" }, h("caption", {}, "The client may"), h("tbody", {}, permissions)),
-    field("Read only these events", query, "Optional. The client may then read the events of this query, and no other records."),
+    field("Only these events", query, queryHint),
     check("The client may erase records for good", { name: "erase" }),
     check("Hide the prefix: the client uses names without it", { name: "hide" }),
     field("Expires", expiry),
@@ -125,7 +123,7 @@ function issue(done) {
           // With the right to manage tokens comes that for which tokens.
           access_tokens: data.has("account-read") || data.has("account-write") ? { prefix: "" } : undefined,
           op_groups: Object.fromEntries(groups),
-          read_events: readsAll.disabled ? parseQuery(query.value) : undefined,
+          only_events: query.value.trim() === "" ? undefined : parseQuery(query.value),
           erase: data.has("erase") || undefined,
         },
       }

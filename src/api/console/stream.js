@@ -1,6 +1,6 @@
 // Page of a stream: its newest records, then new ones as they arrive, or those of a position, search or query.
 
-import { call, details, follow, head, isDurable, own, read } from "./api.js"
+import { call, details, follow, head, isDurable, own, read, readEvents } from "./api.js"
 import { appendTo, fence, trim } from "./append.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, refused, removeStream, states } from "./containers.js"
@@ -24,6 +24,8 @@ const FLUSH_MS = 200
 const REFRESH_MS = 10_000
 /** Price of a GB in S3 Standard for a month. */
 const GB_MONTH_USD = 0.023
+/** The query that a token with a limit answers with all events that it permits. */
+const PERMITTED = "[]"
 
 /** `#/{kind}/{container}/streams/{name}` */
 export function stream(target, query) {
@@ -102,12 +104,14 @@ class StreamPage {
       button("Copy as…", () => this.copyAs()),
     )
     this.results = h("div")
+    const limit = "Your token is limited to a query. This page shows only the events that it permits."
+    this.limitNote = h("p", { class: "notice", hidden: true }, limit)
     this.related = h("div", { class: "related" })
     const actions = [
       button("Append", () => this.append(), "main"),
       !durable && button("Trim", () => trim(target, this.found, this.key, () => this.refresh())),
       !durable && button("Fence", () => fence(target, this.found, this.key, () => this.refresh())),
-      !durable && button("Configure", () => this.found && configureStream(target, this.found.config, () => this.refresh())),
+      !durable && button("Configure", () => this.configure()),
       durable && button("Close", () => this.close(), "", { "data-close": true }),
       !durable && button("Erase…", () => eraseRecords(target, () => this.show(), this.query), "danger quiet"),
       button("Delete", () => removeStream(target), "danger quiet"),
@@ -118,6 +122,7 @@ class StreamPage {
       crumbs([KINDS[target.kind].many, "#/"], [target.container, link(target.kind, target.container)]),
       h("header", { class: "bar" }, h("h1", { class: "name" }, visible(target.name), this.states), h("span", { class: "grow" }), actions),
       this.facts,
+      this.limitNote,
       finder,
       h("section", { class: "card" }, bar, this.results, this.note, this.earlier, this.list, this.more),
       this.related,
@@ -142,6 +147,7 @@ class StreamPage {
     try {
       this.found = await call("GET", details(this.target), { signal: this.page.signal })
     } catch (error) {
+      this.detailsError = error
       if (!this.page.signal.aborted && !this.found) this.facts.replaceChildren()
       return
     }
@@ -308,8 +314,24 @@ class StreamPage {
       this.update()
       if (this.isLive) this.run(next, signal)
     } catch (error) {
-      if (!signal.aborted) this.fail(error)
+      const isLimited = error.status === 403 && (await this.mayReadEvents(signal))
+      if (signal.aborted) return
+      if (isLimited) this.showPermitted()
+      else this.fail(error)
     }
+  }
+
+  /** Whether a token that cannot read records can read events, because it is limited to a query. */
+  async mayReadEvents(signal) {
+    if (isDurable(this.target)) return false
+    const read = readEvents({ stream: this.target, signal }, [], { limit: 1 })
+    return read.then(() => true).catch(() => false)
+  }
+
+  showPermitted() {
+    this.limitNote.hidden = false
+    this.query = PERMITTED
+    this.show()
   }
 
   showFound(signal) {
@@ -502,6 +524,11 @@ class StreamPage {
       },
     })
     key.focus()
+  }
+
+  configure() {
+    if (this.found) configureStream(this.target, this.found.config, () => this.refresh())
+    else if (this.detailsError) toast(this.detailsError.message, "bad")
   }
 
   download() {

@@ -53,6 +53,9 @@ pub(crate) async fn create(
         api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
     )
     .await?;
+    access
+        .check_messages(creation.content_type.as_ref(), &creation.body)
+        .await?;
     let created = service.create_durable(&stream, &creation).await;
     let (properties, provision) =
         created.map_err(|error| Error::from(error).for_producer(creation.producer.as_ref()))?;
@@ -173,6 +176,7 @@ pub(crate) async fn append(
     if !body.is_empty() && content_type.is_none() {
         return Err(Error::bad_request("header `content-type` is missing"));
     }
+    access.check_messages(content_type.as_ref(), &body).await?;
     let only_closes = body.is_empty();
     let append = Append {
         content_type,

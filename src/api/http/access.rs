@@ -2,132 +2,37 @@
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::extract::FromRequestParts;
+use bytes::Bytes;
 use http::{HeaderValue, Uri, request::Parts};
 
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::permitted_events::PermittedEvents;
-use crate::api::http::{feed_filter, link::Claims, respond::REQUEST_ID, uri::Query};
-use crate::runtime::memory::Budget;
-use crate::service::subscriptions::{self, Keys, Report, Subscription};
-use crate::service::{self, Selection, Service, View, Writers};
+use crate::api::http::protected::Protected;
+use crate::api::http::rights::{Client, Keeps, denied};
+use crate::api::http::visible::Visible;
+use crate::api::http::{feed_filter, respond::REQUEST_ID, uri::Query};
+use crate::runtime::cpu;
+use crate::service::durable::has_placeholder;
+use crate::service::{self, Selection, Service, View, Writers, is_parked};
 use crate::types::access::{Names, Operation, Resource, Scope, StoredToken};
-use crate::types::config::StorageClass;
+use crate::types::durable::ContentType;
+use crate::types::erasure::{ERASED, LOST};
 use crate::types::error::Invalid;
-use crate::types::name::{ContainerName, NamePart, StreamName, TokenId};
+use crate::types::name::{ContainerName, StreamName, TokenId};
 use crate::types::record::{AppendInput, Command};
-use crate::types::stream::{ListRequest, Page};
-use crate::types::subscription::SubscriptionName;
 use crate::types::usage::Counter;
 
 type Result<T> = std::result::Result<T, HttpError>;
-
-/// The service for everything but requests for data, which need an [`Access`].
-#[derive(Clone, Debug)]
-pub(crate) struct Protected {
-    all: Arc<Service>,
-    /// For clients that may not see every stream of a basin.
-    without_feeds: Arc<Service>,
-}
-
-impl Protected {
-    pub(crate) fn new(service: Service) -> Self {
-        let denied = service::Error::from(service::Denial::FeedNotCovered);
-        let without_feeds = service.with_view(View::Refused(Arc::new(denied)));
-        Self {
-            all: Arc::new(service),
-            without_feeds: Arc::new(without_feeds),
-        }
-    }
-
-    /// Memory budget for what clients make the process hold.
-    pub(crate) fn memory(&self) -> &Budget {
-        self.all.memory()
-    }
-
-    /// Storage class of streams whose configuration names none.
-    pub(crate) fn default_storage_class(&self) -> StorageClass {
-        self.all.default_storage_class()
-    }
-
-    /// Whether appends to streams of class `express` are faster than others.
-    pub(crate) fn has_express_store(&self) -> bool {
-        self.all.has_express_store()
-    }
-
-    /// Checks that the object store answers.
-    pub(crate) async fn check_store(&self) -> service::Result<()> {
-        self.all.check_store().await
-    }
-
-    /// Checks the stores by new requests, for another server.
-    pub(crate) async fn check_stores_now(&self) -> service::Result<()> {
-        self.all.readiness().check_stores_now().await
-    }
-
-    /// Keys for webhooks. Receivers need no access token for the public ones.
-    pub(crate) async fn webhook_keys(&self) -> subscriptions::Result<Keys> {
-        self.all.subscriptions().webhook_keys().await
-    }
-
-    /// Finds a subscription, whose bucket then decides about the access.
-    pub(crate) async fn durable_subscription(
-        &self,
-        name: &SubscriptionName,
-    ) -> subscriptions::Result<Option<Subscription>> {
-        self.all
-            .subscriptions()
-            .manage()
-            .durable_subscription(name)
-            .await
-    }
-
-    /// Applies the report of a worker, which has its own token.
-    pub(crate) async fn report_wake(&self, report: &Report) -> subscriptions::Result<Subscription> {
-        self.all.subscriptions().workers().report_wake(report).await
-    }
-
-    /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
-    pub(super) async fn access_token(
-        &self,
-        id: &TokenId,
-        age_max: Duration,
-    ) -> service::Result<Option<Arc<StoredToken>>> {
-        self.all.tokens().access_token(id, age_max).await
-    }
-}
-
-/// Who has sent a request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Client {
-    /// Access token of the client or of the signer of its link; `None` if everything is permitted.
-    pub(super) token: Option<Arc<StoredToken>>,
-    /// What the client's link permits, if it has one.
-    pub(super) link: Option<Claims>,
-}
-
-impl Client {
-    /// Whether neither the token nor the link leaves out any stream of its basins.
-    fn has_all_streams(&self) -> bool {
-        self.token
-            .as_ref()
-            .is_none_or(|issued| issued.token.scope.streams == Names::Prefix(String::new()))
-            && self
-                .link
-                .as_ref()
-                .is_none_or(|link| link.include_all(&link.basin, ""))
-    }
-}
 
 /// The service, for a client with these rights.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     service: Arc<Service>,
     client: Client,
-    /// Whether the handler keeps to the [`PermittedEvents`]. A client that is limited to a query may read only then.
-    keeps_to_query: bool,
+    /// A client that is limited to a query may do nothing unless the handler keeps to that.
+    keeps: Keeps,
     /// The operation of the request, and its basin or bucket.
     called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,
     /// Id of the request, for the audit log.
@@ -160,24 +65,33 @@ impl Access {
         Self {
             service: service.clone(),
             client,
-            keeps_to_query: false,
+            keeps: Keeps::Nothing,
             called: Arc::default(),
             request_id: None,
         }
     }
 
-    /// The access for a read of events by a query, and the queries to which the caller must keep.
-    pub(crate) fn for_query(&self) -> (Self, PermittedEvents) {
-        let Client { token, link } = &self.client;
-        let permitted = PermittedEvents {
-            of_link: link.as_ref().and_then(|link| link.query.clone()),
-            of_token: token.as_ref().and_then(|token| token.read_events.clone()),
-        };
-        let access = Self {
-            keeps_to_query: true,
-            ..self.clone()
-        };
-        (access, permitted)
+    /// The access for a handler that reads events, and the queries to which it must keep.
+    pub(crate) fn for_reading(self) -> (Self, PermittedEvents) {
+        self.keeping(Keeps::ToAllQueries)
+    }
+
+    /// The access for a handler that changes events or states, and the query to which it must keep.
+    pub(crate) fn for_writing(self) -> (Self, PermittedEvents) {
+        self.keeping(Keeps::ToOnlyEvents)
+    }
+
+    /// The access for a handler of tokens. It touches no event, and must issue no token that permits more than the client's.
+    pub(crate) fn for_tokens(self) -> Self {
+        Self {
+            keeps: Keeps::ToOnlyEvents,
+            ..self
+        }
+    }
+
+    fn keeping(self, keeps: Keeps) -> (Self, PermittedEvents) {
+        let permitted = PermittedEvents::new(&self.client, keeps);
+        (Self { keeps, ..self }, permitted)
     }
 
     /// The service, for an operation on the whole store.
@@ -234,6 +148,12 @@ impl Access {
                 format!("with the prefix `{prefix}` of the access token, {why}"),
             )
         })?;
+        // Its copies have the answers of receivers, which may quote any event.
+        if is_parked(&container, &stored) && self.client.is_limited(self.keeps) {
+            return Err(denied(format!(
+                "stream `{stored}` has the answers of receivers, so a token or link that is limited to a query cannot use it"
+            )));
+        }
         for operation in operations {
             self.check(*operation, Resource::Stream(basin, stored.as_str()))?;
             self.call(*operation, Some(container.clone()));
@@ -247,28 +167,9 @@ impl Access {
         container: &ContainerName,
         name: &StreamName,
     ) -> Result<(&Service, StreamName)> {
-        if self.client.link.is_some() {
-            return Err(denied(
-                "a link only permits to read, not to erase".to_owned(),
-            ));
-        }
         let (service, stored) = self.stream(&[], container.clone(), name)?;
-        let Some(StoredToken { token, .. }) = self.issuer() else {
-            return Ok((service, stored));
-        };
-        let why = if !token.scope.operations.may_erase {
-            r#": its scope needs `"erase":true`"#.to_owned()
-        } else if !token.scope.basins.contain(container.as_str())
-            || !token.scope.streams.contain(stored.as_str())
-        {
-            format!(" in stream `{stored}` of {container}")
-        } else {
-            return Ok((service, stored));
-        };
-        Err(denied(format!(
-            "access token `{}` does not permit to erase{why}",
-            token.id
-        )))
+        self.client.check_erasure(container, &stored, self.keeps)?;
+        Ok((service, stored))
     }
 
     /// Like [`Access::stream`], for a request that reads, and whose query may filter a feed. Other streams ignore the filter.
@@ -393,8 +294,16 @@ impl Access {
         Some(service.writers(operation, container, &name).await)
     }
 
-    /// Checks the commands in a batch for a stream to which the client may append.
-    pub(crate) fn check_commands(&self, input: &AppendInput) -> Result<()> {
+    /// Checks the commands and marks in a batch for a stream to which the client may append.
+    pub(crate) fn check_records(&self, input: &AppendInput) -> Result<()> {
+        if !self.client.may_mark() {
+            let headers = input.records().iter().flat_map(|record| &record.headers);
+            for header in headers {
+                if let Some(mark) = [LOST, ERASED].iter().find(|mark| header.name == **mark) {
+                    return Err(mark_refused(&format!("the header `{mark}`")));
+                }
+            }
+        }
         for record in input.records() {
             // An invalid command is refused later.
             let operation = match record.command() {
@@ -405,6 +314,27 @@ impl Access {
             self.check(operation, Resource::Account)?;
         }
         Ok(())
+    }
+
+    /// Checks the marks in a body for a Durable Stream to which the client may append. A fork may inherit its content type.
+    pub(crate) async fn check_messages(
+        &self,
+        content_type: Option<&ContentType>,
+        body: &Bytes,
+    ) -> Result<()> {
+        if self.client.may_mark() || !content_type.is_none_or(ContentType::is_json) {
+            return Ok(());
+        }
+        let body = body.clone();
+        if cpu::run(body.len(), move || has_placeholder(&body)).await {
+            return Err(mark_refused(&format!("the field `{LOST}` of a message")));
+        }
+        Ok(())
+    }
+
+    /// Whether the client has sent a link.
+    pub(crate) fn has_link(&self) -> bool {
+        self.client.link.is_some()
     }
 
     /// Access token of the client; `None` if everything is permitted.
@@ -470,121 +400,12 @@ impl Access {
     }
 
     fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<()> {
-        if self.client.link.is_some()
-            && !matches!(operation, Operation::Read | Operation::CheckTail)
-        {
-            return Err(denied(format!(
-                "a link only permits to read, not `{}`",
-                operation.as_str()
-            )));
-        }
-        let reads_by_query = operation == Operation::Read && self.keeps_to_query;
-        let link = self.client.link.as_ref();
-        if link.is_some_and(|link| link.query.is_some()) && !reads_by_query {
-            return Err(denied(
-                "the link only permits to read the events of its query, at `…/events`".to_owned(),
-            ));
-        }
-        let Some(StoredToken {
-            token, read_events, ..
-        }) = self.issuer()
-        else {
-            return Ok(());
-        };
-        let is_permitted =
-            token.scope.permits(operation) || (reads_by_query && read_events.is_some());
-        if is_permitted && token.scope.covers(resource) {
-            return Ok(());
-        }
-        let detail = match resource {
-            _ if !is_permitted && operation == Operation::Read && read_events.is_some() => {
-                ": with `read_events`, it only reads the events of that query, at `…/events`"
-                    .to_owned()
-            }
-            Resource::Account => String::new(),
-            Resource::Basin(basin) => format!(" for basin `{basin}`"),
-            Resource::Stream(..) if token.scope.streams == Names::None => {
-                ": its scope has no `streams`".to_owned()
-            }
-            Resource::Stream(basin, stream) => format!(" for stream `{stream}` of basin `{basin}`"),
-            Resource::Token(id) => format!(" for access token `{id}`"),
-        };
-        Err(denied(format!(
-            "access token `{}` does not permit `{}`{detail}",
-            token.id,
-            operation.as_str()
-        )))
+        self.client.check(operation, resource, self.keeps)
     }
 }
 
-fn denied(why: String) -> HttpError {
-    HttpError::new(Code::PermissionDenied, why)
-}
-
-/// Which names a client may see in a listing, and under which names.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Visible<'a> {
-    /// `None` for all.
-    names: Option<&'a Names>,
-    /// Text that stored names have in addition.
-    prefix: &'a str,
-}
-
-impl Visible<'_> {
-    /// Lists the visible part of what a request asks for. `shown` yields an item as the client may see it.
-    pub(crate) async fn list<N: NamePart, T, F>(
-        self,
-        request: ListRequest<N>,
-        list: impl FnOnce(ListRequest<N>) -> F,
-        shown: impl Fn(T) -> Option<T>,
-    ) -> std::result::Result<Page<T>, service::Error>
-    where
-        F: Future<Output = service::Result<Page<T>>>,
-    {
-        let Some(request) = self.narrow(request) else {
-            return Ok(Page {
-                items: Vec::new(),
-                has_more: false,
-            });
-        };
-        let Page { items, has_more } = list(request).await?;
-        let items = items.into_iter().filter_map(shown).collect();
-        // The only name comes first.
-        Ok(Page {
-            items,
-            has_more: has_more && !matches!(self.names, Some(Names::Exact(_))),
-        })
-    }
-
-    /// The stored names that a request asks for, without those that the client may not see.
-    pub(crate) fn narrow<N: NamePart>(self, request: ListRequest<N>) -> Option<ListRequest<N>> {
-        let Self { names, prefix } = self;
-        let asked = format!("{prefix}{}", request.prefix.text());
-        let first = names.map_or(Some(&*asked), |names| names.common_prefix(&asked))?;
-        let start_after = match request.start_after.text() {
-            "" => request.start_after,
-            after => N::parse(&format!("{prefix}{after}"), "start_after").ok()?,
-        };
-        if matches!(names, Some(Names::Exact(only)) if start_after.text() >= only.as_str()) {
-            return None;
-        }
-        Some(ListRequest {
-            prefix: N::parse(first, "prefix").ok()?,
-            start_after,
-            ..request
-        })
-    }
-
-    /// The name under which the client knows a stored one; `None` if it may not see it.
-    pub(crate) fn shown(self, stored: &str) -> Option<&str> {
-        if self.names.is_some_and(|names| !names.contain(stored)) {
-            return None;
-        }
-        stored.strip_prefix(self.prefix)
-    }
-
-    /// The name under which the client knows a stored stream; `None` if it may not see it.
-    pub(crate) fn stream(self, stored: &StreamName) -> Option<StreamName> {
-        StreamName::try_from(self.shown(stored.as_str())?).ok()
-    }
+fn mark_refused(mark: &str) -> HttpError {
+    denied(format!(
+        r#"{mark} is one of Leat's own marks, which only the root token and tokens with `"erase":true` may append: leave it out"#
+    ))
 }

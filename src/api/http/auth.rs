@@ -11,9 +11,11 @@ use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, header, request::Parts};
 use http_body::{Body as _, Frame};
 
-use crate::api::http::access::{Access, Client, Protected};
+use crate::api::http::access::Access;
 use crate::api::http::error::{Code, HttpError, see_log};
 use crate::api::http::next::{Next, answer};
+use crate::api::http::protected::Protected;
+use crate::api::http::rights::Client;
 use crate::api::http::root_token::{RootToken, TokenText};
 use crate::api::http::{
     link::{Claims, Link},
@@ -113,15 +115,15 @@ pub(crate) fn authenticate(
         Auth::Token(root) => root,
     };
     let run = move |admitted| match admitted {
-        Ok((request, credential, ends_at)) => {
+        Ok((request, credential, ends_at_ms)) => {
             let is_read = is_read(&request);
             let response = next.run(request);
             if is_read {
-                return Box::pin(own.watch_read(root, response, credential, ends_at))
+                return Box::pin(own.watch_read(root, response, credential, ends_at_ms))
                     .left_future()
                     .right_future();
             }
-            let watch = move |response| own.watch_body(root, response, credential, ends_at);
+            let watch = move |response| own.watch_body(root, response, credential, ends_at_ms);
             response.map(watch).right_future().right_future()
         }
         Err(
@@ -148,12 +150,12 @@ impl Authentication {
         root: &RootToken,
         response: impl Future<Output = Response>,
         credential: Credential,
-        ends_at: Option<u64>,
+        ends_at_ms: Option<u64>,
     ) -> Response {
         tokio::select! {
             biased;
-            response = response => self.watch_body(root, response, credential.clone(), ends_at),
-            () = self.wait_until_invalid(root, credential.clone(), ends_at) => {
+            response = response => self.watch_body(root, response, credential.clone(), ends_at_ms),
+            () = self.wait_until_invalid(root, credential.clone(), ends_at_ms) => {
                 challenge(refused("the token or link has expired or was revoked while the request was waiting"))
             }
         }
@@ -165,7 +167,7 @@ impl Authentication {
         root: &RootToken,
         response: Response,
         credential: Credential,
-        ends_at: Option<u64>,
+        ends_at_ms: Option<u64>,
     ) -> Response {
         if response.body().size_hint().exact().is_some() {
             return response;
@@ -173,11 +175,11 @@ impl Authentication {
         let own = self.clone();
         let root = root.clone();
         let ended =
-            Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
+            Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at_ms).await });
         response.map(|body| Body::new(Revocable { body, ended }))
     }
 
-    /// Adds the rights of its sender to a request. Also yields the sender's credential, and the end of its link.
+    /// Adds the rights of its sender to a request. Also yields the sender's credential, and when it or its link expires.
     async fn admit(
         &self,
         root: &RootToken,
@@ -185,15 +187,18 @@ impl Authentication {
     ) -> Result<(Request, Credential, Option<u64>), HttpError> {
         let (mut parts, body) = request.into_parts();
         let (credential, link) = self.identify(root, &parts).await?;
-        let ends_at = link.as_ref().map(|link| link.exp);
         let token = match &credential {
             Credential::Root(_) => None,
             Credential::Issued(token) => Some(token.clone()),
         };
+        let link_end_ms = link.as_ref().map(|link| link.exp.saturating_mul(1_000));
+        let token_end_ns = token.as_ref().and_then(|issued| issued.token.expires_at_ns);
+        let token_end_ms = token_end_ns.map(|end_ns| end_ns / 1_000_000);
+        let ends_at_ms = link_end_ms.into_iter().chain(token_end_ms).min();
         parts
             .extensions
             .insert(Access::new(&self.service, Client { token, link }));
-        Ok((Request::from_parts(parts, body), credential, ends_at))
+        Ok((Request::from_parts(parts, body), credential, ends_at_ms))
     }
 
     /// Finds out who sends a request.
@@ -266,7 +271,7 @@ impl Authentication {
         Ok(signers.into_iter().find_map(|signer| {
             let claims = link
                 .verify(signer.public_key())
-                .filter(|claims| claims.exp > self.clock.now_ms() / 1_000)?;
+                .filter(|claims| claims.check_time(self.clock.now_ms()).is_ok())?;
             Some((signer, Some(claims)))
         }))
     }
@@ -285,18 +290,35 @@ impl Authentication {
             })
     }
 
-    /// Completes when a token was revoked or has expired, or at the end of a link, in seconds since 1970.
+    /// Completes when a token was revoked, or when it or its link expires.
     async fn wait_until_invalid(
         &self,
         root: &RootToken,
         credential: Credential,
-        ends_at: Option<u64>,
+        ends_at_ms: Option<u64>,
     ) {
+        tokio::select! {
+            biased;
+            () = self.wait_until(ends_at_ms.unwrap_or(u64::MAX)) => {}
+            () = self.wait_until_revoked(root, credential) => {}
+        }
+    }
+
+    /// Completes at a time. It does not depend on the store, which may fail or hang.
+    async fn wait_until(&self, end_ms: u64) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            if ends_at.is_some_and(|at| at <= self.clock.now_ms() / 1_000) {
+            let left = Duration::from_millis(end_ms.saturating_sub(self.clock.now_ms()));
+            if left.is_zero() {
                 return;
             }
+            // The clock can jump, as after the freeze of a function.
+            tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
+        }
+    }
+
+    async fn wait_until_revoked(&self, root: &RootToken, credential: Credential) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let is_revoked = match &credential {
                 Credential::Root(token) => root.current().await.iter().all(|valid| valid != token),
                 // If the store does not answer, the next check decides.

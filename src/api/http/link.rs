@@ -4,16 +4,16 @@
 //! without one, it was signed with the root token.
 //!
 //! A link for a query has its basin, stream and query in the claim `events`. Earlier releases ignore unknown claims, but refuse a
-//! link without the claim `basin`.
+//! link without the claim `basin`. This one refuses unknown claims, because any of them may be meant as a limit.
 
-use std::{ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::api::http::respond::to_json;
+use crate::api::http::{respond::to_json, uri::echo};
 use crate::types::name::TokenId;
 use crate::types::query::Query;
 use crate::types::secret::{PublicKey, SigningKey};
@@ -22,12 +22,20 @@ use crate::types::{text::parse_json, time::rfc3339};
 const ALGORITHM: &str = "EdDSA";
 /// The years 2020 to 2286, in seconds since 1970.
 const PLAUSIBLE_SECS: Range<u64> = 1_600_000_000..10_000_000_000;
+/// Claims that libraries add, and that limit nothing here.
+const IGNORED_CLAIMS: [&str; 6] = ["aud", "iat", "iss", "jti", "sub", "typ"];
+/// Time by which the clock of a signer may be ahead. Some libraries set `nbf` to the present.
+const CLOCK_LEAD_SECS_MAX: u64 = 60;
+const FORM_FOR_QUERY: &str = r#"to limit it to a query, its claims must be {"events":{"basin":…,"stream":…,"query":[…]},"exp":…}"#;
 
 #[derive(Debug, Deserialize, Serialize)]
 struct Header {
     alg: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     kid: Option<String>,
+    /// Extensions that a reader must understand.
+    #[serde(skip_serializing)]
+    crit: Option<IgnoredAny>,
 }
 
 /// What a link permits to read, and until when.
@@ -42,11 +50,13 @@ pub(crate) struct Claims {
     pub(crate) prefix: Option<String>,
     /// The only events that it permits to read.
     pub(crate) query: Option<Query>,
+    /// When the link begins, in seconds since 1970.
+    pub(crate) nbf: Option<u64>,
     /// When the link expires, in seconds since 1970.
     pub(crate) exp: u64,
 }
 
-/// The claims as they are signed. Unknown ones are ignored, because libraries add some, such as `iat`.
+/// The claims as they are signed.
 #[derive(Default, Deserialize, Serialize)]
 struct ClaimsJson {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,13 +65,22 @@ struct ClaimsJson {
     stream: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     prefix: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "events_claim",
+        skip_serializing_if = "Option::is_none"
+    )]
     events: Option<EventsClaim>,
-    /// A signer who writes one of these claims wants a limit that would be ignored.
-    #[serde(alias = "tag", alias = "tags", skip_serializing)]
-    query: Option<IgnoredAny>,
+    #[serde(
+        default,
+        deserialize_with = "beginning",
+        skip_serializing_if = "Option::is_none"
+    )]
+    nbf: Option<u64>,
     #[serde(deserialize_with = "seconds")]
     exp: u64,
+    #[serde(flatten)]
+    others: BTreeMap<String, serde_json::Value>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -75,15 +94,29 @@ struct EventsClaim {
     query: Query,
 }
 
+/// Refuses `null`, because a failed lookup in the signer must not lift the limit.
+fn events_claim<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<EventsClaim>, D::Error> {
+    let events = Option::deserialize(deserializer)?;
+    let refused = || D::Error::custom(format_args!("`events` is null: {FORM_FOR_QUERY}"));
+    events.map(Some).ok_or_else(refused)
+}
+
 impl TryFrom<ClaimsJson> for Claims {
     type Error = String;
 
     fn try_from(json: ClaimsJson) -> Result<Self, String> {
+        let is_unknown = |name: &&String| !IGNORED_CLAIMS.contains(&name.as_str());
+        if let Some(name) = json.others.keys().find(is_unknown) {
+            return Err(format!(
+                "the claim `{}` is unknown: leave it out, or use `sub` for data of your own; {FORM_FOR_QUERY}",
+                echo(name)
+            ));
+        }
         let has_names = json.basin.is_some() || json.stream.is_some() || json.prefix.is_some();
-        if json.query.is_some() || json.events.is_some() && has_names {
-            return Err(
-                r#"to limit it to a query, its claims must be {"events":{"basin":…,"stream":…,"query":[…]},"exp":…}"#.to_owned(),
-            );
+        if json.events.is_some() && has_names {
+            return Err(FORM_FOR_QUERY.to_owned());
         }
         let Some(events) = json.events else {
             return Ok(Self {
@@ -91,6 +124,7 @@ impl TryFrom<ClaimsJson> for Claims {
                 stream: json.stream,
                 prefix: json.prefix,
                 query: None,
+                nbf: json.nbf,
                 exp: json.exp,
             });
         };
@@ -103,6 +137,7 @@ impl TryFrom<ClaimsJson> for Claims {
             stream: events.stream,
             prefix: events.prefix,
             query: Some(events.query),
+            nbf: json.nbf,
             exp: json.exp,
         })
     }
@@ -115,6 +150,7 @@ impl From<Claims> for ClaimsJson {
             stream,
             prefix,
             query,
+            nbf,
             exp,
         }: Claims,
     ) -> Self {
@@ -123,6 +159,7 @@ impl From<Claims> for ClaimsJson {
                 basin: Some(basin),
                 stream,
                 prefix,
+                nbf,
                 exp,
                 ..Self::default()
             },
@@ -133,6 +170,7 @@ impl From<Claims> for ClaimsJson {
                     prefix,
                     query,
                 }),
+                nbf,
                 exp,
                 ..Self::default()
             },
@@ -146,8 +184,9 @@ fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> 
     let number = f64::deserialize(deserializer)
         .ok()
         .filter(|number| *number >= 0.0);
-    let number =
-        number.ok_or_else(|| D::Error::custom("`exp` must be a number of seconds since 1970"))?;
+    let number = number.ok_or_else(|| {
+        D::Error::custom("`exp` must be a number of seconds since 1970, and so must `nbf`")
+    })?;
     let whole = Duration::try_from_secs_f64(number).map_or(u64::MAX, |time| time.as_secs());
     let scaled = [1_000, 1_000_000, 1_000_000_000].map(|per_second| whole / per_second);
     Ok(scaled
@@ -156,7 +195,26 @@ fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> 
         .unwrap_or(whole))
 }
 
+fn beginning<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    seconds(deserializer).map(Some)
+}
+
 impl Claims {
+    /// Fails unless the link has begun and has not expired.
+    pub(crate) fn check_time(&self, now_ms: u64) -> Result<(), String> {
+        let now_secs = now_ms / 1_000;
+        if self.exp <= now_secs {
+            let end = rfc3339(self.exp * 1_000);
+            return Err(format!("the link has expired: its `exp` is {end}"));
+        }
+        match self.nbf {
+            Some(nbf) if nbf > now_secs + CLOCK_LEAD_SECS_MAX => Err(format!(
+                "the link is not valid yet: its `nbf` is {nbf}, and it is now {now_secs}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the link permits to read this stream.
     pub(crate) fn include(&self, basin: &str, stream: &str) -> bool {
         let is_named = match (&self.stream, &self.prefix) {
@@ -193,6 +251,9 @@ impl<'a> Link<'a> {
         if header.alg != ALGORITHM {
             return Err(format!("`alg` must be `{ALGORITHM}`"));
         }
+        if header.crit.is_some() {
+            return Err("Leat knows no extension that `crit` could name".to_owned());
+        }
         let signer = header.kid.as_deref().map(TokenId::try_from).transpose();
         let signer = signer.map_err(|why| format!("`kid`: {why}"))?;
         Ok(Self {
@@ -205,12 +266,10 @@ impl<'a> Link<'a> {
 
     /// Says why a link was refused. It uses only the link itself, so it does not show which tokens exist.
     pub(crate) fn explain_refusal(text: &'a str, now_ms: u64) -> String {
-        match Self::parse(text).map(|link| link.claims.exp) {
+        match Self::parse(text).map(|link| link.claims.check_time(now_ms)) {
             Err(why) => format!("the link is invalid: {why}"),
-            Ok(exp) if exp <= now_ms / 1_000 => {
-                format!("the link has expired: its `exp` is {}", rfc3339(exp * 1_000))
-            }
-            Ok(_) => "the link is invalid: its signature is wrong, or its token has expired or was revoked"
+            Ok(Err(why)) => why,
+            Ok(Ok(())) => "the link is invalid: its signature is wrong, or its token has expired or was revoked"
                 .to_owned(),
         }
     }
@@ -227,6 +286,7 @@ pub(crate) fn sign(key: &SigningKey, signer: Option<&TokenId>, claims: &Claims) 
     let header = Header {
         alg: ALGORITHM.to_owned(),
         kid: signer.map(ToString::to_string),
+        crit: None,
     };
     let encode = |json: Vec<u8>| BASE64_URL_SAFE_NO_PAD.encode(json);
     let signed = format!("{}.{}", encode(to_json(&header)), encode(to_json(claims)));
@@ -255,6 +315,7 @@ mod tests {
             stream: text(stream),
             prefix: text(prefix),
             query: None,
+            nbf: None,
             exp: 9,
         }
     }

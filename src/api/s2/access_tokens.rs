@@ -15,6 +15,7 @@ use crate::types::name::{TokenId, TokenIdPart};
 
 /// `GET /v1/access-tokens`
 pub(crate) async fn list(access: Access, Query(query): Query) -> Result<Response> {
+    let access = access.for_tokens();
     let service = access.account(Operation::ListAccessTokens)?;
     let visible = access.visible_tokens();
     let request = list_request::<TokenIdPart>(&query)?;
@@ -41,6 +42,7 @@ pub(crate) async fn issue(
     Json(body): Json<IssueAccessToken>,
 ) -> Result<Response> {
     let (mut new, access_token) = body.into_token()?;
+    let access = access.for_tokens();
     let service = access.token(Operation::IssueAccessToken, &new.token.id)?;
     if let Some(issuer) = access.issuer() {
         let latest_ns = issuer.token.expires_at_ns;
@@ -67,7 +69,7 @@ pub(crate) async fn issue(
     audit.run(service.tokens().issue_access_token(&new)).await?;
     Ok(json(
         StatusCode::CREATED,
-        &IssuedAccessToken { access_token },
+        &IssuedAccessToken::new(&new, access_token),
     ))
 }
 
@@ -77,6 +79,7 @@ pub(crate) async fn revoke(
     InPath(id): InPath<TokenId>,
     deletion: Deletion,
 ) -> Result<Response> {
+    let access = access.for_tokens();
     let service = access.token(Operation::RevokeAccessToken, &id)?;
     deletion.check_is_bare()?;
     let audit = Audit::new(&access, Operation::RevokeAccessToken.as_str()).detail(id.to_string());

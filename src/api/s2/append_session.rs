@@ -218,7 +218,7 @@ impl Exchange {
 
     fn decode(&self, message: Bytes) -> Result<AppendInput> {
         let input = proto::decode_append(message)?;
-        self.access.check_commands(&input)?;
+        self.access.check_records(&input)?;
         Ok(input)
     }
 

@@ -149,7 +149,7 @@ pub(crate) async fn append(
     drop(uri);
     drop(extensions);
     headers.clear();
-    access.check_commands(&input)?;
+    access.check_records(&input)?;
     let audit = input
         .trim_point()
         .map(|seq_num| trims().detail(seq_num.to_string()).begin());

@@ -131,11 +131,13 @@ impl Events<'_> {
         Ok((is_gone && has_same_history).then_some(recent))
     }
 
-    /// Appends a batch unless it is a repeat, or its condition fails.
+    /// Appends a batch unless it is a repeat, or its condition fails. With `ids_among`, only an event of that query can have its id.
+    /// The guard also rejects the id in any other event, which costs one more search.
     pub(crate) async fn append(
         self,
         input: &AppendInput,
         condition: Option<&Condition>,
+        ids_among: Option<&Query>,
         deadline: Deadline,
     ) -> Result<EventOutcome> {
         let versions = &self.0.versions;
@@ -150,6 +152,7 @@ impl Events<'_> {
                         version: &version,
                         input,
                         condition,
+                        ids_among,
                         missing,
                     };
                     in_time(deadline, check.run()).await
@@ -219,6 +222,7 @@ struct Check<'a> {
     version: &'a Arc<ManifestVersion>,
     input: &'a AppendInput,
     condition: Option<&'a Condition>,
+    ids_among: Option<&'a Query>,
     missing: Option<ObjectId>,
 }
 
@@ -333,12 +337,22 @@ impl Check<'_> {
         while !rest.is_empty() {
             let one = Limit { count: 1, bytes: 0 };
             let found = Box::pin(self.search(Pattern::Id(id)).run(rest, one)).await?;
-            if let Some(first) = found.records.first() {
+            if let Some(first) = found
+                .records
+                .iter()
+                .find(|record| self.has_id_in_use(record))
+            {
                 return Ok(Some(first.seq_num));
             }
             rest = found.rest;
         }
         Ok(None)
+    }
+
+    /// Whether the id of a stored event counts for this batch.
+    fn has_id_in_use(&self, record: &SequencedRecord) -> bool {
+        let terms = Header::terms(&record.headers, Source::Stream).unwrap_or_default();
+        self.ids_among.is_none_or(|query| query.matches(&terms))
     }
 
     /// Position of the first match that a query does not tolerate, if there is a query. Its items keep what is left of their

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::engine::{self, Stream};
 use crate::runtime::cpu;
-use crate::service::durable::messages::messages;
+use crate::service::durable::messages::{BadBody, messages};
 use crate::service::durable::{DurableRef, DurableStreams};
 use crate::service::error::durable::{Error, Result, stream_error};
 use crate::types::durable::{
@@ -84,7 +84,8 @@ pub(crate) async fn append_durable(
             Some("an append must have at least one message, got an empty array".to_owned()),
         ),
         Ok(records) => (records, None),
-        Err(why) => (Vec::new(), Some(why)),
+        Err(BadBody::Malformed(why)) => (Vec::new(), Some(why)),
+        Err(BadBody::TooLarge(why)) => return Err(Error::TooLarge(why)),
     };
     let is_closed = closing == Closing::Close;
     let conditions = AppendConditions {

@@ -10,7 +10,7 @@ use crate::runtime::cpu;
 use crate::service::context::Context;
 use crate::service::durable::create_request::{Creation, Expected};
 use crate::service::durable::first_messages::Content;
-use crate::service::durable::messages::messages;
+use crate::service::durable::messages::{BadBody, messages};
 use crate::service::durable::{
     DurableRef, DurableStreams, MissingBucket, StreamProperties, durable_state,
 };
@@ -204,7 +204,10 @@ impl Creator<'_> {
         let content_type = content.durable.content_type.clone();
         let body = creation.body.clone();
         let own = cpu::run(body.len(), move || messages(&content_type, &body)).await;
-        content.own = own.map_err(|why| refused(Refusal::Malformed(why)))?;
+        content.own = own.map_err(|bad| match bad {
+            BadBody::Malformed(why) => refused(Refusal::Malformed(why)),
+            BadBody::TooLarge(why) => Error::TooLarge(why),
+        })?;
         if let Some(Producer {
             seq: received @ 1..,
             ..

@@ -1,14 +1,24 @@
 //! Splits the body of an append into messages (*pure*).
 
 use bytes::Bytes;
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::types::record::{Header, Record, SequencedRecord};
-use crate::types::text::{json_depth, parse_json, without_bom};
-use crate::types::{durable::ContentType, error::Invalid, limits::JSON_DEPTH_MAX};
+use crate::types::capped::Capped;
+use crate::types::limits::{DURABLE_APPEND_RECORDS_MAX, JSON_DEPTH_MAX};
+use crate::types::record::{Header, Record, SequencedRecord, check_message_count};
+use crate::types::text::{any_value, json_depth, parse_json, without_bom};
+use crate::types::{durable::ContentType, error::Invalid};
 
 /// Name of the header that marks a message if more messages of the same append follow.
 const MORE: &[u8] = b"+";
+
+/// Why a body has no messages.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum BadBody {
+    Malformed(String),
+    TooLarge(String),
+}
 
 /// Whether more messages of the same append follow this one.
 pub(crate) fn has_more(message: &SequencedRecord) -> bool {
@@ -19,21 +29,21 @@ pub(crate) fn has_more(message: &SequencedRecord) -> bool {
 ///
 /// A JSON array becomes one message per element. The text of each element is stored unchanged, so that large numbers
 /// and repeated names survive. Any other body becomes one message. The messages share the memory of the body.
-pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<Record>, String> {
+pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<Record>, BadBody> {
     if body.is_empty() {
         return Ok(Vec::new());
     }
     if !content_type.is_json() {
         return Ok(vec![message(body.clone())]);
     }
-    let values = json_values(body).map_err(|error| format!("the body must be JSON: {error}"))?;
+    let values = json_values(body)?;
     if values
         .iter()
         .any(|value| json_depth(value) > JSON_DEPTH_MAX)
     {
-        return Err(format!(
+        return Err(BadBody::Malformed(format!(
             "a message must have at most {JSON_DEPTH_MAX} nested arrays and objects"
-        ));
+        )));
     }
     let mut messages: Vec<_> = values
         .iter()
@@ -75,13 +85,40 @@ pub(crate) fn check_message(content_type: &ContentType, record: &Record) -> Resu
     Ok(())
 }
 
-/// The elements of a JSON array, or the one value that is not an array.
-fn json_values(body: &[u8]) -> Result<Vec<&RawValue>, Invalid> {
-    if without_bom(body)?.trim_ascii_start().starts_with(b"[") {
-        parse_json(body)
-    } else {
-        Ok(vec![parse_json(body)?])
+/// Whether a body of JSON has a message that readers would take for the placeholder of a lost one.
+pub(crate) fn has_placeholder(body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Message<'a> {
+        #[serde(rename = "leat-lost", borrow, default, deserialize_with = "any_value")]
+        mark: Option<&'a RawValue>,
     }
+
+    // Few bodies have the name, or an escape that could hide it.
+    let may_have_name = |text: &str| text.contains("leat-lost") || text.contains("\\u");
+    if !str::from_utf8(body).is_ok_and(may_have_name) {
+        return false;
+    }
+    let has_mark = |object: &str| match serde_json::from_str::<Message<'_>>(object) {
+        Ok(message) => message.mark.is_some(),
+        // It has the field twice.
+        Err(error) => error.is_data(),
+    };
+    let values = json_values(body).unwrap_or_default();
+    let texts = values.into_iter().map(RawValue::get);
+    texts.filter(|text| text.starts_with('{')).any(has_mark)
+}
+
+/// The elements of a JSON array, or the one value that is not an array.
+fn json_values(body: &[u8]) -> Result<Vec<&RawValue>, BadBody> {
+    let malformed = |Invalid(why)| BadBody::Malformed(format!("the body must be JSON: {why}"));
+    let text = without_bom(body).map_err(malformed)?;
+    if !text.trim_ascii_start().starts_with(b"[") {
+        return Ok(vec![parse_json(body).map_err(malformed)?]);
+    }
+    let values: Capped<&RawValue, DURABLE_APPEND_RECORDS_MAX> =
+        parse_json(body).map_err(malformed)?;
+    check_message_count(values.count).map_err(|Invalid(why)| BadBody::TooLarge(why))?;
+    Ok(values.kept)
 }
 
 fn message(body: Bytes) -> Record {
@@ -99,7 +136,8 @@ mod tests {
 
     fn json(text: &str) -> Result<Vec<String>, String> {
         let content_type = ContentType::new("application/json").expect("valid");
-        let records = messages(&content_type, &Bytes::copy_from_slice(text.as_bytes()))?;
+        let records = messages(&content_type, &Bytes::copy_from_slice(text.as_bytes()))
+            .map_err(|(BadBody::Malformed(why) | BadBody::TooLarge(why))| why)?;
         Ok(records
             .iter()
             .map(|record| String::from_utf8(record.body.to_vec()).expect("text"))

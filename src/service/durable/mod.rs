@@ -21,7 +21,7 @@ pub use crate::service::error::durable::{Error, Result};
 pub use append::{Append, Appended, Outcome};
 pub use buckets::{BucketInfo, ListedStream, StreamPage};
 pub use create_request::{Creation, Expected, ForkOf};
-pub(crate) use messages::{check_message, is_json_message};
+pub(crate) use messages::{check_message, has_placeholder, is_json_message};
 pub(crate) use precondition::Precondition;
 pub use read::{ReadFrom, StreamReader};
 pub use snapshots::StreamSnapshot;

@@ -44,9 +44,22 @@ impl Events {
         events: Vec<NewEvent>,
         condition: Option<Condition>,
     ) -> Result<std::result::Result<Appended, Declined>> {
+        self.append_among(target, events, condition, None).await
+    }
+
+    /// Like [`Events::append`]. With `ids_among`, the id of the first event is looked for only among the events of that query.
+    pub(crate) async fn append_among(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+        ids_among: Option<&Query>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
         let input =
             to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::invalid(why))?;
-        let outcome = self.append_input(target, &input, condition.as_ref()).await;
+        let outcome = self
+            .append_input(target, &input, condition.as_ref(), ids_among)
+            .await;
         let label = match &outcome {
             Ok(Ok(Appended {
                 is_repeat: false, ..
@@ -65,6 +78,7 @@ impl Events {
         target: &StreamRef,
         input: &AppendInput,
         condition: Option<&Condition>,
+        ids_among: Option<&Query>,
     ) -> Result<std::result::Result<Appended, Declined>> {
         let StreamRef {
             basin,
@@ -76,7 +90,8 @@ impl Events {
             let deadline = self.0.context.deadline();
             // The inner error has a message for the client, in place of the one that `call_stream` would choose.
             let append = |stream| async move {
-                match Box::pin(engine::Events(&stream).append(input, condition, deadline)).await {
+                let append = engine::Events(&stream).append(input, condition, ids_among, deadline);
+                match Box::pin(append).await {
                     Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
                         Ok(Err(encrypted(name)))
                     }

@@ -3,6 +3,7 @@
 //! ```text
 //! token := frame( protobuf TokenProto )
 //! ```
+//! A token with `only_events` has its operations in that field. Earlier releases ignore it, and find a token that permits nothing.
 
 use bytes::Bytes;
 use prost::Message;
@@ -39,6 +40,20 @@ struct TokenProto {
     /// Empty if the token has no such query.
     #[prost(message, repeated, tag = "11")]
     read_events: Vec<QueryItemProto>,
+    #[prost(message, optional, tag = "12")]
+    only_events: Option<OnlyEventsProto>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct OnlyEventsProto {
+    #[prost(message, repeated, tag = "1")]
+    query: Vec<QueryItemProto>,
+    #[prost(uint32, tag = "2")]
+    groups: u32,
+    #[prost(uint32, tag = "3")]
+    operations: u32,
+    #[prost(bool, tag = "4")]
+    may_erase: bool,
 }
 
 /// Absent for no name.
@@ -115,6 +130,12 @@ impl StoredToken {
                 .as_ref()
                 .map(query::to_proto)
                 .unwrap_or_default(),
+            only_events: self.only_events.as_ref().map(|only| OnlyEventsProto {
+                query: query::to_proto(&only.query),
+                groups: only.scope.groups.bits(),
+                operations: only.scope.operations.bits(),
+                may_erase: only.scope.operations.may_erase,
+            }),
         };
         frame::seal(Kind::Token, &proto.encode_to_vec())
     }
@@ -125,7 +146,7 @@ impl StoredToken {
         let proto = TokenProto::decode(payload).map_err(|error| damaged(&error.to_string()))?;
         let public_key = proto.public_key.as_ref().try_into().ok();
         let public_key = public_key.ok_or_else(|| damaged("invalid public key"))?;
-        Ok(Self {
+        let mut stored = Self {
             token: AccessToken {
                 id: TokenId::try_from(proto.id.as_str())
                     .map_err(|error| damaged(&error.to_string()))?,
@@ -143,7 +164,15 @@ impl StoredToken {
             public_key: PublicKey(public_key),
             read_events: (!proto.read_events.is_empty())
                 .then(|| query::from_proto(&proto.read_events)),
-        })
+            only_events: None,
+        };
+        let Some(only) = proto.only_events else {
+            return Ok(stored);
+        };
+        stored.token.scope.groups = Groups::from_bits(only.groups);
+        stored.token.scope.operations =
+            Operations::from_bits(only.operations).with_erasing(only.may_erase);
+        Ok(stored.limited_to(query::from_proto(&only.query)))
     }
 }
 
@@ -189,6 +218,22 @@ mod tests {
         assert_eq!(stored.read_events, Some(query));
         assert!(!stored.token.scope.permits(Operation::Read));
         assert_eq!(stored.encode(), frozen);
+    }
+
+    #[test]
+    fn the_frozen_example_of_a_token_with_only_events_permits_nothing_without_that_field() {
+        let frozen = include_bytes!("../../../tests/fixtures/token-1-only-events.bin");
+        let frozen = Bytes::from_static(frozen);
+        let stored = StoredToken::decode(&frozen).unwrap();
+        assert_eq!(stored.only_query(), Some(&Query::tag("tenant:ann")));
+        let issued = stored.issued_scope();
+        assert!(issued.permits(Operation::Read) && issued.permits(Operation::Append));
+        assert!(issued.operations.may_erase);
+        assert_eq!(stored.encode(), frozen);
+
+        let scope = IssuedToken::decode(&frozen).unwrap().token.scope;
+        assert_eq!(scope.groups, Groups::default());
+        assert_eq!(scope.operations, Operations::default());
     }
 
     proptest! {

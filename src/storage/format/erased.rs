@@ -9,15 +9,13 @@ use bytes::Bytes;
 use crate::storage::feed_role::{is_former_feed, parked_name};
 use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::empty_trim};
 use crate::storage::key::{StreamKind, short_hash};
-use crate::types::erasure::ERASED;
+use crate::types::erasure::{ERASED, LOST};
 use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS};
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::name::StreamName;
 use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::{Header, SequencedRecord};
 
-/// Header of a placeholder.
-const LOST: &str = "leat-lost";
 /// Name of the header that tells an erased placeholder from other erased records. Its value is `true`. It lacks the prefix
 /// `leat-`, so that an import accepts it as metadata.
 const WAS_LOST: &str = "was-lost";

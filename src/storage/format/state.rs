@@ -1,7 +1,7 @@
 //! Saved states: their editions, keys and stored form (*pure*).
 //!
 //! ```text
-//! index/<hh>/<incarnation>/events/<FOLDER_ID>/<edition>-<hash of the name and the query>
+//! index/<hh>/<incarnation>/events/<FOLDER_ID>/<edition>-<hash of the name, the query and the caller's limit>
 //! ```
 //! To release 0.1.3, this is a segment of a former index. So its sweeps and erasures remove states, too.
 
@@ -60,7 +60,10 @@ impl StateKeys {
 }
 
 fn digest(fold: Fold<'_>) -> String {
-    let text = serde_json::to_vec(&(fold.name.as_str(), fold.query)).expect("a query is JSON");
+    let mut text = serde_json::to_vec(&(fold.name.as_str(), fold.query)).expect("a query is JSON");
+    if let Some(limit) = &fold.name.limit {
+        serde_json::to_writer(&mut text, limit).expect("a query is JSON");
+    }
     key::long_hash(&text)
 }
 

@@ -6,10 +6,13 @@ mod erase;
 mod follow;
 mod limits;
 mod losses;
+mod marks;
 mod permitted;
+mod random_access;
 mod read;
 mod retention;
 mod states;
+mod tenants;
 mod tolerance;
 
 use std::sync::Arc;

@@ -1,10 +1,15 @@
 //! Links and tokens that are limited to a query.
 
+use std::time::Duration;
+
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use leat::store::Operation;
 use leat::types::secret::SigningKey;
+use leat::types::time::{Clock, rfc3339};
 use serde_json::{Value, json};
 
-use super::{ROOT, add, event, get, page, positions, post, server};
+use super::{ROOT, add, event, get, page, positions, post, server, servers};
+use crate::faulty::Fault;
 use crate::support::client::{Answer, Call, Client, encode, unique};
 use crate::support::openapi::document;
 
@@ -22,7 +27,7 @@ async fn shop() -> Client {
     root
 }
 
-async fn issue(issuer: &Client, mut scope: Value) -> Answer {
+pub(super) async fn issue(issuer: &Client, mut scope: Value) -> Answer {
     scope["basins"] = json!({"prefix": ""});
     scope["streams"] = json!({"prefix": ""});
     scope["access_tokens"] = json!({"prefix": ""});
@@ -30,12 +35,12 @@ async fn issue(issuer: &Client, mut scope: Value) -> Answer {
     issuer.post("/access-tokens").json(&body).send().await
 }
 
-async fn token(root: &Client, scope: Value) -> Client {
+pub(super) async fn token(root: &Client, scope: Value) -> Client {
     let issued = issue(root, scope).await.is(201).json();
     root.with_token(issued["access_token"].as_str().unwrap())
 }
 
-async fn ask_for_link(signer: &Client, query: Value) -> Answer {
+pub(super) async fn ask_for_link(signer: &Client, query: Value) -> Answer {
     let body = json!({"basin": "test-basin", "prefix": "", "query": query});
     signer.post("/links").json(&body).send().await
 }
@@ -220,7 +225,7 @@ async fn conditions_states_and_previews_need_the_whole_stream() {
         json!({"events": [event("a", &[])], "condition": condition}),
     )
     .await
-    .is(403);
+    .refused(403, "permission_denied", "with a `condition`");
 
     let query = json!([{"tags": ["order:1"]}]);
     let edition = page(&root, "").await["edition"].take();
@@ -307,6 +312,8 @@ async fn a_limit_that_would_not_limit_is_refused() {
     ] {
         let issued = issue(&root, json!({"read_events": query})).await;
         issued.refused(422, "invalid", part);
+        let issued = issue(&root, json!({"ops": ["read"], "only_events": query})).await;
+        issued.refused(422, "invalid", part);
         ask_for_link(&root, query)
             .await
             .refused(422, "invalid", part);
@@ -315,6 +322,13 @@ async fn a_limit_that_would_not_limit_is_refused() {
     issue(&root, scope)
         .await
         .refused(422, "invalid", "takes the place of `read`");
+    issue(&root, json!({"ops": ["read"], "only_events": null}))
+        .await
+        .refused(400, "bad_json", "`scope.only_events`: it is null");
+    let scope = json!({"read_events": own_order(), "only_events": own_order()});
+    issue(&root, scope)
+        .await
+        .refused(422, "invalid", "remove `read_events`");
     ask_for_link(&root, Value::Null)
         .await
         .refused(422, "invalid", "`query` is null");
@@ -347,6 +361,11 @@ async fn a_self_signed_link_has_a_form_that_earlier_releases_refuse() {
         ("events", &events),
         ("query", &own_order()),
         ("tag", &json!("order:1")),
+        ("read_events", &own_order()),
+        ("only_events", &own_order()),
+        ("tenant", &json!("ann")),
+        ("query", &Value::Null),
+        ("events", &Value::Null),
     ] {
         let claims = json!({"basin": "test-basin", "stream": "s", name: value, "exp": exp});
         let refused = Reader::with_link(&root, &sign(&claims)).read("").await;
@@ -357,4 +376,93 @@ async fn a_self_signed_link_has_a_form_that_earlier_releases_refuse() {
     let claims: Value =
         serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(claims).unwrap()).unwrap();
     assert_eq!(claims.get("basin"), None);
+}
+
+#[apply(simulated_test!)]
+async fn a_link_may_have_the_claims_that_libraries_add() {
+    let root = shop().await;
+    let now = Clock::system().now_ms() / 1_000;
+    let mut claims = json!({
+        "basin": "test-basin", "stream": "s", "exp": now + 900,
+        "iss": "shop", "sub": "ann", "aud": ["leat"], "jti": "7", "iat": now, "nbf": now + 5,
+    });
+    let reader = Reader::with_link(&root, &sign(&claims));
+    assert_eq!(reader.positions("").await, [0, 1, 2, 3]);
+
+    claims["nbf"] = json!(now + 600);
+    let reader = Reader::with_link(&root, &sign(&claims));
+    reader.read("").await.refused(401, "authn", "not valid yet");
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    reader.read("").await.is(200);
+}
+
+#[apply(simulated_test!)]
+async fn a_link_signs_no_other_link() {
+    let root = shop().await;
+    let reader = Reader::with_new_link(&root, own_order()).await;
+    let request = reader.call("POST", "/v1/links", "");
+    let body = json!({"basin": "test-basin", "stream": "s"});
+    let refused = request.json(&body).send().await;
+    refused.refused(403, "permission_denied", "not to sign links");
+}
+
+#[apply(simulated_test!)]
+async fn read_events_beside_a_right_to_write_gets_a_warning() {
+    let root = shop().await;
+    for (mut scope, has_warning) in [
+        (json!({}), false),
+        (
+            json!({"ops": ["list-streams", "issue-access-token"]}),
+            false,
+        ),
+        (json!({"ops": ["append"]}), true),
+        (json!({"ops": ["delete-stream"]}), true),
+        (json!({"op_groups": {"stream": {"write": true}}}), true),
+        (json!({"erase": true}), true),
+    ] {
+        scope["read_events"] = own_order();
+        let issued = issue(&root, scope.clone()).await.is(201).json();
+        assert_eq!(issued.get("warning").is_some(), has_warning, "{scope}");
+    }
+    let scope = json!({"only_events": own_order(), "ops": ["append"]});
+    assert_eq!(
+        issue(&root, scope).await.is(201).json().get("warning"),
+        None
+    );
+}
+
+/// A token for `own_order` that expires in a minute, and its `expires_at`.
+async fn short_lived_token(root: &Client) -> (Client, String) {
+    let expires_at = rfc3339((Clock::system().now_ms() / 1_000 + 60) * 1_000);
+    let scope =
+        json!({"basins": {"prefix": ""}, "streams": {"prefix": ""}, "read_events": own_order()});
+    let body = json!({"id": "short", "expires_at": expires_at, "scope": scope});
+    let issued = root.post("/access-tokens").json(&body).send().await;
+    let issued = issued.is(201).json();
+    let client = root.with_token(issued["access_token"].as_str().unwrap());
+    (client, expires_at)
+}
+
+#[apply(simulated_test!)]
+async fn a_link_expires_no_later_than_its_token() {
+    let root = shop().await;
+    let (signer, expires_at) = short_lived_token(&root).await;
+    let created = ask_for_link(&signer, own_order()).await.is(201).json();
+    assert_eq!(created["expires_at"], expires_at);
+}
+
+#[apply(simulated_test!)]
+async fn a_follower_ends_with_its_token_although_the_store_does_not_return_that() {
+    for fault in [Fault::Unavailable, Fault::Hang] {
+        let (store, [root, _]) = servers().await;
+        add(&root, "placed", &["order:1"]).await;
+        let (client, _) = short_lived_token(&root).await;
+        let follow = client.get("/streams/s/events");
+        let follow = follow.header("accept", "text/event-stream");
+        let response = follow.open().await.unwrap();
+        assert_eq!(response.status(), 200);
+        store.inject(Operation::Get, "tokens/", usize::MAX, fault);
+        let body = tokio::time::timeout(Duration::from_secs(61), response.bytes()).await;
+        assert!(body.expect("the response has ended").is_err());
+    }
 }

@@ -1,5 +1,6 @@
 //! Subscriptions in simulated time, with receivers that need no network.
 
+mod answers;
 mod blocked;
 mod commits;
 mod delays;

@@ -217,7 +217,7 @@ async fn add_streams(
         &access,
         &doc,
         &Change {
-            add: names_in(&doc.container, &streams)?,
+            add: names_in(&doc.container, &streams.0)?,
             ..Change::default()
         },
     )

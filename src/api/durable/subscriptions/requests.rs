@@ -9,6 +9,7 @@ use crate::api::durable::{position, stream_path::any_path};
 use crate::api::http::{subscriptions::within, uri::echo};
 use crate::service::durable::DurableRef;
 use crate::service::subscriptions::{Delivery, Lease, Report, Settings, TIMEOUT_MS_MAX, Ticket};
+use crate::types::capped::List;
 use crate::types::error::{Invalid, check_length};
 use crate::types::name::ContainerName;
 
@@ -78,7 +79,7 @@ struct Webhook {
 pub(super) struct Create {
     r#type: String,
     pattern: Option<String>,
-    streams: Option<Vec<String>>,
+    streams: Option<List<String>>,
     webhook: Option<Webhook>,
     wake_stream: Option<String>,
     lease_ttl_ms: Option<u64>,
@@ -115,7 +116,7 @@ impl Create {
             0..=1_024,
         )?;
         let pattern = self.pattern.as_deref().map(pattern).transpose()?;
-        let paths = self.streams.unwrap_or_default();
+        let List(paths) = self.streams.unwrap_or_default();
         let bucket = ContainerName::Bucket(match (&pattern, paths.first()) {
             (Some(pattern), _) => pattern.bucket.clone(),
             (None, Some(path)) => stream(path)?.bucket,
@@ -152,7 +153,7 @@ impl Create {
 
 #[derive(Deserialize)]
 pub(super) struct AddStreams {
-    pub(super) streams: Vec<String>,
+    pub(super) streams: List<String>,
 }
 
 #[derive(Deserialize)]
@@ -173,13 +174,13 @@ struct Offset {
 pub(super) struct Ack {
     wake_id: String,
     generation: u64,
-    acks: Option<Vec<Offset>>,
+    acks: Option<List<Offset>>,
     done: Option<bool>,
 }
 
 impl Ack {
     pub(super) fn check(self, ticket: Ticket) -> Result<Report> {
-        let acks = self.acks.iter().flatten().map(
+        let acks = self.acks.iter().flat_map(|List(acks)| acks).map(
             |Offset {
                  stream: path,
                  offset,

@@ -23,7 +23,10 @@ pub(crate) async fn in_basin(
     Json(body): Json<GivenErase>,
 ) -> Result<Response> {
     check_query_in(&basin, &uri, &[])?;
-    erase(&access, (&basin).into(), &name, body.try_into()?).await
+    let (access, permitted) = access.for_writing();
+    let mut request = Erase::try_from(body)?;
+    permitted.limit_erasure(&mut request)?;
+    erase(&access, (&basin).into(), &name, request).await
 }
 
 /// `POST /v1/buckets/{bucket}/streams/{stream}/erase`, for the feed of a bucket.

@@ -3,19 +3,17 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::wire::capped::Capped;
 use crate::api::s2::wire::object::{Object, parse};
+use crate::types::capped::{Capped, is_too_many};
 use crate::types::erasure::Erase;
 use crate::types::error::Invalid;
 use crate::types::event::{Condition, NewEvent};
-use crate::types::limits::{
-    BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX,
-};
-use crate::types::query::{ONLY_CONDITIONS_TOLERATE, Query, QueryItem};
+use crate::types::limits::{BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX};
+use crate::types::query::{ONLY_CONDITIONS_TOLERATE, Query, QueryItem, parse_items, parse_terms};
 use crate::types::record::Header;
 use crate::types::state::{SavedState, StateName};
 use crate::types::text::{any_value, event_data, parse_json};
@@ -59,13 +57,24 @@ pub(crate) struct GivenErase {
     confirm_all: Option<bool>,
 }
 
-type GivenQuery = Capped<Object<GivenItem>, QUERY_ITEMS_MAX>;
+/// A query whose items may have `tolerate`.
+#[derive(Debug, Default)]
+struct GivenQuery(Vec<Object<GivenItem>>);
+
+impl<'de> Deserialize<'de> for GivenQuery {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        let count_terms = |Object(item): &Object<GivenItem>| item.types.len() + item.tags.len();
+        parse_items(deserializer, count_terms).map(Self)
+    }
+}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GivenItem {
-    types: Option<Capped<String, QUERY_TERMS_MAX>>,
-    tags: Option<Capped<String, QUERY_TERMS_MAX>>,
+    #[serde(default, deserialize_with = "parse_terms")]
+    types: Vec<String>,
+    #[serde(default, deserialize_with = "parse_terms")]
+    tags: Vec<String>,
     stream: Option<String>,
     tolerate: Option<u32>,
 }
@@ -120,7 +129,10 @@ pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, Option<Condit
 
 /// Parses the parameter `query`.
 pub(super) fn parse_query(json: &str) -> Result<Query> {
-    let given = parse_json(json.as_bytes()).map_err(|Invalid(why)| {
+    let given = parse_json(json.as_bytes()).map_err(|why| {
+        if is_too_many(&why) {
+            return Error::invalid(format!("query parameter `query`: {why}"));
+        }
         Error::new(
             Code::BadQuery,
             format!(r#"query parameter `query` must be like `[{{"tags":["a"]}}]`: {why}"#),
@@ -168,27 +180,22 @@ pub(super) fn parse_state(json: &[u8]) -> Result<NewState> {
 
 /// A query that selects events.
 fn to_query(given: Option<GivenQuery>) -> Result<Query> {
-    let mut items = given.iter().flat_map(|items| &items.kept);
+    let mut items = given.iter().flat_map(|GivenQuery(items)| items);
     if items.any(|Object(item)| item.tolerate.is_some()) {
         return Err(Error::invalid(ONLY_CONDITIONS_TOLERATE));
     }
-    to_query_of_condition(given)
+    Ok(to_query_of_condition(given))
 }
 
-fn to_query_of_condition(given: Option<GivenQuery>) -> Result<Query> {
-    let terms = |list| elements(list, "a query", "types and tags");
-    let item = |Object(given): Object<GivenItem>| {
-        Ok(QueryItem {
-            types: terms(given.types)?,
-            tags: terms(given.tags)?,
-            stream: given.stream,
-            tolerate: given.tolerate.unwrap_or(0),
-        })
+fn to_query_of_condition(given: Option<GivenQuery>) -> Query {
+    let GivenQuery(items) = given.unwrap_or_default();
+    let item = |Object(given): Object<GivenItem>| QueryItem {
+        types: given.types,
+        tags: given.tags,
+        stream: given.stream,
+        tolerate: given.tolerate.unwrap_or(0),
     };
-    elements(given, "a query", "items")?
-        .into_iter()
-        .map(item)
-        .collect()
+    items.into_iter().map(item).collect()
 }
 
 impl TryFrom<GivenErase> for Erase {
@@ -234,7 +241,7 @@ impl TryFrom<GivenCondition> for Condition {
             .transpose()
             .map_err(|Invalid(why)| Error::invalid(why))?;
         Ok(Self {
-            fail_if_events_match: to_query_of_condition(fail_if_events_match)?,
+            fail_if_events_match: to_query_of_condition(fail_if_events_match),
             after,
             history,
         })

@@ -45,6 +45,7 @@ pub(crate) async fn append(
     InPath(name): InPath<StreamName>,
     mut request: Request,
 ) -> Result<Response> {
+    let (access, permitted) = access.for_writing();
     let transfer = Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX));
     let forwarder = api.options.forwarder.as_ref();
     if let Some(response) = forward(forwarder, &access, &basin, &name, transfer, &mut request).await
@@ -60,15 +61,40 @@ pub(crate) async fn append(
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
     let AppendBody {
         events,
-        condition,
+        mut condition,
         room: _room,
     } = AppendBody::parse(body, &api).await?;
     if condition.is_some() {
-        // Its outcome shows which events exist.
-        access.stream(&[Operation::Read], &stream.basin, &name)?;
+        check_may_have_condition(&access, &stream.basin, &name)?;
     }
-    let outcome = Box::pin(service.events().append(&stream, events, condition)).await;
+    permitted.limit_append(&events, condition.as_mut(), &stream.config)?;
+    let ids_among = permitted.only_events();
+    let append = service
+        .events()
+        .append_among(&stream, events, condition, ids_among);
+    let outcome = Box::pin(append).await;
     Ok(output::appended(outcome.map_err(Error::of_append)??))
+}
+
+/// The outcome of a condition shows which events exist, so it needs the right to read them.
+fn check_may_have_condition(access: &Access, basin: &BasinName, name: &StreamName) -> Result<()> {
+    if access.stream(&[Operation::Read], basin, name).is_ok() {
+        return Ok(());
+    }
+    let has_read_events = access
+        .issuer()
+        .is_some_and(|issuer| issuer.read_events.is_some());
+    let remedy = if has_read_events {
+        "`read_events` does not count for it, so use a token with `read`, `append` and `only_events`"
+    } else {
+        "use a token with `read` and `append`, or send no condition"
+    };
+    Err(Error::new(
+        Code::PermissionDenied,
+        format!(
+            "an append with a `condition` also needs the operation `read`, which the access token does not permit: {remedy}"
+        ),
+    ))
 }
 
 /// `GET /v1/streams/{stream}/events`
@@ -79,7 +105,7 @@ pub(crate) async fn read(
     InPath(name): InPath<StreamName>,
     parts: Parts,
 ) -> Result<Response> {
-    let request = pages_request(&access, basin, &name, &parts).await?;
+    let request = pages_request(access, basin, &name, &parts).await?;
     respond(api, request, &parts.headers).await
 }
 
@@ -92,7 +118,7 @@ pub(crate) async fn query(
     request: Request,
 ) -> Result<Response> {
     let (parts, body) = request.into_parts();
-    let mut request = pages_request(&access, basin, &name, &parts).await?;
+    let mut request = pages_request(access, basin, &name, &parts).await?;
     headers::check_json_content_type(&parts.headers)?;
     let body = body_bytes(&api, &parts.headers, body, Code::BadJson).await?;
     request
@@ -103,7 +129,7 @@ pub(crate) async fn query(
 
 /// Checks the access and the parameters of a read.
 async fn pages_request(
-    access: &Access,
+    access: Access,
     basin: BasinName,
     name: &StreamName,
     Parts {
@@ -116,7 +142,7 @@ async fn pages_request(
     let query = Query::new(uri.query().unwrap_or_default());
     // The filter would take `type` for a misspelling of its `types`.
     let filter = query.only(&FEED_FILTER);
-    let (access, permitted) = access.for_query();
+    let (access, permitted) = access.for_reading();
     let (service, name) = access
         .filtered_reader(Operation::Read, (&basin).into(), name, &filter)
         .await?;
@@ -135,7 +161,7 @@ async fn pages_request(
 
 /// Responds with one page, or with server-sent events.
 async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Result<Response> {
-    request.permitted.limit(&mut request.params.read)?;
+    request.permitted.limit_read(&mut request.params.read)?;
     if headers::response_kind(headers) == ResponseKind::Events {
         request.params.follow(headers::last_position(headers)?)?;
         return Follow::start(api, request).await;
@@ -168,6 +194,7 @@ pub(crate) async fn save_state(
     request: Request,
 ) -> Result<StatusCode> {
     let (Parts { uri, headers, .. }, body) = request.into_parts();
+    let (access, permitted) = access.for_writing();
     // A wrong state misleads other readers as a wrong event would.
     let (service, name) = access.stream(&[Operation::Read, Operation::Append], &basin, &name)?;
     params::check_none(&uri)?;
@@ -175,7 +202,8 @@ pub(crate) async fn save_state(
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
     // The body counts against the memory budget for the copy in the state.
     let json = body.clone();
-    let new = cpu::run(json.len(), move || input::parse_state(&json)).await?;
+    let mut new = cpu::run(json.len(), move || input::parse_state(&json)).await?;
+    permitted.limit_state(&mut new.name, &mut new.query)?;
     let fold = Fold {
         name: &new.name,
         query: &new.query,

@@ -37,6 +37,7 @@ pub(super) struct PagesRequest {
 #[derive(Debug)]
 pub(super) struct Pages {
     reader: EventReader,
+    permitted: PermittedEvents,
     limit: usize,
     memory: Share,
     /// Whether the next page needs no wait.
@@ -62,6 +63,7 @@ impl PagesRequest {
         }
         Ok(Pages {
             reader,
+            permitted: self.permitted.clone(),
             limit: self.params.limit,
             memory: self.memory.clone(),
             has_more: true,
@@ -83,7 +85,8 @@ impl Pages {
         // Readers wait here, while they hold nothing. They cannot keep this memory, because the search takes its own.
         let memory = self.take(PAGE_BYTES).await?;
         drop(memory);
-        let page = Box::pin(self.reader.try_next_page(self.limit)).await??;
+        let mut page = Box::pin(self.reader.try_next_page(self.limit)).await??;
+        self.permitted.limit_page(&mut page);
         self.has_more = page.has_more;
         Ok(page)
     }

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use http::HeaderName;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 
 use crate::api::http::subscriptions::within;
 use crate::api::s2::error::{Code, Error, Result};
 use crate::service::subscriptions::{Change, Chosen, Delivery, Settings, TIMEOUT_MS_MAX, Tuning};
+use crate::types::capped::{List, Texts};
 use crate::types::error::{Invalid, check_length};
-use crate::types::limits::{BATCH_RECORDS_MAX, TERM_BYTES_MAX};
+use crate::types::limits::{BATCH_RECORDS_MAX, REQUEST_ELEMENTS_MAX, TERM_BYTES_MAX};
 use crate::types::name::{NamePart, StreamNamePart};
 use crate::types::{config::Patch, feed::EventKind, query::Query, subscription::SubscriptionName};
 
@@ -40,7 +41,7 @@ pub(super) struct Create {
     group_by_tag: Option<String>,
     stream: Option<String>,
     prefix: Option<String>,
-    types: Option<BTreeSet<String>>,
+    types: Option<List<String>>,
     query: Option<Query>,
     pub(super) position: Option<u64>,
     format: Option<Format>,
@@ -50,7 +51,7 @@ pub(super) struct Create {
     timeout_ms: Option<u64>,
     park_after: Option<u64>,
     pause_on_gone: Option<bool>,
-    headers: Option<BTreeMap<String, String>>,
+    headers: Option<Texts>,
     secret: Option<String>,
 }
 
@@ -73,7 +74,8 @@ impl Create {
             return Err(Error::new(Code::BadJson, "missing field `url` or `queue`"));
         }
         let prefix = self.prefix.unwrap_or_default();
-        let types = self.types.unwrap_or_default();
+        let List(types) = self.types.unwrap_or_default();
+        let types = BTreeSet::from_iter(types);
         StreamNamePart::parse(&prefix, "prefix").map_err(invalid)?;
         for name in &types {
             name.parse::<EventKind>()
@@ -133,12 +135,12 @@ pub(super) struct Update {
     delay_ms: Patch<u64>,
     park_after: Patch<u64>,
     pause_on_gone: Option<bool>,
-    headers: Patch<BTreeMap<String, String>>,
+    headers: Patch<Texts>,
     secret: Patch<String>,
     skip: Option<u64>,
     park: Option<u64>,
-    resend: Option<Value>,
-    discard: Option<Value>,
+    resend: Option<Box<RawValue>>,
+    discard: Option<Box<RawValue>>,
 }
 
 impl Update {
@@ -154,6 +156,8 @@ impl Update {
             queue,
             ..
         } = self;
+        let resend = chosen_for_audit(resend.as_deref());
+        let discard = chosen_for_audit(discard.as_deref());
         let new_secrets = self.headers != Patch::Keep || self.secret != Patch::Keep;
         json!({
             "name": name.as_str(), "paused": paused, "position": position, "new_url": self.url.is_some(), "queue": queue,
@@ -221,8 +225,8 @@ impl Update {
             headers,
             secret,
         };
-        let resend = chosen("resend", self.resend)?;
-        let discard = chosen("discard", self.discard)?;
+        let resend = chosen("resend", self.resend.as_deref())?;
+        let discard = chosen("discard", self.discard.as_deref())?;
         Ok(Change {
             paused,
             position,
@@ -237,22 +241,34 @@ impl Update {
     }
 }
 
-fn chosen(field: &str, value: Option<Value>) -> Result<Option<Chosen>> {
-    let parse = |value: Value| {
-        if value == "all" {
-            Some(Chosen::All)
-        } else {
-            serde_json::from_value(value).ok().map(Chosen::Positions)
-        }
+fn chosen(field: &str, json: Option<&RawValue>) -> Result<Option<Chosen>> {
+    let refused = || {
+        Error::invalid(format!(
+            "`{field}` must be \"all\" or a list of positions, with at most {REQUEST_ELEMENTS_MAX} of them"
+        ))
     };
-    let refused = || Error::invalid(format!("`{field}` must be \"all\" or a list of positions"));
-    value
-        .map(|value| parse(value).ok_or_else(refused))
+    json.map(|json| parse_chosen(json).ok_or_else(refused))
         .transpose()
 }
 
+fn parse_chosen(json: &RawValue) -> Option<Chosen> {
+    if serde_json::from_str::<String>(json.get()).is_ok_and(|text| text == "all") {
+        return Some(Chosen::All);
+    }
+    let List(positions) = serde_json::from_str::<List<u64>>(json.get()).ok()?;
+    Some(Chosen::Positions(positions.into_iter().collect()))
+}
+
+fn chosen_for_audit(json: Option<&RawValue>) -> Value {
+    match json.and_then(parse_chosen) {
+        None => Value::Null,
+        Some(Chosen::All) => json!("all"),
+        Some(Chosen::Positions(positions)) => json!(positions),
+    }
+}
+
 /// Yields the headers with names in lower case. No error has a value.
-fn check_headers(given: BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+fn check_headers(Texts(given): Texts) -> Result<BTreeMap<String, String>> {
     let bytes = given
         .iter()
         .map(|(name, value)| name.len() + value.len())

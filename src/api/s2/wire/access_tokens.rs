@@ -1,10 +1,12 @@
 //! Access tokens in JSON.
 
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::wire::object::Object;
 use crate::types::access::{self, Group, Groups, Mode, Operation, StoredToken};
+use crate::types::capped::List;
 use crate::types::error::Invalid;
 use crate::types::name::{
     BasinNamePart, ContainerName, NamePart, StreamName, StreamNamePart, TokenId, TokenIdPart,
@@ -30,7 +32,31 @@ pub(crate) struct IssueAccessToken {
 #[derive(Debug, Serialize)]
 pub(crate) struct IssuedAccessToken {
     /// Text of the token, which is shown once.
-    pub(crate) access_token: String,
+    access_token: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+}
+
+impl IssuedAccessToken {
+    pub(crate) fn new(stored: &StoredToken, access_token: String) -> Self {
+        let scope = &stored.token.scope;
+        let changes_data = |operation: Operation| {
+            let (_, mode) = operation.group();
+            let is_for_tokens = matches!(
+                operation,
+                Operation::IssueAccessToken | Operation::RevokeAccessToken
+            );
+            mode == Mode::Write && !is_for_tokens && scope.permits(operation)
+        };
+        let may_write =
+            scope.operations.may_erase || Operation::ALL.iter().copied().any(changes_data);
+        let warning = "`read_events` limits only reads, so this token can change all other events, too: \
+                       use `only_events` to limit every operation";
+        Self {
+            access_token,
+            warning: (stored.read_events.is_some() && may_write).then_some(warning),
+        }
+    }
 }
 
 /// An access token in a list.
@@ -49,11 +75,26 @@ struct Scope {
     streams: Option<Object<Names>>,
     access_tokens: Option<Object<Names>>,
     op_groups: Option<OpGroups>,
-    ops: Option<Vec<String>>,
+    ops: Option<List<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     erase: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     read_events: Option<Query>,
+    #[serde(
+        default,
+        deserialize_with = "limit",
+        skip_serializing_if = "Option::is_none"
+    )]
+    only_events: Option<Query>,
+}
+
+/// Refuses `null`, because a failed lookup in the caller must not lift the limit.
+fn limit<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Query>, D::Error> {
+    let query = Option::deserialize(deserializer)?;
+    let why = "it is null: give a query, or leave the field out to permit all events";
+    query.map(Some).ok_or_else(|| D::Error::custom(why))
 }
 
 /// An empty exact name is no name, an empty prefix every name.
@@ -170,7 +211,7 @@ impl TryFrom<Scope> for access::Scope {
         let token_prefix: Check = |text| TokenIdPart::parse(text, "prefix").map(|_| ());
         let operations: access::Operations = ops
             .iter()
-            .flatten()
+            .flat_map(|List(names)| names)
             .map(|name| operation(name))
             .collect::<Result<_>>()?;
         Ok(Self {
@@ -220,12 +261,13 @@ impl From<access::Scope> for Scope {
             }),
             erase: operations.may_erase.then_some(true),
             read_events: None,
-            ops: Some(
+            only_events: None,
+            ops: Some(List(
                 operations
                     .iter()
                     .map(|operation| operation.as_str().to_owned())
                     .collect(),
-            ),
+            )),
         }
     }
 }
@@ -250,12 +292,23 @@ impl IssueAccessToken {
         });
         let Object(mut scope) = scope;
         let read_events = scope.read_events.take();
+        let only_events = scope.only_events.take();
         let token = access::AccessToken {
             id: TokenId::try_from(id.as_str()).map_err(|Invalid(why)| bad("id", &why))?,
             expires_at_ns: expires_at_ns.transpose()?,
             auto_prefix_streams: auto_prefix_streams.unwrap_or_default(),
             scope: scope.try_into()?,
         };
+        if let Some(query) = &only_events {
+            query
+                .check_as_permission()
+                .map_err(|why| Error::invalid(format!("`scope.only_events`: {why}")))?;
+            if read_events.is_some() {
+                return Err(Error::invalid(
+                    "`scope.only_events` limits reads, too: remove `read_events`, and permit the operation `read`",
+                ));
+            }
+        }
         if let Some(query) = &read_events {
             query
                 .check_as_permission()
@@ -282,14 +335,16 @@ impl IssueAccessToken {
         }
         let text = new_token(&token.id);
         let public_key = SigningKey::of_token(text.as_bytes()).public_key();
-        Ok((
-            StoredToken {
-                token,
-                public_key,
-                read_events,
-            },
-            text,
-        ))
+        let stored = StoredToken {
+            token,
+            public_key,
+            read_events,
+            only_events: None,
+        };
+        match only_events {
+            Some(query) => Ok((stored.limited_to(query), text)),
+            None => Ok((stored, text)),
+        }
     }
 }
 
@@ -302,15 +357,14 @@ pub(crate) struct ListAccessTokens {
 
 impl From<Page<StoredToken>> for ListAccessTokens {
     fn from(Page { items, has_more }: Page<StoredToken>) -> Self {
-        let info = |StoredToken {
-                        token, read_events, ..
-                    }| AccessTokenInfo {
-            id: token.id.as_str().to_owned(),
-            expires_at: token.expires_at_ns.map(rfc3339_ns),
-            auto_prefix_streams: token.auto_prefix_streams,
+        let info = |stored: StoredToken| AccessTokenInfo {
+            id: stored.token.id.as_str().to_owned(),
+            expires_at: stored.token.expires_at_ns.map(rfc3339_ns),
+            auto_prefix_streams: stored.token.auto_prefix_streams,
             scope: Scope {
-                read_events,
-                ..token.scope.into()
+                read_events: stored.read_events.clone(),
+                only_events: stored.only_query().cloned(),
+                ..stored.issued_scope().clone().into()
             },
         };
         Self {

@@ -4,7 +4,6 @@
 //! converts responses back.
 
 pub(crate) mod access_tokens;
-pub(crate) mod capped;
 pub(crate) mod config;
 pub(crate) mod details;
 pub(crate) mod events;

@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 
 use crate::api::http::{foreign_names::Advice, uri::echo};
 use crate::api::s2::error::{Code, Error, Result};
+use crate::types::capped::is_too_many;
 use crate::types::spelling::{correction, is_one_of};
 use crate::types::text::{explain_json, without_bom};
 
@@ -97,6 +98,9 @@ fn bad_json(json: &[u8], error: &serde_path_to_error::Error<serde_json::Error>) 
     } else {
         format!("`{path}`: {why}")
     };
+    if is_too_many(&why) {
+        return Error::invalid(message);
+    }
     let has_wrong_value = error.inner().is_data();
     let advice = match path.rsplit('.').next() {
         Some("body") if has_wrong_value => {

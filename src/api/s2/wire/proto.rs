@@ -4,11 +4,12 @@
 //! conditions.
 
 use bytes::{Bytes, BytesMut};
-use prost::encoding::{DecodeContext, decode_key, skip_field};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 
 use crate::api::s2::error::{Code, Error, Result};
 use crate::types::error::Invalid;
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::{self, ReadBatch, Record, StreamPosition};
 
 #[derive(Clone, PartialEq, Message)]
@@ -34,12 +35,22 @@ struct AppendAck {
 
 /// Field number of `records` in [`AppendInput`].
 const RECORDS_TAG: u32 = 1;
+/// Field number of `headers` in [`Record`].
+const HEADERS_TAG: u32 = 2;
+/// A valid header has at least three metered bytes.
+const BATCH_HEADERS_MAX: u64 = BATCH_METERED_BYTES_MAX / 3;
 
 /// Decodes the body of an append.
 pub(crate) fn decode_append(body: Bytes) -> Result<record::AppendInput> {
     let malformed = |error| Error::new(Code::BadProto, format!("AppendInput: {error}"));
     let invalid = |Invalid(why)| Error::invalid(why);
-    record::check_record_count(count_records(&body).map_err(malformed)?).map_err(invalid)?;
+    let Counts { records, headers } = count(&body).map_err(malformed)?;
+    record::check_record_count(records).map_err(invalid)?;
+    if headers > BATCH_HEADERS_MAX {
+        return Err(Error::invalid(format!(
+            "a batch must be at most {BATCH_METERED_BYTES_MAX} metered bytes, which {headers} headers exceed"
+        )));
+    }
     let AppendInput {
         records,
         match_seq_num,
@@ -52,15 +63,43 @@ pub(crate) fn decode_append(body: Bytes) -> Result<record::AppendInput> {
     record::AppendInput::new(records, match_seq_num, fencing_token).map_err(invalid)
 }
 
-/// Counts the records of an [`AppendInput`] without decoding them, because 2 MiB of empty records need 100 MiB of memory.
-fn count_records(mut input: &[u8]) -> std::result::Result<usize, DecodeError> {
-    let mut count = 0;
+/// The elements of an [`AppendInput`].
+#[derive(Default)]
+struct Counts {
+    records: usize,
+    headers: u64,
+}
+
+/// Counts without decoding, because 2 MiB of empty records or headers need up to 100 MiB of memory.
+fn count(input: &[u8]) -> std::result::Result<Counts, DecodeError> {
+    let mut counts = Counts::default();
+    for_each_message(input, RECORDS_TAG, |record| {
+        counts.records += 1;
+        for_each_message(record, HEADERS_TAG, |_header| {
+            counts.headers += 1;
+            Ok(())
+        })
+    })?;
+    Ok(counts)
+}
+
+/// Visits the encoded messages in a repeated field.
+fn for_each_message(
+    mut input: &[u8],
+    wanted_tag: u32,
+    mut visit: impl FnMut(&[u8]) -> std::result::Result<(), DecodeError>,
+) -> std::result::Result<(), DecodeError> {
     while !input.is_empty() {
         let (tag, wire_type) = decode_key(&mut input)?;
-        count += usize::from(tag == RECORDS_TAG);
+        let start = input;
         skip_field(wire_type, tag, &mut input, DecodeContext::default())?;
+        if tag == wanted_tag && wire_type == WireType::LengthDelimited {
+            let (mut field, _rest) = start.split_at(start.len() - input.len());
+            let _length = decode_varint(&mut field)?;
+            visit(field)?;
+        }
     }
-    Ok(count)
+    Ok(())
 }
 
 /// Encodes the response to an append.

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
 use crate::api::s2::error::{Code, Error, Result};
+use crate::api::s2::wire::Format;
 use crate::api::s2::wire::object::{Strict, parse};
-use crate::api::s2::wire::{Format, capped::Capped};
+use crate::types::capped::Capped;
 use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record, text::decode_base64};
 
 /// Body of an append.

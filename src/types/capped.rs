@@ -1,0 +1,114 @@
+//! JSON lists and objects whose parsers enforce their limits.
+//!
+//! Otherwise 2 MiB of `{},` would need a hundred times as much memory before they are refused.
+
+use std::collections::BTreeMap;
+use std::{fmt, marker::PhantomData};
+
+use serde::Serialize;
+use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+
+use crate::types::error::Invalid;
+use crate::types::limits::REQUEST_ELEMENTS_MAX;
+
+/// Start of the message for an exceeded limit. No message of the parser itself begins like this.
+const TOO_MANY: &str = "too many ";
+
+/// The error of a parser for more than `max` of `what` in `owner`.
+pub(crate) fn too_many<E: Error>(owner: &str, max: usize, what: &str) -> E {
+    E::custom(format_args!(
+        "{TOO_MANY}{what}: {owner} may have at most {max} {what}"
+    ))
+}
+
+/// Whether a parser has failed at a limit, and not at malformed JSON.
+pub(crate) fn is_too_many(Invalid(why): &Invalid) -> bool {
+    why.starts_with(TOO_MANY)
+}
+
+/// A list whose elements after the first `MAX` are counted but not kept.
+#[derive(Debug)]
+pub(crate) struct Capped<T, const MAX: usize> {
+    pub(crate) kept: Vec<T>,
+    pub(crate) count: usize,
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for Capped<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(ListVisitor(PhantomData))
+    }
+}
+
+struct ListVisitor<T, const MAX: usize>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T, MAX> {
+    type Value = Capped<T, MAX>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+        let mut kept = Vec::new();
+        while kept.len() < MAX {
+            let Some(element) = list.next_element()? else {
+                return Ok(Capped {
+                    count: kept.len(),
+                    kept,
+                });
+            };
+            kept.push(element);
+        }
+        let mut count = kept.len();
+        while list.next_element::<IgnoredAny>()?.is_some() {
+            count += 1;
+        }
+        Ok(Capped { kept, count })
+    }
+}
+
+/// A list in a request that has no limit of its own.
+#[derive(Debug, Default, Serialize)]
+#[serde(transparent)]
+pub(crate) struct List<T>(pub(crate) Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let list = Capped::<T, REQUEST_ELEMENTS_MAX>::deserialize(deserializer)?;
+        if list.count > REQUEST_ELEMENTS_MAX {
+            return Err(too_many("a list", REQUEST_ELEMENTS_MAX, "elements"));
+        }
+        Ok(Self(list.kept))
+    }
+}
+
+/// An object of texts in a request.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Texts(pub(crate) BTreeMap<String, String>);
+
+impl<'de> Deserialize<'de> for Texts {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(TextsVisitor)
+    }
+}
+
+struct TextsVisitor;
+
+impl<'de> Visitor<'de> for TextsVisitor {
+    type Value = Texts;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Texts, A::Error> {
+        let mut texts = BTreeMap::new();
+        while let Some((name, text)) = object.next_entry()? {
+            if texts.len() == REQUEST_ELEMENTS_MAX {
+                return Err(too_many("an object", REQUEST_ELEMENTS_MAX, "fields"));
+            }
+            texts.insert(name, text);
+        }
+        Ok(Texts(texts))
+    }
+}
