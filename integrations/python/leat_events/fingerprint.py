@@ -7,6 +7,7 @@ option `code_version`.
 import dis
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, partial
 from hashlib import blake2b
@@ -69,7 +70,9 @@ class Walk:
             elif len(self._visited) < VALUES_MAX:
                 self._visited[id(value)] = len(self._visited), value
                 self.parts.append(type(value).__qualname__)
-                values += self._parts_of(value)
+                # A value that cannot be inspected must not stop a model.
+                with suppress(Exception):
+                    values += self._parts_of(value)
 
     def visit_attributes(self) -> None:
         """Visits the attributes that the code names. They can be methods, which name further ones."""
@@ -150,7 +153,7 @@ class Walk:
 
 def is_plain(value: object) -> bool:
     kind = type(value)
-    return kind in SCALARS or kind.__module__ in MODULES_OF_VALUES or isinstance(value, Enum)
+    return kind in SCALARS or kind.__module__ in MODULES_OF_VALUES or issubclass(kind, Enum)
 
 
 def text_of(value: object) -> str:

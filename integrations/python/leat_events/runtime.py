@@ -12,8 +12,11 @@ from typing import Any, Protocol, TypeVar, cast
 
 T = TypeVar("T")
 
-GUARD = threading.Lock()
-"""Guards what the threads of a client share. Its holder never waits, and never calls the code of a user."""
+GUARD = threading.RLock()
+"""Guards what the threads of a client share. Its holder never waits, and never calls the code of a user.
+
+It is reentrant, because the garbage collector can end an abandoned call at any time, which then leaves its turn.
+"""
 
 if hasattr(os, "register_at_fork"):
     # A fork lacks the thread that would release the lock.

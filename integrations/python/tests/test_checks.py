@@ -83,6 +83,14 @@ class Fingerprints(TestCase):
             )
             self.assertEqual(output.decode().split(), saved_names(1))
 
+    def test_a_value_that_cannot_be_inspected_is_left_out(self):
+        class Proxy:
+            def __getattribute__(self, name):
+                raise RuntimeError("working outside of a request")
+
+        proxy = Proxy()
+        self.assertRegex(saved_name(Model("model", A, 0, lambda total, _: total or proxy)), "^model;[0-9a-f]{24}$")
+
     def test_what_a_function_only_counts_or_notes_does_not_change_the_name(self):
         calls = 0
         counts = [0]
