@@ -42,7 +42,7 @@ class Routes:
     async def page(
         self, query: Query, after: Cursor, *, waited: float = 0, stop: threading.Event | None = None, **options: object
     ) -> Json:
-        """Reads one page. `waited` is that of a `Request`, `stop` ends a wait, and the options are further parameters."""
+        """Reads one page. `waited` is that of a `Request`, `stop` ends a wait, and the options are parameters."""
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
         try:
             page = await self.api.call(read_request(f"{self._path}/events", parameters, query, waited), stop)
