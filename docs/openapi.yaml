@@ -3230,8 +3230,8 @@ components:
         only_events:
           $ref: '#/components/schemas/PermittedEvents'
           description: >-
-            Limits every operation to these events: reads, appends, conditions, ids, states, erasures by query, and the tokens and
-            links that it creates. All other routes answer 403. It must not be null, and excludes `read_events`
+            Limits every operation to these events: reads, appends, conditions, ids, states, erasures by query, links, and the tokens
+            that it issues, lists and revokes. All other routes answer 403. It must not be null, and excludes `read_events`
         ops:
           type: [array, 'null']
           description: Operations, besides those of the groups

@@ -16,6 +16,7 @@ use crate::store::{self, ETag, Fetched, ListQuery, Pages};
 use crate::types::access::StoredToken;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{TokenId, TokenIdPart};
+use crate::types::query::Query;
 use crate::types::stream::{ListRequest, Page};
 
 /// Tokens that are loaded at the same time for a listing.
@@ -100,10 +101,11 @@ impl AccessTokens {
         Ok(exists)
     }
 
-    /// Lists tokens by id. Expired ones are removed.
+    /// Lists tokens by id. Expired ones are removed. With `within`, it lists only those that are limited within that query.
     pub(crate) async fn list_access_tokens(
         &self,
         request: ListRequest<TokenIdPart>,
+        within: Option<&Query>,
     ) -> Result<Page<StoredToken>> {
         let ListRequest {
             prefix,
@@ -129,9 +131,11 @@ impl AccessTokens {
                 .buffered(LOADS_AT_ONCE)
                 .try_collect()
                 .await?;
-            let has_prefix =
-                |stored: &StoredToken| stored.token.id.as_str().starts_with(prefix.as_str());
-            items.extend(found.into_iter().flatten().filter(has_prefix));
+            let is_wanted = |stored: &StoredToken| {
+                stored.token.id.as_str().starts_with(prefix.as_str())
+                    && within.is_none_or(|query| stored.is_limited_within(query))
+            };
+            items.extend(found.into_iter().flatten().filter(is_wanted));
             if items.len() > limit {
                 items.truncate(limit);
                 return Ok(Page {

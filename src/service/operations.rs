@@ -482,7 +482,7 @@ impl Service {
         &self,
         request: ListRequest<TokenIdPart>,
     ) -> Result<Page<AccessToken>> {
-        let Page { items, has_more } = self.tokens().list_access_tokens(request).await?;
+        let Page { items, has_more } = self.tokens().list_access_tokens(request, None).await?;
         let items = items.into_iter().map(|stored| stored.token).collect();
         Ok(Page { items, has_more })
     }

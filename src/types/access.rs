@@ -360,6 +360,12 @@ impl StoredToken {
         self.only_events.as_ref().map(|only| &only.query)
     }
 
+    /// Whether it has `only_events` or `read_events`, with no event outside of this query.
+    pub(crate) fn is_limited_within(&self, permitted: &Query) -> bool {
+        let own = self.only_query().or(self.read_events.as_ref());
+        own.is_some_and(|own| own.is_within(permitted))
+    }
+
     /// Whether `other` permits everything that this token permits, apart from their times.
     pub(crate) fn is_within(&self, other: &Self) -> bool {
         let reads_no_more = self

@@ -97,7 +97,7 @@ function issue(done) {
     h("tr", {}, h("th", { scope: "row" }, name), h("td", {}, check(read, { name: `${group}-read`, checked: index === 0 })), h("td", {}, check(write, { name: `${group}-write` }))),
   )
   const query = queryInput({ placeholder: "All, or tenant:ann" })
-  const queryHint = "Optional. The client then reads, appends and erases only these events, and cannot list or configure."
+  const queryHint = "Optional. The client then reads, appends and erases only these events, and manages no stream."
   const content = [
     field("Id", id, "A name for the client, for example “web”"),
     scope("basins", "Basins and buckets", "basins"),

@@ -81,7 +81,7 @@ impl Access {
         self.keeping(Keeps::ToOnlyEvents)
     }
 
-    /// The access for a handler of tokens. It touches no event, and must issue no token that permits more than the client's.
+    /// The access for a handler of tokens. It touches no event, and must issue, list and revoke no token beyond the client's query.
     pub(crate) fn for_tokens(self) -> Self {
         Self {
             keeps: Keeps::ToOnlyEvents,

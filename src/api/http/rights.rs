@@ -11,7 +11,7 @@ type Result<T> = std::result::Result<T, HttpError>;
 
 /// Why a token with `only_events` cannot use a route.
 const CANNOT_KEEP_TO_QUERY: &str = " here: this request cannot keep to the query of its `only_events`, \
-    with which it only reads, appends and erases events, saves states, and creates links and tokens";
+    with which it only reads, appends and erases events, saves states, signs links, and manages tokens";
 
 /// Who has sent a request.
 #[derive(Clone, Debug, Default)]

@@ -1,5 +1,7 @@
 //! Handlers for access tokens.
 
+use std::time::Duration;
+
 use axum::{extract::State, response::Response};
 use http::StatusCode;
 
@@ -18,6 +20,7 @@ pub(crate) async fn list(access: Access, Query(query): Query) -> Result<Response
     let access = access.for_tokens();
     let service = access.account(Operation::ListAccessTokens)?;
     let visible = access.visible_tokens();
+    let within = access.issuer().and_then(StoredToken::only_query);
     let request = list_request::<TokenIdPart>(&query)?;
     let shown = |stored: StoredToken| {
         visible
@@ -28,7 +31,7 @@ pub(crate) async fn list(access: Access, Query(query): Query) -> Result<Response
     let page = visible
         .list(
             request,
-            |request| service.tokens().list_access_tokens(request),
+            |request| service.tokens().list_access_tokens(request, within),
             shown,
         )
         .await?;
@@ -82,6 +85,15 @@ pub(crate) async fn revoke(
     let access = access.for_tokens();
     let service = access.token(Operation::RevokeAccessToken, &id)?;
     deletion.check_is_bare()?;
+    if let Some(within) = access.issuer().and_then(StoredToken::only_query) {
+        let stored = service.tokens().access_token(&id, Duration::ZERO).await?;
+        if stored.is_some_and(|stored| !stored.is_limited_within(within)) {
+            let why = format!(
+                "access token `{id}` is not limited to events within your `only_events`: revoke it with a token that has no query"
+            );
+            return Err(Error::new(Code::PermissionDenied, why));
+        }
+    }
     let audit = Audit::new(&access, Operation::RevokeAccessToken.as_str()).detail(id.to_string());
     if audit
         .run_change(service.revoke_access_token(&id), |existed| {

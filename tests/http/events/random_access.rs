@@ -373,13 +373,12 @@ impl Run {
     }
 
     async fn try_every_operation(mut self) -> Self {
-        let spare = json!({"id": "spare", "scope": {"ops": ["list-locations"]}});
-        self.root
-            .post("/access-tokens")
-            .json(&spare)
-            .send()
-            .await
-            .is(201);
+        let foreign = json!([{"tags": [SECRET]}]);
+        for (id, query) in [("spare", &self.permitted), ("foreign", &foreign)] {
+            let body = json!({"id": id, "scope": {"ops": ["read"], "only_events": query}});
+            let issue = self.root.post("/access-tokens");
+            issue.json(&body).send().await.is(201);
+        }
         let wakes = self.root.put("/stream/test-basin/wakes");
         wakes.json(&json!([])).send().await.is(201);
         let spare = json!({"type": "pull-wake", "streams": ["test-basin/s"], "wake_stream": "test-basin/wakes"});

@@ -277,3 +277,35 @@ async fn a_list_of_tokens_shows_the_limit_and_the_operations() {
     assert_eq!(scope["ops"], json!(["append", "read"]));
     assert_eq!(scope["erase"], true);
 }
+
+#[apply(simulated_test!)]
+async fn a_tenant_lists_and_revokes_only_tokens_within_its_query() {
+    let [root, ann, _] = tenants().await;
+    let narrower = json!([{"tags": ["tenant:ann", "order:1"]}]);
+    let reader = |query: &Value| json!({"ops": ["read"], "only_events": query});
+    let tokens = [
+        ("a-unlimited", json!({"ops": ["read"]}), 403),
+        ("b-of-bob", reader(&of_tenant("bob")), 403),
+        ("c-of-ann", reader(&narrower), 204),
+        ("d-of-ann", json!({"read_events": narrower}), 204),
+    ];
+    for (id, scope, _) in &tokens {
+        let body = json!({"id": id, "scope": scope});
+        root.post("/access-tokens").json(&body).send().await.is(201);
+    }
+
+    // An empty page would give a client no id after which to go on.
+    let first = ann.get("/access-tokens?limit=1").send().await;
+    let first = first.is(200).json();
+    assert_eq!(first["access_tokens"][0]["id"], "c-of-ann");
+    assert_eq!(first["has_more"], true);
+    let all = ann.get("/access-tokens").send().await.is(200).json();
+    assert!(!all.to_string().contains("tenant:bob"), "{all}");
+
+    for (id, _, status) in tokens {
+        let path = format!("/access-tokens/{id}");
+        ann.delete(&path).send().await.is(status);
+        let status_for_root = if status == 204 { 404 } else { 204 };
+        root.delete(&path).send().await.is(status_for_root);
+    }
+}
