@@ -18,9 +18,12 @@ remembered = OrderedDict[str, None]()
 
 
 def unmarked(metadata: dict[str, str], tags: Sequence[str]) -> dict[str, str]:
-    """Takes the mark out of the metadata of an event that Leat has sent."""
-    tag = metadata.get(MARK)
-    if tag is None or tag not in tags:
+    """Takes the mark out of the metadata of an event that Leat has sent.
+
+    Any writer can set the mark, so it counts only for tags of commands.
+    """
+    tag = metadata.get(MARK, "")
+    if not tag.startswith(COMMAND_PREFIX) or tag not in tags:
         return metadata
     with GUARD:
         remembered[tag] = None
