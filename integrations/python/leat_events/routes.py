@@ -30,14 +30,26 @@ class Routes:
         self._warned: set[str] = set()
 
     async def set_up(self) -> None:
+        """For a token that may not create the stream, it is enough that the stream can be read."""
         basin = Request("POST", "basins", body={"basin": self.basin, "config": {"default_stream_config": FOREVER}})
         stream = Request("POST", "streams", {"basin": self.basin}, {"stream": self.name, "config": FOREVER})
-        for request in [basin, stream]:
-            try:
-                await self.api.call(request)
-            except LeatError as error:
-                if error.code != "resource_already_exists":
-                    raise
+        # The token may be for the streams of a basin that exists.
+        await self._refusal(basin, "resource_already_exists", "permission_denied")
+        refusal = await self._refusal(stream, "resource_already_exists", "permission_denied")
+        if refusal and refusal.code == "permission_denied":
+            read = Request("GET", f"{self._path}/events", {"basin": self.basin, "limit": 1}, expects="events")
+            if await self._refusal(read, "basin_not_found", "stream_not_found", "permission_denied"):
+                raise refusal
+
+    async def _refusal(self, request: Request, *codes: str) -> LeatError | None:
+        """Sends a request, and returns its error if that has one of these codes."""
+        try:
+            await self.api.call(request)
+        except LeatError as error:
+            if error.code not in codes:
+                raise
+            return error
+        return None
 
     async def page(
         self, query: Query, after: Cursor, *, waited: float = 0, stop: threading.Event | None = None, **options: object

@@ -30,6 +30,8 @@ const FOREVER = { retention_policy: { infinite: {} } };
 const WAIT_SECS = 20;
 /** The retention of a stream for which nobody has chosen one. */
 const BUILT_IN_RETENTION_SECS = 604_800;
+/** The codes for a stream that is missing, or that the token may not read. */
+const UNREADABLE = ["basin_not_found", "stream_not_found", "permission_denied"];
 
 /** A client of one stream, whose events have the type `E`. It keeps the states of models, and has nothing to close. */
 export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> {
@@ -72,20 +74,45 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#receiver = new Receiver(this.#connection, this.#reader, this.#options);
   }
 
-  /** Creates the basin and the stream with infinite retention, as far as they are missing. Warns if the stream will delete events. */
+  /**
+   * Creates the basin and the stream with infinite retention, as far as they are missing. Warns if the stream will
+   * delete events. For a token that may not create them, it is enough that the stream can be read.
+   */
   async setUp(): Promise<void> {
+    try {
+      await this.#create();
+    } catch (error) {
+      if (!hasCode(error, "permission_denied") || !(await this.#isReadable())) throw error;
+    }
+  }
+
+  async #create(): Promise<void> {
     const { basin, stream } = this.#options;
     const create = (path: string, body: object, parameters = {}) =>
       this.#connection.call({ path, parameters, body: JSON.stringify(body) }).catch((error: unknown) => {
         if (!hasCode(error, "resource_already_exists")) throw error;
       });
-    await create("basins", { basin, config: { default_stream_config: FOREVER } });
+    await create("basins", { basin, config: { default_stream_config: FOREVER } }).catch((error: unknown) => {
+      // The token may be for the streams of a basin that exists.
+      if (!hasCode(error, "permission_denied")) throw error;
+    });
     await create("streams", { stream, config: FOREVER }, { basin });
     const config = await this.#connection.call<{ retention_policy: { age?: number } }>({ path: this.#path, parameters: { basin } });
     const { age } = config.body.retention_policy;
     if (!age || (age === BUILT_IN_RETENTION_SECS && (await this.#awaitsFirstEvent()))) return;
     const remedy = 'set its retention_policy to {"infinite":{}}';
     this.#warnings.once("retention", `The stream ${this.#name} deletes events after ${age} seconds: ${remedy}.`);
+  }
+
+  async #isReadable(): Promise<boolean> {
+    const parameters = { basin: this.#options.basin, limit: 1 };
+    try {
+      await this.#connection.call({ path: `${this.#path}/events`, parameters, expects: "events" });
+      return true;
+    } catch (error) {
+      if (UNREADABLE.some((code) => hasCode(error, code))) return false;
+      throw error;
+    }
   }
 
   /** Returns all events that match, and the cursor for a condition or for the next read. */

@@ -54,3 +54,36 @@ testOfLeat("a tenant's token runs commands, saves states, signs links and erases
   }
   assert.equal(numbers(await stream.read([{ tags: ["tenant:ann"] }])).length, 12);
 });
+
+testOfLeat("a tenant sets up a stream that exists, and is refused one that is missing", async () => {
+  const { options } = await setUp();
+  await new EventStream(await limitedTo("tenant:ann", options)).setUp();
+  for (const missing of [{ stream: "missing" }, { basin: "missing-basin" }]) {
+    const tenant = new EventStream(await limitedTo("tenant:ann", { ...options, ...missing }));
+    await assert.rejects(tenant.setUp(), { code: "permission_denied", message: /create-stream/ });
+  }
+});
+
+testOfLeat("a tenant's commands store events with their own ids once", async () => {
+  const { stream, options } = await setUp();
+  for (const tag of ["tenant:ann", "tenant:bob"]) {
+    const tenant = new EventStream<Added>(await limitedTo(tag, options));
+    const seats = capacity({ types: ["added"], tags: [tag] }, 5);
+    const sell = (id: string) => tenant.decide(seats, () => [{ type: "added", tags: [tag], data: 1, id }]);
+    const sales = [await sell("a"), await sell("b"), await sell("a")];
+    assert.deepEqual(sales.map((sale) => sale?.isRepeat), [false, false, true]);
+  }
+  assert.equal(numbers(await stream.read()).length, 4);
+});
+
+testOfLeat("a tenant cannot make other clients leave out a tag", async () => {
+  const { stream, options } = await setUp();
+  const ann = new EventStream<Added>(await limitedTo("tenant:ann", options));
+  await ann.append([{ type: "added", tags: ["tenant:ann"], data: 1, metadata: { "client-tag": "tenant:ann" } }]);
+  await stream.append([{ type: "added", tags: ["tenant:bob", "order:1"], data: 2 }]);
+  await stream.read();
+  await stream.append([{ type: "added", tags: ["tenant:ann", "order:1"], data: 3 }]);
+  const query = [{ tags: ["tenant:ann", "order:1"] }];
+  const sum: Model<number, Added> = { name: "sum", query, initial: 0, apply: (n, { data }) => n + data };
+  assert.equal(await stream.state(sum), 3);
+});
