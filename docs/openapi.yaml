@@ -733,6 +733,9 @@ paths:
         '200':
           description: The events are stored, by this request or an earlier one
           headers:
+            leat-history:
+              description: The history to which the positions belong. It may be missing if that has just changed
+              schema: { type: string }
             leat-repeat:
               description: Is `true` if an earlier request has stored them
               schema: { type: string }
@@ -813,6 +816,17 @@ paths:
             application/json:
               schema: { $ref: '#/components/schemas/EventsDeclined' }
         '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
+    delete:
+      operationId: dropStates
+      summary: Drop all saved states of a stream
+      description: The `edition` changes, so that running clients drop their states, too. It needs the permission `reconfigure-stream`.
+      tags: [Events]
+      responses:
+        '204': { description: No state from before this request is valid any more }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409': { $ref: '#/components/responses/Conflict' }
         default: { $ref: '#/components/responses/Error' }
 
   /v1/streams/{stream}/erase:
@@ -2910,6 +2924,7 @@ components:
       additionalProperties: false
       properties:
         positions: { type: [array, 'null'], maxItems: 1000, items: { $ref: '#/components/schemas/Number' } }
+        history: { type: [string, 'null'], description: 'The `history` in which the positions were read. In another one, the request gets 422' }
         query: { $ref: '#/components/schemas/EventQuery' }
         dry_run: { type: [boolean, 'null'], description: Only count }
         confirm_all: { type: [boolean, 'null'], description: Allows a query that matches every event }
@@ -3015,6 +3030,7 @@ components:
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         group_by_tag: { type: string, description: Begin of the tag that is the group of a message in a FIFO queue }
         stream: { type: string, description: Stream to follow instead of the feed }
+        history: { type: [string, 'null'], description: 'The `history` in which `position` was read. In another one, the request gets 409 `other_history`' }
         prefix: { type: string, description: Begin of the names of the streams }
         types: { type: array, items: { type: string }, description: Types of events; all by default }
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
@@ -3075,6 +3091,7 @@ components:
         headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown }
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
+        history: { type: [string, 'null'], description: 'The `history` in which `position`, `skip` or `park` was read. In another one, the request gets 409 `other_history`' }
         skip: { type: integer, minimum: 0, description: Drops the next event if it has this position }
         park: { type: integer, minimum: 0, description: Parks the next event if it has this position }
         resend: { $ref: '#/components/schemas/ChosenEvents' }
@@ -3097,6 +3114,7 @@ components:
             required: [event, parked_at, reason, resending]
             properties:
               event: { type: object, description: The event as a receiver gets it. It counts as expired if the copy is gone }
+              parked_in: { type: string, description: 'The history to which its position belongs, if that is an earlier one' }
               parked_at: { type: string, format: date-time }
               reason: { type: [string, 'null'] }
               resending: { type: boolean, description: Whether it waits to be sent again }
@@ -3121,6 +3139,7 @@ components:
         created_at: { type: string, format: date-time }
         status: { type: string, enum: [active, paused, failed] }
         position: { type: integer, description: Next position in the feed or stream }
+        history: { type: [string, 'null'], description: The history to which `position` belongs }
         tail: { type: integer, description: End of the feed or stream }
         lag_ms: { type: integer, description: 'Age of the oldest event that waits, without its delay' }
         failures: { type: integer, description: Failed attempts since the last success }

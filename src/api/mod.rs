@@ -86,6 +86,7 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         &[REQUEST_ID, RETRY_AFTER_MS][..],
         &s2::EXPOSED_HEADERS,
         &durable::EXPOSED_HEADERS,
+        &[s2::HISTORY],
     ]
     .concat();
     let cors = Cors::new(api.options.browsers.clone(), &exposed);

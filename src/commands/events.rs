@@ -7,15 +7,17 @@ use tokio::{io::Interest, net::unix::pipe};
 use crate::config::stores::BoxError;
 use crate::config::tools::events::{Action, EventsConfig};
 use crate::serve;
-use crate::tools::events::read::{self, Mode};
-use crate::tools::events::{append::Append, client::Client, erase};
+use crate::tools::events::read::{self, Mode, Reached};
+use crate::tools::events::{append::Append, client::Client, erase, states};
 use crate::types::display::printable;
 use crate::types::error::describe;
 
 const INTERRUPTED: &str = "the command was interrupted";
 
 pub(super) async fn run(config: &EventsConfig) -> Result<(), BoxError> {
-    let Err(error) = run_action(config).await else {
+    let mut reached = Reached::default();
+    let Err(error) = run_action(config, &mut reached).await else {
+        reached.report();
         return Ok(());
     };
     match error.downcast_ref::<io::Error>() {
@@ -28,19 +30,19 @@ pub(super) async fn run(config: &EventsConfig) -> Result<(), BoxError> {
 }
 
 /// The handlers of signals are installed after stdin was read, so that Ctrl-C ends a command that waits for input.
-async fn run_action(config: &EventsConfig) -> Result<(), BoxError> {
+async fn run_action(config: &EventsConfig, reached: &mut Reached) -> Result<(), BoxError> {
     let client = &mut Client::new(config)?;
     match &config.action {
         Action::Read { args, backwards } if *backwards => {
-            read::run(client, args, Mode::Backwards).await
+            read::run(client, args, Mode::Backwards, reached).await
         }
-        Action::Read { args, .. } => read::run(client, args, Mode::Forwards).await,
+        Action::Read { args, .. } => read::run(client, args, Mode::Forwards, reached).await,
         Action::Follow(args) => {
             let mut signals = serve::signals()?;
             tokio::select! {
-                outcome = read::run(client, args, Mode::Follow) => outcome,
+                outcome = read::run(client, args, Mode::Follow, reached) => outcome,
                 _ = signals.recv() => Ok(()),
-                Ok(()) = closed_stdout() => Ok(()),
+                Ok(()) = closed_stdout() => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
             }
         }
         Action::Append(args) => {
@@ -51,6 +53,7 @@ async fn run_action(config: &EventsConfig) -> Result<(), BoxError> {
                 _ = signals.recv() => Err(append.unknown(INTERRUPTED)),
             }
         }
+        Action::DropStates(_) => states::drop_all(client).await,
         Action::Erase(args) => {
             erase::preview(client, args).await?;
             if args.dry_run {

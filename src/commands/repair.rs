@@ -8,7 +8,8 @@ use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::storage::{damaged::SET_ASIDE, startup::OpenMode};
 use crate::tools::inspect;
 use crate::tools::question::confirm;
-use crate::tools::repair::Repairer;
+use crate::tools::repair::{Renewal, Repairer};
+use crate::types::{display::count, error::describe};
 use crate::{engine, store::Retrying, types::time::Clock};
 
 /// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
@@ -17,7 +18,6 @@ const PLANS_MAX: usize = 12;
 /// Fails unless the last verification has found no problem.
 pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
     let clock = Clock::system();
-    let out = &mut Stdout;
     let mode = if config.dry_run {
         OpenMode::ReadOnly
     } else {
@@ -30,6 +30,77 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
         engine::Options::default(),
     )
     .with_progress();
+    repair(&repairer, &config).await.map_err(|error| {
+        if config.new_history {
+            format!(
+                "{}; no history was begun, so repeat the command",
+                describe(&*error)
+            )
+            .into()
+        } else {
+            error
+        }
+    })?;
+    if config.new_history {
+        begin_histories(&repairer, &config).await
+    } else {
+        drop_states(&repairer, &config).await
+    }
+}
+
+/// A state that was folded from events which an earlier copy lacks looks like any other, and clients would save it again.
+async fn drop_states(repairer: &Repairer, config: &RepairConfig) -> Result<(), BoxError> {
+    if config.dry_run {
+        return Ok(());
+    }
+    let renew = repairer.renew(
+        config.container.as_ref(),
+        config.stream.as_ref(),
+        Renewal::Edition,
+    );
+    let renewed = renew.await?;
+    if renewed > 0 {
+        let streams = count(renewed, "stream");
+        writeln!(
+            Stdout,
+            "Dropped the saved states of {streams}, because they cannot be verified."
+        )?;
+    }
+    Ok(())
+}
+
+async fn begin_histories(repairer: &Repairer, config: &RepairConfig) -> Result<(), BoxError> {
+    let out = &mut Stdout;
+    writeln!(
+        out,
+        "In another history, readers must start over, and subscriptions fail until you set their `position`."
+    )?;
+    if config.dry_run {
+        return Ok(());
+    }
+    if !config.yes && !confirm(out, "Begin another history?")? {
+        return Err("no history was begun".into());
+    }
+    // The positions of an erasure belong to the history that ends now.
+    if let Some(problem) = repairer.repeat_erasures().await {
+        return Err(format!("{problem}; no history was begun, so repeat the command").into());
+    }
+    let renew = repairer.renew(
+        config.container.as_ref(),
+        config.stream.as_ref(),
+        Renewal::History,
+    );
+    let renewed = renew.await?;
+    Ok(writeln!(
+        out,
+        "Began another history in {}.",
+        count(renewed, "stream")
+    )?)
+}
+
+/// Carries out plans until one is empty.
+async fn repair(repairer: &Repairer, config: &RepairConfig) -> Result<(), BoxError> {
+    let out = &mut Stdout;
     let mut previous = None;
     for _ in 0..PLANS_MAX {
         let plan = match repairer

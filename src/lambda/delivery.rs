@@ -140,7 +140,7 @@ impl Delivery {
             join_all(
                 topics
                     .iter()
-                    .map(|(topic, poll_min)| self.deliver(topic, turn, *poll_min)),
+                    .map(|(topic, poll_min)| self.deliver(topic, turn, end, *poll_min)),
             )
             .await,
         );
@@ -213,11 +213,12 @@ impl Delivery {
         &self,
         topic: &Topic,
         turn: Deadline,
+        end: Deadline,
         poll_min: Duration,
     ) -> Result<(), Source> {
         let container = &topic.container;
         let remaining =
-            deliver_topic(self.service.subscriptions(), topic, turn).await.unwrap_or_else(|error| {
+            deliver_topic(self.service.subscriptions(), topic, turn, Some(end)).await.unwrap_or_else(|error| {
                 tracing::error!(error = describe(&error), %container, "delivering subscriptions failed");
                 // Other errors last, and are left to the next sweep.
                 Remaining { due: error.is_outage().then_some(OUTAGE_PAUSE), needs_poll: false }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::types::error::Invalid;
+use crate::types::event::History;
 use crate::types::limits::ERASED_POSITIONS_MAX;
 use crate::types::query::{Query, Terms};
 
@@ -25,6 +26,8 @@ pub struct Erase {
     /// Whether the query may match every event.
     pub(crate) confirms_all: bool,
     pub(crate) is_dry_run: bool,
+    /// History in which the positions were read.
+    pub(crate) history: Option<History>,
 }
 
 /// The two ways to select records.
@@ -41,6 +44,7 @@ impl Erase {
         let selector = Selector::Positions(positions.into_iter().collect());
         Self {
             selector,
+            history: None,
             confirms_all: false,
             is_dry_run: false,
         }
@@ -51,6 +55,7 @@ impl Erase {
     pub fn matching(query: impl Into<Query>) -> Self {
         Self {
             selector: Selector::Query(query.into()),
+            history: None,
             confirms_all: false,
             is_dry_run: false,
         }
@@ -62,6 +67,15 @@ impl Erase {
         Self {
             confirms_all: true,
             ..Self::matching(Query::all())
+        }
+    }
+
+    /// Demands that the stream still has the history in which the positions were read.
+    #[must_use]
+    pub fn in_history(self, history: impl Into<Option<History>>) -> Self {
+        Self {
+            history: history.into(),
+            ..self
         }
     }
 

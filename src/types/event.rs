@@ -272,6 +272,8 @@ pub struct Appended {
     pub last: u64,
     /// Whether an earlier append has stored them, and this one nothing.
     pub is_repeat: bool,
+    /// What the positions mean; `None` if the process has learned of another history during the append.
+    pub history: Option<History>,
     /// Age at which the stream deletes events; `None` if it keeps them.
     pub retention_secs: Option<u64>,
 }

@@ -111,6 +111,10 @@ fn position(line: &str) -> u64 {
     parse(line)["position"].as_u64().unwrap()
 }
 
+fn encoded_stream() -> String {
+    percent_encoding::utf8_percent_encode(STREAM, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
 fn with_token(options: ServerOptions) -> ServerOptions {
     options.variables(&variables([("LEAT_ROOT_TOKEN", TOKEN)]))
 }
@@ -484,4 +488,33 @@ async fn a_missing_or_misspelled_token_is_named_and_the_url_may_end_in_v1() {
     let error = stderr(&read.output().unwrap());
     assert!(error.contains("did you mean LEAT_TOKEN?"), "{error}");
     assert!(error.contains("needs a token"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_says_where_to_continue_and_that_fails_in_another_history() {
+    let (_server, client, user) = start().await;
+    user.ok("append --type a", "");
+    let said = stderr(&user.run("read", ""));
+    let flags = said.strip_prefix("To continue later, use ").unwrap();
+    user.ok("append --type b", "");
+    assert_eq!(user.positions(&format!("read {flags}")), [1]);
+
+    let path = format!("/streams/{}", encoded_stream());
+    client.delete(&path).send().await.is(202);
+    user.ok("append", &"{\"type\":\"c\"}\n".repeat(3));
+    for action in ["read", "follow"] {
+        user.fails(&format!("{action} {flags}"), "", "other_history");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropping_the_states_begins_another_edition() {
+    let (_server, client, user) = start().await;
+    user.fails("drop-states", "", "stream_not_found");
+    user.ok("append --type a", "");
+    let path = format!("/streams/{}/events", encoded_stream());
+    let edition = async || client.get(&path).send().await.is(200).json()["edition"].take();
+    let before = edition().await;
+    user.ok("drop-states", "");
+    assert_ne!(edition().await, before);
 }

@@ -1,5 +1,8 @@
 //! `leat repair`, while a server uses the same folder.
 
+use serde_json::{Value, json};
+
+use crate::support::client::Client;
 use crate::support::server::ServerOptions;
 use crate::sweep_and_inspect::{files, filled, leat, text};
 
@@ -82,4 +85,67 @@ async fn a_stream_is_restored_after_it_was_repaired_and_deleted() {
     run(&["restore", "--from", &backup, "demo-basin", "other", "--yes"]);
     run(&["sweep"]);
     assert!(run(&["inspect", "--verify", "demo-basin", "other"]).contains("60 records"));
+}
+
+#[tokio::test]
+async fn a_repair_ends_the_editions_and_on_request_the_histories_of_intact_streams() {
+    const SUBSCRIPTION: &str = "/basins/demo-basin/subscriptions/all";
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let server = ServerOptions::on_folder(folder.path()).start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    client
+        .put("/basins/demo-basin/feed")
+        .json(&json!({}))
+        .send()
+        .await
+        .is(200);
+    client.stream("bank").await;
+    let events = json!({"events": [{"type": "opened"}]});
+    client
+        .post("/streams/bank/events")
+        .json(&events)
+        .send()
+        .await
+        .is(200);
+    let settings = json!({"url": server.url, "prefix": "no such stream"});
+    client
+        .put(SUBSCRIPTION)
+        .json(&settings)
+        .send()
+        .await
+        .is(201);
+
+    let get = async |path: &str| client.get(path).send().await.is(200).json();
+    let ids = async || -> [Value; 3] {
+        let mut bank = get("/streams/bank/events").await;
+        let mut feed = get("/streams/$all/events").await;
+        [
+            bank["edition"].take(),
+            bank["history"].take(),
+            feed["history"].take(),
+        ]
+    };
+    for (flags, code, has_changed, status) in [
+        (&["--dry-run", "--new-history"][..], 0, [false; 3], "active"),
+        (&["--dry-run"], 0, [false; 3], "active"),
+        (&["--new-history"], 1, [false; 3], "active"),
+        (&[], 0, [true, false, false], "active"),
+        (
+            &["--new-history", "--yes", "demo-basin", "bank"],
+            0,
+            [true, true, false],
+            "active",
+        ),
+        (&["--new-history", "--yes"], 0, [true; 3], "failed"),
+    ] {
+        let before = ids().await;
+        let output = leat(folder.path(), &[&["repair"], flags].concat());
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+        let after = ids().await;
+        let changes = [0, 1, 2].map(|index| before[index] != after[index]);
+        assert_eq!(changes, has_changed, "{flags:?}");
+        assert_eq!(get(SUBSCRIPTION).await["status"], status, "{flags:?}");
+    }
+    let moved = client.patch(SUBSCRIPTION).json(&json!({"position": 0}));
+    assert_eq!(moved.send().await.is(200).json()["status"], "active");
 }

@@ -94,6 +94,7 @@ pub(crate) fn describe(
         "created_at": rfc3339(doc.created_at_ms),
         "status": if progress.is_paused { "paused" } else if progress.failures > 0 { "failed" } else { "active" },
         "position": progress.position,
+        "history": doc.history().map(|history| history.to_string()),
         "tail": tail,
         "lag_ms": lag_ms,
         "failures": progress.failures,

@@ -28,6 +28,8 @@ use axum::Router;
 use axum::routing::{delete, get, post, put};
 use http::HeaderName;
 
+pub(crate) use events::HISTORY;
+
 use crate::api::state::Api;
 use crate::types::name::{BasinName, BucketName};
 
@@ -100,7 +102,10 @@ pub(crate) fn routes() -> Router<Api> {
             get(events::read).post(events::append),
         )
         .route("/v1/streams/{stream}/events/query", post(events::query))
-        .route("/v1/streams/{stream}/state", put(events::save_state))
+        .route(
+            "/v1/streams/{stream}/state",
+            put(events::save_state).delete(events::drop_states),
+        )
         .route("/v1/streams/{stream}/index", put(events::index))
         .route("/v1/streams/{stream}/erase", post(events::erase::in_basin))
         .route(

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, value_parser};
 use reqwest::Url;
 use serde_json::value::RawValue;
 
+use crate::config::tools::transfer::{Cursor, parse_cursor};
 use crate::config::{Lookup, check::Checker, is_loopback};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
@@ -14,6 +15,7 @@ pub(crate) const EXAMPLES: &str = r#"Examples:
   leat events read demo-basin bank --tag account:7 --backwards --limit 10
   leat events follow demo-basin bank --type opened | jq .data
   leat events erase demo-basin bank --type registered --tag account:7
+  leat events drop-states demo-basin bank
 
 Put the token into the variable LEAT_TOKEN. A pipe or file gets JSON Lines, and a terminal a short form."#;
 
@@ -45,6 +47,8 @@ pub(crate) enum Action {
     Append(AppendArgs),
     /// Show which events match, ask, and erase their data and metadata for good
     Erase(EraseArgs),
+    /// Drop all saved states, also those that running clients keep, so that they fold the events again
+    DropStates(StreamArgs),
 }
 
 #[derive(Debug, Args)]
@@ -81,9 +85,9 @@ pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) selection: QueryArgs,
 
-    /// Only events after this position
-    #[arg(long, value_name = "POSITION")]
-    pub(crate) after: Option<u64>,
+    /// Only events after this position; with a colon and its history, fail if the stream was restored or created again
+    #[arg(long, value_name = "POSITION[:HISTORY]", value_parser = parse_cursor)]
+    pub(crate) after: Option<Cursor>,
 
     /// End after this many events
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
@@ -178,6 +182,7 @@ impl Action {
             Self::Read { args, .. } | Self::Follow(args) => &args.stream,
             Self::Append(args) => &args.stream,
             Self::Erase(args) => &args.stream,
+            Self::DropStates(stream) => stream,
         }
     }
 }

@@ -11,7 +11,10 @@ Examples:
     leat repair --store s3://my-bucket/leat --dry-run
 
   Repair one stream:
-    leat repair --store s3://my-bucket/leat my-basin orders/42";
+    leat repair --store s3://my-bucket/leat my-basin orders/42
+
+  After an earlier copy of the store was put back:
+    leat repair --store s3://my-bucket/leat --new-history";
 
 #[derive(Debug, Args)]
 pub(crate) struct RepairArgs {
@@ -25,6 +28,10 @@ pub(crate) struct RepairArgs {
     /// Read the first argument as the name of a Durable Streams bucket instead of a basin
     #[arg(long, requires = "container")]
     bucket: bool,
+
+    /// Afterwards give the streams another history, so that all readers learn that an earlier copy was put back
+    #[arg(long)]
+    new_history: bool,
 
     /// Print what would be done and change nothing
     #[arg(long)]
@@ -43,6 +50,7 @@ pub(crate) struct RepairArgs {
 pub(crate) struct RepairConfig {
     pub(crate) container: Option<ContainerName>,
     pub(crate) stream: Option<StreamName>,
+    pub(crate) new_history: bool,
     pub(crate) dry_run: bool,
     pub(crate) yes: bool,
 }
@@ -55,6 +63,7 @@ impl RepairArgs {
             Tool::Repair(RepairConfig {
                 container,
                 stream,
+                new_history: self.new_history,
                 dry_run: self.dry_run,
                 yes: self.yes,
             }),

@@ -286,7 +286,7 @@ impl ImportArgs {
     }
 }
 
-fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
+pub(super) fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
     let mut parts = text.trim().splitn(2, ':');
     let position = parts.next().and_then(|digits| digits.parse().ok());
     let position = position.ok_or_else(|| {

@@ -18,7 +18,7 @@ use crate::engine::stream::Stream;
 use crate::engine::stream::repeat::is_same_event;
 use crate::engine::versions::ManifestVersion;
 use crate::storage::format::trims::TRIM_DELAY_MS;
-use crate::types::event::{Appended, Condition, Declined, Direction};
+use crate::types::event::{Appended, Condition, Declined, Direction, History};
 use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::query::{Guard, Pattern, Query, Source};
@@ -162,6 +162,7 @@ impl Events<'_> {
             match checked {
                 Ok(Checked::Passed {
                     guard,
+                    history,
                     retention_secs,
                 }) => {
                     let guarded = Arc::new(input.with_guard(guard));
@@ -169,10 +170,12 @@ impl Events<'_> {
                         Ok(ack) => {
                             let first = ack.start.seq_num;
                             let last = ack.end.seq_num - 1;
+                            let known = versions.known().map(|known| known.doc.header.history());
                             return Ok(EventOutcome::Appended(Appended {
                                 first,
                                 last,
                                 is_repeat: false,
+                                history: known.filter(|known| *known == history),
                                 retention_secs,
                             }));
                         }
@@ -208,6 +211,7 @@ enum Checked {
     /// Nothing speaks against it so far. It needs a guard if it has a condition or an id.
     Passed {
         guard: Option<Guard>,
+        history: History,
         retention_secs: Option<u64>,
     },
     NotReady,
@@ -271,6 +275,7 @@ impl Check<'_> {
         if query.is_none() && id.is_none() {
             return Ok(Checked::Passed {
                 guard: None,
+                history: manifest.header.history(),
                 retention_secs,
             });
         }
@@ -305,6 +310,7 @@ impl Check<'_> {
         };
         Ok(Checked::Passed {
             guard: Some(guard),
+            history: manifest.header.history(),
             retention_secs,
         })
     }
@@ -417,6 +423,7 @@ impl Check<'_> {
             first,
             last,
             is_repeat: true,
+            history: Some(self.version.doc.header.history()),
             retention_secs: self.retention_secs(),
         }))
     }

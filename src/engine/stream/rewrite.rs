@@ -60,6 +60,20 @@ impl<'a> Rewrite<'a> {
         self.commit(|now| Some(now.next())).await
     }
 
+    /// Commits a version of an edition that the stream has never had, not even in versions that were lost (I-43). `None` if the
+    /// base is outdated.
+    pub(super) async fn begin_edition(self) -> Result<Option<Box<Manifest>>> {
+        let now_ms = self.stream.shared().clock.now_ms();
+        let change = |now: &Manifest| {
+            let mut next = now.next();
+            next.collection_epoch = next.collection_epoch.max(now_ms);
+            // The next visit then lists the objects of the stream, and removes the states that are left.
+            next.maintenance.collected_ms = 0;
+            Some(next)
+        };
+        self.commit(change).await
+    }
+
     /// Tries to move the inline tail of the base into a chunk.
     pub(super) async fn roll_tail(self) -> Result<()> {
         let base = self.base;

@@ -1,4 +1,4 @@
-//! Loads and saves the states of a stream. They are a cache, on which no commit depends.
+//! Loads, saves and drops the states of a stream. They are a cache, on which no commit depends.
 
 use std::time::Duration;
 
@@ -11,10 +11,12 @@ use crate::engine::query::SegmentFault;
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
+use crate::engine::stream::rewrite::Rewrite;
 use crate::runtime::telemetry::STATES;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::state::{self, StateKeys, StoredState};
 use crate::store::{self, Listed, list_all};
+use crate::types::error::describe;
 use crate::types::event::Declined;
 use crate::types::state::{Edition, Fold, SavedState};
 use crate::types::time::Deadline;
@@ -23,6 +25,10 @@ use crate::types::time::Deadline;
 const LOAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// States that a verification loads at the same time.
 const LOADS_AT_ONCE: usize = 8;
+/// States that are removed at the same time.
+const REMOVALS_AT_ONCE: usize = 32;
+/// Attempts to begin an edition while erasures or sweeps commit.
+const ATTEMPTS_MAX: usize = 8;
 
 /// The saved states of a stream.
 #[derive(Clone, Copy)]
@@ -105,6 +111,41 @@ impl States<'_> {
                 source: None,
             }),
         }
+    }
+
+    /// Ends the edition, so that no state is valid any more, and removes the states. A sweep removes those for which there is no time.
+    pub(crate) async fn drop_all(self) -> Result<()> {
+        for _ in 0..ATTEMPTS_MAX {
+            let base = self.0.refresh_live().await?;
+            if base.doc.header.event_index().is_none() {
+                return Ok(());
+            }
+            let rewrite = Rewrite::begin(self.0, &base.doc).await?;
+            if rewrite.begin_edition().await?.is_none() {
+                continue;
+            }
+            let deadline = Deadline::after(self.0.shared().deadline().remaining() / 4);
+            if let Err(error) = in_time(deadline, self.remove_all(&base.doc)).await {
+                tracing::debug!(
+                    error = describe(&error),
+                    "removing dropped states failed; the sweeper will repeat it"
+                );
+            }
+            return Ok(());
+        }
+        Err(Error::Overloaded(
+            "erasures or sweeps kept changing the stream",
+        ))
+    }
+
+    async fn remove_all(self, version: &Manifest) -> Result<()> {
+        let store = &self.0.shared().store;
+        let remove = |listed: Listed| async move { store.delete(&listed.key).await };
+        let removals = stream::iter(self.list(version).await?).map(remove);
+        let removed = removals
+            .buffer_unordered(REMOVALS_AT_ONCE)
+            .try_collect::<()>();
+        Ok(removed.await?)
     }
 
     /// The states of an incarnation, in all editions.

@@ -13,7 +13,7 @@ use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
-use crate::types::state::Fold;
+use crate::types::state::{Edition, Fold};
 use crate::types::time::Deadline;
 
 /// Time after which a page of a feed is returned although changes are still being collected.
@@ -23,6 +23,8 @@ const SELECT_PAGES_MAX: usize = 16;
 const SELECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Largest state in a response, in pages. A gateway needs up to eight bytes for each byte of an event, and two for JSON.
 const STATE_PAGES_MAX: u64 = 4;
+/// Time by which a wait can be longer, to find out whether events have expired.
+const EDITION_TIME_MAX: Duration = Duration::from_millis(500);
 /// Time between two looks for a stream that does not exist yet.
 const CREATION_POLL: Duration = Duration::from_millis(500);
 
@@ -47,6 +49,8 @@ pub struct EventReader {
     opened: Option<Opened>,
     page_bytes_max: u64,
     may_begin_beyond_end: bool,
+    /// Edition of the last page.
+    edition: Option<Edition>,
 }
 
 impl EventReader {
@@ -63,6 +67,7 @@ impl EventReader {
             opened,
             page_bytes_max: BATCH_METERED_BYTES_MAX,
             may_begin_beyond_end: false,
+            edition: None,
         }
     }
 
@@ -134,6 +139,9 @@ impl EventReader {
             }
         };
         self.read.state = None;
+        if let Ok(page) = &page {
+            self.edition = page.edition;
+        }
         Ok(page)
     }
 
@@ -278,10 +286,17 @@ impl EventReader {
         if let Some(feed) = feed {
             feed.follow();
         }
-        reader
-            .wait_for_change(longest)
-            .await
-            .map_err(|error| stream_error(&self.target.name, error))
+        let changed = reader.wait_for_change(longest).await;
+        if changed.map_err(|error| stream_error(&self.target.name, error))? {
+            return Ok(true);
+        }
+        // A trim takes effect some time after its commit, and events expire without one.
+        let Some(last_edition) = self.edition else {
+            return Ok(false);
+        };
+        let states = States(reader.stream());
+        let edition = tokio::time::timeout(EDITION_TIME_MAX, states.edition(reader.manifest()));
+        Ok(matches!(Box::pin(edition).await, Ok(Ok(Some(now))) if now != last_edition))
     }
 }
 

@@ -305,6 +305,18 @@ impl Events {
         }
     }
 
+    /// Drops all saved states of a stream or feed. Its edition changes, so that running clients drop theirs with their next read.
+    pub(crate) async fn drop_states(
+        &self,
+        StreamRef { basin, name, .. }: &StreamRef,
+    ) -> Result<()> {
+        let (stream, version) = self.0.live_stream(basin, name).await?;
+        self.0.feeds.view().check(&version.doc)?;
+        Box::pin(States(&stream).drop_all())
+            .await
+            .map_err(|error| stream_error(name, error))
+    }
+
     /// Fails unless the caller sees all events of a stream, and can read them by this query.
     fn check_state_of(
         &self,

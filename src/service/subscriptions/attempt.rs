@@ -7,14 +7,15 @@ use tokio::sync::SemaphorePermit;
 
 use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
-use crate::service::subscriptions::payload::{self, Batch};
+use crate::service::subscriptions::payload::{self, Batch, Event};
 use crate::service::subscriptions::signing::sign_standard;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::webhooks::Call;
 use crate::service::subscriptions::{OVERSIZED_BYTES_MAX, queues, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription};
-use crate::types::{limits::BATCH_METERED_BYTES_MAX, time::Deadline};
+use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
 
 /// Size of a batch while the process holds many large ones.
 const SMALL_BATCH_BYTES: u64 = 64 * 1_024;
@@ -30,24 +31,44 @@ pub(super) struct Attempt<'a> {
     doc: &'a Subscription,
     /// Position of the first event that is delayed.
     due_end: u64,
+    /// When it stops waiting for the receiver.
+    end: Deadline,
     /// Half of its time, which belongs to the receiver.
     halfway: Deadline,
     /// The events that are being sent.
     span: Option<Span>,
+    /// Their positions, if they go to a URL.
+    positions: Vec<u64>,
     /// What it means if the time ends now.
     timeout_cause: Cause,
 }
 
+/// The body of a call, and the events in it.
+struct Body {
+    json: Bytes,
+    span: Span,
+    positions: Vec<u64>,
+}
+
 impl<'a> Attempt<'a> {
-    pub(super) async fn run(source: &'a Source, doc: &'a Subscription, due_end: u64) -> Sent {
-        let timeout = Duration::from_millis(doc.settings.timeout_ms);
+    /// Makes the attempt. It ends by `process_end`, the deadline of a function.
+    pub(super) async fn run(
+        source: &'a Source,
+        doc: &'a Subscription,
+        due_end: u64,
+        process_end: Option<Deadline>,
+    ) -> Sent {
+        let available = |time: Duration| process_end.map_or(time, |end| time.min(end.remaining()));
+        let timeout = available(Duration::from_millis(doc.settings.timeout_ms));
         let collection_epoch = source.collection_epoch();
         let mut attempt = Self {
             source,
             doc,
             due_end,
+            end: Deadline::after(timeout),
             halfway: Deadline::after(timeout / 2),
             span: None,
+            positions: Vec::new(),
             timeout_cause: Cause::Outage,
         };
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
@@ -66,21 +87,23 @@ impl<'a> Attempt<'a> {
             && attempt
                 .span
                 .is_some_and(|span| span.events == 1 && !span.is_resent);
-        if refusal.cause == Cause::Unclear && may_park {
-            refusal.cause = Box::pin(attempt.probe()).await;
+        // If the function had too little time for the receiver, it has none for a probe, and the attempt does not count.
+        let probe_timeout = available(PROBE_TIMEOUT);
+        if refusal.cause == Cause::Unclear && may_park && !probe_timeout.is_zero() {
+            refusal.cause = Box::pin(attempt.probe(probe_timeout)).await;
         }
-        Sent::Failed(refusal, attempt.span)
+        refusal.into_outcome(attempt.span, &attempt.positions)
     }
 
     /// Sends an empty batch. A receiver that takes it is up, so the event before it was the cause of its failure.
-    async fn probe(&mut self) -> Cause {
-        let empty = Batch {
-            events: Vec::new(),
-            next: self.doc.progress.position,
-            is_resent: false,
+    async fn probe(&mut self, timeout: Duration) -> Cause {
+        let Ok(origin) = Positions(self.source).origin(self.doc) else {
+            return Cause::Unclear;
         };
+        self.end = Deadline::after(timeout);
+        let empty = Batch::empty(self.doc.progress.position, origin);
         let (body, _) = empty.encode(self.doc, 0..0, u64::MAX);
-        match tokio::time::timeout(PROBE_TIMEOUT, self.call(body.into())).await {
+        match tokio::time::timeout(timeout, self.call(body.into())).await {
             Ok(Ok(_)) => Cause::Content,
             _ => Cause::Unclear,
         }
@@ -112,10 +135,11 @@ impl<'a> Attempt<'a> {
             let count = Box::pin(queues::send(url, doc, &batch, self.halfway)).await?;
             return Ok(Sent::Batch(Span::of(&batch, count)));
         }
-        let (body, span, _memory) = Box::pin(self.fitting_body()).await?;
-        self.span = Some(span);
-        self.call(body).await?;
-        Ok(Sent::Batch(span))
+        let (body, _memory) = Box::pin(self.fitting_body()).await?;
+        self.span = Some(body.span);
+        self.positions = body.positions;
+        self.call(body.json).await?;
+        Ok(Sent::Batch(body.span))
     }
 
     /// Signs and posts a body. Yields the body of a successful answer.
@@ -163,6 +187,7 @@ impl<'a> Attempt<'a> {
             headers,
             body,
             needs_answer: self.span.is_none(),
+            timeout: Some(self.end.remaining()),
         };
         match subscriptions.webhooks()?.call(call).await {
             Ok(answer) if (200..300).contains(&answer.status) => Ok(answer.body),
@@ -180,22 +205,22 @@ impl<'a> Attempt<'a> {
     }
 
     /// The next body for which the process has memory, and the permit to hold during its call.
-    async fn fitting_body(&self) -> Result<(Bytes, Span, Option<SemaphorePermit<'a>>)> {
+    async fn fitting_body(&self) -> Result<(Body, Option<SemaphorePermit<'a>>)> {
         let shared = &self.source.subscriptions.shared;
         let (large, bytes_max) = self.reserve();
-        let (body, span) = self.body(bytes_max).await?;
-        let bytes = body.len() as u64;
+        let body = self.body(bytes_max).await?;
+        let bytes = body.json.len() as u64;
         if large.is_some() || bytes <= SMALL_BODY_BYTES {
             let permit = if bytes > SMALL_BATCH_BYTES {
                 large
             } else {
                 None
             };
-            return Ok((body, span, permit));
+            return Ok((body, permit));
         }
         let permits = u32::try_from(bytes).unwrap_or(OVERSIZED_BYTES_MAX);
         if let Ok(memory) = shared.oversized_bytes.try_acquire_many(permits) {
-            return Ok((body, span, Some(memory)));
+            return Ok((body, Some(memory)));
         }
         drop(body);
         let waited = tokio::time::timeout(
@@ -209,18 +234,26 @@ impl<'a> Attempt<'a> {
             ));
         };
         self.source.refresh().await?;
-        let (body, span) = self.body(bytes_max).await?;
-        Ok((body, span, Some(memory)))
+        Ok((self.body(bytes_max).await?, Some(memory)))
     }
 
-    async fn body(&self, bytes_max: u64) -> Result<(Bytes, Span)> {
+    async fn body(&self, bytes_max: u64) -> Result<Body> {
         let batch = self.batch(bytes_max).await?;
-        let (body, count) = batch.encode(
+        let (json, count) = batch.encode(
             self.doc,
             0..batch.events.len(),
             self.doc.settings.batch_bytes.unwrap_or(u64::MAX),
         );
-        Ok((body.into(), Span::of(&batch, count)))
+        Ok(Body {
+            json: json.into(),
+            span: Span::of(&batch, count),
+            positions: batch
+                .events
+                .iter()
+                .take(count)
+                .map(Event::position)
+                .collect(),
+        })
     }
 
     /// A parked event that is due, or else the next events.
@@ -243,6 +276,8 @@ impl<'a> Attempt<'a> {
                 events: vec![event],
                 next: progress.position,
                 is_resent: true,
+                origin: Positions(self.source).origin(self.doc)?,
+                parked_in: copy.history.map(History),
             });
         }
         let page = self
@@ -253,6 +288,9 @@ impl<'a> Attempt<'a> {
             next: page.next,
             events: page.into_events(progress.position).collect(),
             is_resent: false,
+            // This comes after the read, so that it notices a history that has begun since the scan.
+            origin: Positions(self.source).origin(self.doc)?,
+            parked_in: None,
         };
         let count = usize::try_from(progress.batches.events_max(settings.batch_events))
             .unwrap_or(usize::MAX);

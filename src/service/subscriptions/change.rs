@@ -6,10 +6,12 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::service::durable;
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{Subscriptions, durable_ref, queues};
 use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};
-use crate::types::config::Patch;
+use crate::types::{config::Patch, event::History};
 
 /// Streams that a request loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
@@ -111,6 +113,8 @@ impl Chosen {
 pub(crate) struct Change {
     pub(crate) paused: Option<bool>,
     pub(crate) position: Option<u64>,
+    /// History in which the client has read the positions of this change.
+    pub(crate) history: Option<History>,
     pub(crate) url: Option<String>,
     pub(crate) tuning: Tuning,
     /// Position of the next event, which is dropped.
@@ -132,7 +136,7 @@ impl Change {
         mut doc: Subscription,
     ) -> Result<Subscription> {
         if !self.add.is_empty() || self.remove.is_some() {
-            source.scan(&mut doc).await?;
+            scan(source, &mut doc).await?;
             add_streams(&source.subscriptions, &mut doc, &self.add).await?;
         }
         let Subscription {
@@ -200,7 +204,7 @@ impl Change {
     /// Skips, parks, resends and discards.
     async fn apply_to_events(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
         if let Some(position) = self.skip.or(self.park) {
-            source.scan(doc).await?;
+            scan(source, doc).await?;
             let next = source.next_event(doc).await?.map(|event| event.position());
             if next != Some(position) {
                 let next = next.map_or_else(
@@ -240,9 +244,11 @@ impl Change {
 
 /// Continues at the position of a client. Everything before it counts as acknowledged.
 async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
-    doc.progress
-        .move_to(resolve_position(source, position).await?);
-    doc.progress.history = source.history()?;
+    let position = resolve_position(source, position).await?;
+    let positions = Positions(source);
+    positions.accept_loss(doc).await?;
+    doc.set_history(positions.history()?);
+    doc.progress.move_to(position);
     // The stored tails of the named streams lack the events that were skipped. So they begin at their ends again, and the
     // first event from the position on lowers the offset of its stream.
     let named: Vec<String> = std::mem::take(&mut doc.progress.links)

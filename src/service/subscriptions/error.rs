@@ -27,6 +27,8 @@ pub(crate) enum Error {
     Claimed { worker: String, generation: u64 },
     #[error("the subscription has no pending work, or is paused")]
     NoWork,
+    #[error("the feed or stream has another `history`")]
+    OtherHistory,
     #[error(transparent)]
     Other(#[from] durable::Error),
 }
@@ -50,6 +52,11 @@ impl Error {
             self,
             Self::Other(BucketNotFound(_) | Other(BasinNotFound(_) | BasinDeletionPending(_)))
         )
+    }
+
+    /// Whether repeating the call does not help until a client changes something.
+    pub(super) fn is_invalid(&self) -> bool {
+        matches!(self, Self::Other(durable::Error::Invalid(_)))
     }
 
     /// Whether stored data cannot be used.

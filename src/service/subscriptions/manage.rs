@@ -14,6 +14,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::change::{Change, add_streams, check_named, resolve_position};
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::Status;
 use crate::storage::cas::header::{DocumentHeader, State};
@@ -25,6 +26,7 @@ use crate::storage::format::subscription::{
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::store::list_all;
 use crate::types::config::RetentionPolicy;
+use crate::types::event::History;
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::stream::{Page, Provision};
@@ -54,6 +56,7 @@ impl Management<'_> {
         name: &SubscriptionName,
         settings: Settings,
         position: Option<u64>,
+        history: Option<History>,
     ) -> Result<(Status, Provision)> {
         check_named(container.as_str(), &settings, &settings.streams, 0)?;
         self.check_receiver(settings.url.as_deref()).await?;
@@ -96,6 +99,7 @@ impl Management<'_> {
             .collected()
             .await?;
         source.check_delay(&settings)?;
+        Positions(&source).check_given(history)?;
         let tail = source.tail()?;
         // A new subscription that began at the end of the stored events would get changes from before its creation.
         if position.is_none()
@@ -117,10 +121,10 @@ impl Management<'_> {
             settings: settings.clone(),
             progress: Progress {
                 position: resolve_position(&source, position.unwrap_or(tail)).await?,
-                history: source.history()?,
                 ..Progress::default()
             },
         };
+        new.set_history(Positions(&source).history()?);
         add_streams(self.subscriptions, &mut new, &settings.streams).await?;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored)?;
@@ -352,6 +356,7 @@ impl Management<'_> {
     ) -> Result<Status> {
         self.check_receiver(change.url.as_deref()).await?;
         let source = self.subscriptions.collected_source(doc).await?;
+        Positions(&source).check_given(change.history)?;
         let tail = source.tail()?;
         let changed = Documents(self.subscriptions)
             .change(&doc.entry(), |doc| change.apply(&source, doc))
@@ -399,7 +404,7 @@ impl Management<'_> {
         new.container = container.clone();
         new.feed = source.id;
         new.stream = source.topic.stream;
-        new.progress.history = source.history()?;
+        new.set_history(Positions(&source).history()?);
         new.progress.end_wake();
         // The receiver may have quoted an event that the restore has erased.
         new.progress.batches.forget_answer_before(u64::MAX);

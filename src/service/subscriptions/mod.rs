@@ -6,7 +6,8 @@
 //! |---|---|
 //! | `manage`, `change`, `status`, `workers` | requests of operators, and of workers |
 //! | `documents` | creates, changes and ends the stored documents |
-//! | `source` | reads a feed or stream for a subscription |
+//! | `source`, `scan` | reads a feed or stream for a subscription, and finds its next work |
+//! | `history` | keeps the positions of a subscription in one history |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
 //! | `sender`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
@@ -20,11 +21,13 @@ mod attempt;
 mod change;
 mod documents;
 mod error;
+mod history;
 mod manage;
 mod outcome;
 mod parking;
 mod payload;
 mod queues;
+mod scan;
 mod scheduler;
 mod secrets;
 mod sender;

@@ -15,6 +15,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
 const ANSWER_BYTES_MAX: usize = 256;
 const SECRET_PART_BYTES_MIN: usize = 4;
 const GONE: u16 = 410;
+const UNPROCESSABLE: u16 = 422;
 
 /// The events of an attempt, without their content.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +43,19 @@ impl Span {
             is_resent: batch.is_resent,
         }
     }
+
+    /// Its event with this position alone.
+    fn only(self, position: u64) -> Self {
+        let is_first = position == self.first;
+        Self {
+            first: position,
+            last: position,
+            events: 1,
+            expired: if is_first { self.expired } else { 0 },
+            next: position + 1,
+            is_resent: self.is_resent,
+        }
+    }
 }
 
 /// Why an attempt has failed.
@@ -53,6 +67,8 @@ pub(super) struct Refusal {
     status: Option<u16>,
     answer: String,
     retry_after: Duration,
+    /// What the receiver names as the position of an event that will never work.
+    refused: Option<String>,
     /// Collection epoch of the feed or stream before the attempt.
     pub(super) collection_epoch: u64,
 }
@@ -65,6 +81,7 @@ impl Refusal {
             status: None,
             answer: String::new(),
             retry_after: Duration::ZERO,
+            refused: None,
             collection_epoch: 0,
         }
     }
@@ -75,6 +92,7 @@ impl Refusal {
             status,
             body,
             retry_after,
+            refused,
         }: Answer,
         secrets: &[String],
     ) -> Self {
@@ -115,7 +133,32 @@ impl Refusal {
             status: Some(status),
             answer,
             retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
+            refused: refused.filter(|_| status == UNPROCESSABLE),
             collection_epoch: 0,
+        }
+    }
+
+    /// The outcome of an attempt that has sent the events with these positions.
+    pub(super) fn into_outcome(mut self, span: Option<Span>, positions: &[u64]) -> Sent {
+        let (Some(refused), Some(span)) = (self.refused.take(), span) else {
+            return Sent::Failed(self, span);
+        };
+        let position = refused.parse().ok();
+        let Some(position) = position.filter(|position| positions.contains(position)) else {
+            self.message +=
+                ", and its header `leat-refused` is not the position of an event of the batch";
+            return Sent::Failed(self, Some(span));
+        };
+        self.message = format!("the receiver has refused event {position}");
+        self.cause = Cause::Content;
+        self.retry_after = Duration::ZERO;
+        if span.is_resent {
+            return Sent::Failed(self, Some(span));
+        }
+        Sent::Refused {
+            refusal: self,
+            span,
+            position,
         }
     }
 
@@ -194,6 +237,12 @@ pub(super) enum Sent {
     Done,
     /// The wake has arrived.
     Woken(Phase),
+    /// The receiver has the events before this position, and will never take the one there.
+    Refused {
+        refusal: Refusal,
+        span: Span,
+        position: u64,
+    },
     Failed(Refusal, Option<Span>),
 }
 
@@ -238,8 +287,20 @@ impl Sent {
             Self::Failed(refusal, span) if progress.wake == sent.progress.wake => {
                 refusal.record(*span, &mut current, now_ms);
             }
+            Self::Refused {
+                refusal,
+                span,
+                position,
+            } if progress.wake == sent.progress.wake => {
+                if *position > span.first {
+                    progress.position = *position;
+                    progress.miss(span.expired, now_ms);
+                }
+                // Until it is parked, it counts as an event that has failed alone.
+                refusal.record(Some(span.only(*position)), &mut current, now_ms);
+            }
             // A worker or a later attempt has taken over.
-            Self::Woken(_) | Self::Failed(..) => {}
+            Self::Woken(_) | Self::Refused { .. } | Self::Failed(..) => {}
         }
         current
     }

@@ -13,12 +13,14 @@ use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::lifecycle::{create::NewStream, live_version};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::source::Source;
 use crate::storage::feed_role::parked_name;
 use crate::storage::format::subscription::{PARKED_MAX, Parked, Subscription};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StorageClass, StreamConfigLayer};
+use crate::types::event::History;
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
 use crate::types::record::{AppendInput, ReadLimits, Record, SequencedRecord};
@@ -32,6 +34,9 @@ const ATTEMPTS_MAX: usize = 8;
 #[derive(Debug, Serialize)]
 pub(crate) struct ParkedEvent<E> {
     event: E,
+    /// History to which its position belongs, if that is an earlier one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parked_in: Option<String>,
     parked_at: String,
     /// `None` if the copy is erased or gone.
     reason: Option<String>,
@@ -62,6 +67,7 @@ impl Parking<'_> {
                 continue;
             };
             source.refresh().await?;
+            Positions(source).origin(doc)?;
             let event = match source.next_event(doc).await? {
                 // More events may have expired since the attempt.
                 Some(Event::Expired { position: last, .. }) if last >= position => {
@@ -117,6 +123,7 @@ impl Parking<'_> {
                         at_ms: ack.start.timestamp,
                         is_due: false,
                         expired: None,
+                        history: None,
                     });
                 }
                 Err(engine::Error::Rejected(_) | engine::Error::NoStream) => {}
@@ -205,6 +212,7 @@ impl Parking<'_> {
             let json = item.event.to_json(&doc.settings);
             items.push(ParkedEvent {
                 event: RawValue::from_string(json).expect("an event is JSON"),
+                parked_in: item.parked_in,
                 parked_at: item.parked_at,
                 reason: item.reason,
                 resending: item.resending,
@@ -241,6 +249,7 @@ async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<Pa
             position,
             count: copy.expired.unwrap_or(1),
         },
+        parked_in: copy.history.map(|history| History(history).to_string()),
         parked_at: rfc3339(copy.at_ms),
         reason: None,
         resending: copy.is_due,

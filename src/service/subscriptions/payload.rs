@@ -7,8 +7,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::subscription::{Link, Settings, Subscription};
-use crate::types::event::StoredEvent;
+use crate::types::event::{History, StoredEvent};
 use crate::types::event_json::EventJson;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::query::{ID, Source, TAG, TYPE};
@@ -178,6 +179,27 @@ impl<'a> RecordJson<'a> {
     }
 }
 
+/// What the positions of a batch mean.
+#[derive(Debug)]
+pub(super) struct Origin {
+    /// Id of the feed or stream. It changes with the history, because some receivers look at nothing else.
+    feed: String,
+    pub(super) history: History,
+}
+
+impl Origin {
+    pub(super) fn of(doc: &Subscription, followed: &DocumentHeader) -> Self {
+        let history = followed.history();
+        let incarnation = doc.feed.to_string();
+        let feed = if followed.is_without_losses() {
+            incarnation
+        } else {
+            format!("{incarnation:.16}{history}")
+        };
+        Self { feed, history }
+    }
+}
+
 /// The next events of a subscription, or a parked one.
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -185,9 +207,35 @@ pub(super) struct Batch {
     /// Position of the subscription after them.
     pub(super) next: u64,
     pub(super) is_resent: bool,
+    pub(super) origin: Origin,
+    /// History of the position of a resent event, if that is an earlier one.
+    pub(super) parked_in: Option<History>,
 }
 
 impl Batch {
+    /// A batch without events.
+    pub(super) fn empty(next: u64, origin: Origin) -> Self {
+        Self {
+            events: Vec::new(),
+            next,
+            is_resent: false,
+            origin,
+            parked_in: None,
+        }
+    }
+
+    /// The id by which a FIFO queue recognises an event that it has got already.
+    pub(super) fn message_id(&self, doc: &Subscription, event: &Event) -> String {
+        let incarnation = doc.header.incarnation;
+        let id = format!("{incarnation}-{}-{}", doc.progress.moves, event.position());
+        // In the first history, the id is that of earlier releases.
+        let is_first_history = self.origin.feed == doc.feed.to_string();
+        match self.parked_in {
+            None if is_first_history => id,
+            history => format!("{id}-{}", history.unwrap_or(self.origin.history)),
+        }
+    }
+
     /// Position of the subscription once the receiver has this many of the events.
     pub(super) fn next_after(&self, count: usize) -> u64 {
         self.events.get(count).map_or(self.next, Event::position)
@@ -200,18 +248,18 @@ impl Batch {
         range: Range<usize>,
         bytes_max: u64,
     ) -> (String, usize) {
-        let resent = if self.is_resent {
-            r#""resent":true,"#
-        } else {
-            ""
+        let resent = match self.parked_in {
+            Some(history) => format!(r#""resent":true,"parked_in":"{history}","#),
+            None if self.is_resent => r#""resent":true,"#.to_owned(),
+            None => String::new(),
         };
         // These names need no escapes.
         let name = &doc.name;
         let basin = doc.container.as_str();
-        let feed = doc.feed;
+        let Origin { feed, history } = &self.origin;
         let body = |next: u64, events: &str| {
             format!(
-                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}",{resent}"next_position":{next},"events":[{events}]}}"#
+                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}","history":"{history}",{resent}"next_position":{next},"events":[{events}]}}"#
             )
         };
         let room = usize::try_from(bytes_max)

@@ -100,14 +100,7 @@ fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMess
         if bytes > BYTES_MAX && !messages.is_empty() {
             break;
         }
-        let id = is_fifo.then(|| {
-            format!(
-                "{}-{}-{}",
-                doc.header.incarnation,
-                doc.progress.moves,
-                event.position()
-            )
-        });
+        let id = is_fifo.then(|| batch.message_id(doc, event));
         messages.push(QueueMessage { body, group, id });
     }
     messages

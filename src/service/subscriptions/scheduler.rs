@@ -63,6 +63,8 @@ pub(super) struct Scheduler {
     next_round: Option<Instant>,
     /// Tail of the feed after the last round.
     tail: u64,
+    /// Deadline of the function in which it runs.
+    process_end: Option<Deadline>,
 }
 
 /// What is left after [`Service::deliver`](crate::service::Service::deliver).
@@ -103,7 +105,7 @@ pub(crate) async fn deliver(
     for remaining in join_all(
         topics
             .values()
-            .map(|topic| deliver_topic(subscriptions, topic, deadline)),
+            .map(|topic| deliver_topic(subscriptions, topic, deadline, None)),
     )
     .await
     {
@@ -116,13 +118,15 @@ pub(crate) async fn deliver(
     Ok(all)
 }
 
-/// Like [`deliver`], for the subscriptions of one feed or stream.
+/// Like [`deliver`], for the subscriptions of one feed or stream. Running attempts end by `process_end`.
 pub(crate) async fn deliver_topic(
     subscriptions: &Subscriptions,
     topic: &Topic,
     deadline: Deadline,
+    process_end: Option<Deadline>,
 ) -> durable::Result<Remaining> {
     let mut scheduler = Scheduler::new(subscriptions.clone(), topic.clone());
+    scheduler.process_end = process_end;
     Box::pin(scheduler.finish(deadline)).await?;
     let due = scheduler
         .next_sender()
@@ -155,6 +159,7 @@ impl Scheduler {
             running: JoinSet::new(),
             next_round: Some(monotonic()),
             tail: 0,
+            process_end: None,
         }
     }
 
@@ -340,11 +345,12 @@ impl Scheduler {
             return;
         };
         let now = monotonic();
+        let process_end = self.process_end;
         for (&subscription, slot) in &mut self.slots {
             if !slot.is_running && slot.due.take_if(|due| *due <= now).is_some() {
                 slot.is_running = true;
                 slot.next = Next::OnEvent;
-                let new = || Box::new(Sender::new(source.clone(), slot.entry.clone()));
+                let new = || Box::new(Sender::new(source.clone(), slot.entry.clone(), process_end));
                 let mut sender = slot.sender.take().unwrap_or_else(new);
                 let listed = self.listed.clone();
                 let revised = self.revised.clone();

@@ -6,8 +6,10 @@ use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::service::subscriptions::attempt::Attempt;
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::outcome::Sent;
-use crate::service::subscriptions::source::{Source, Work};
+use crate::service::subscriptions::scan::{Work, scan};
+use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
@@ -42,6 +44,28 @@ pub(super) enum Next {
     OnChange,
 }
 
+/// Why the next event may have to be parked.
+#[derive(Clone, Copy)]
+enum Verdict {
+    /// An attempt has failed, and the event may be the cause.
+    Failed,
+    /// The receiver has said that the event with this position will never work.
+    Refused(u64),
+}
+
+impl Verdict {
+    /// Position of the event to park in this version of a subscription.
+    fn position(self, doc: &Subscription) -> Option<u64> {
+        let batches = &doc.progress.batches;
+        match self {
+            Self::Failed => batches.to_park(doc.settings.park_after?),
+            Self::Refused(position) => {
+                (batches.failing_event()?.first == position).then_some(position)
+            }
+        }
+    }
+}
+
 /// Sender of one incarnation of a subscription.
 pub(super) struct Sender {
     source: Source,
@@ -55,10 +79,12 @@ pub(super) struct Sender {
     errors: u32,
     /// The URL or queue that this process was found to be allowed to send to.
     allowed_receiver: Option<String>,
+    /// Deadline of the function in which it runs.
+    process_end: Option<Deadline>,
 }
 
 impl Sender {
-    pub(super) fn new(source: Source, entry: Entry) -> Self {
+    pub(super) fn new(source: Source, entry: Entry, process_end: Option<Deadline>) -> Self {
         Self {
             source,
             entry,
@@ -66,6 +92,7 @@ impl Sender {
             has_reached_tail: false,
             errors: 0,
             allowed_receiver: None,
+            process_end,
         }
     }
 
@@ -108,7 +135,7 @@ impl Sender {
         let mut idle = self.idle.take();
         let had_reached_tail = std::mem::take(&mut self.has_reached_tail);
         if let Some((base, scanned)) = &mut idle
-            && self.source.scan(scanned).await? == Work::None
+            && scan(&self.source, scanned).await? == Work::None
             && scanned.progress.position >= self.source.tail()?
             && self.needs_no_commit(base, scanned)?
         {
@@ -124,6 +151,7 @@ impl Sender {
         if base.doc.feed != self.source.id || base.doc.progress.is_paused {
             return Ok(Next::OnChange);
         }
+        Positions(&self.source).note_loss(&base).await?;
         let now_ms = subscriptions.context.now_ms();
         match &base.doc.progress.wake {
             Some(wake) if wake.phase() == Phase::Announced => return Ok(Next::OnEvent),
@@ -140,7 +168,7 @@ impl Sender {
         let scanned = idle.filter(|(known, _)| known.etag == base.etag);
         let mut next = scanned.map_or_else(|| base.doc.clone(), |(_, scanned)| scanned);
         next.progress.expire_lease(now_ms);
-        let work = self.source.scan(&mut next).await?;
+        let work = scan(&self.source, &mut next).await?;
         let has_work = work.since_ms().is_some() || next.progress.batches.to_resend().is_some();
         if has_work && self.allowed_receiver.as_ref() != receiver(&next.settings) {
             // Resolving a name can take seconds, which must not delay other subscriptions.
@@ -235,14 +263,16 @@ impl Sender {
     /// Sends the committed wake of `doc`, and stores the outcome.
     async fn attempt(&mut self, doc: &Subscription, due_end: u64) -> Result<()> {
         let tail = self.source.tail()?.min(due_end);
-        let sent = Attempt::run(&self.source, doc, due_end).await;
+        let sent = Attempt::run(&self.source, doc, due_end, self.process_end).await;
         self.has_reached_tail = doc.stream.is_some()
             && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
-        let outcome = if let Sent::Failed(refusal, _) = &sent {
-            self.log(&refusal.message);
-            "failed"
-        } else {
-            "delivered"
+        let outcome = match &sent {
+            Sent::Failed(refusal, _) => {
+                self.log(&refusal.message);
+                "failed"
+            }
+            Sent::Refused { .. } => "failed",
+            Sent::Batch(_) | Sent::Done | Sent::Woken(_) => "delivered",
         };
         metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => outcome).increment(1);
         let subscriptions = &self.source.subscriptions;
@@ -256,19 +286,19 @@ impl Sender {
         let stored = Documents(subscriptions).change(&self.entry, record).await?;
         match sent {
             Sent::Failed(refusal, _) if refusal.cause.may_be_event() => {
-                Box::pin(self.park_if_due(&stored)).await
+                Box::pin(self.park_if_due(&stored, Verdict::Failed)).await
+            }
+            Sent::Refused { position, .. } => {
+                Box::pin(self.park_if_due(&stored, Verdict::Refused(position))).await
             }
             _ => Ok(()),
         }
     }
 
-    /// Parks the next event if it has failed often enough.
-    async fn park_if_due(&self, doc: &Subscription) -> Result<()> {
+    /// Parks the next event if the receiver has refused it, or if it has failed often enough.
+    async fn park_if_due(&self, doc: &Subscription, verdict: Verdict) -> Result<()> {
         let due = |current: &Subscription| {
-            let position = current
-                .progress
-                .batches
-                .to_park(current.settings.park_after?)?;
+            let position = verdict.position(current)?;
             // Expired events have the position of the last of them, which can lie ahead.
             let is_next = current.progress.position == doc.progress.position
                 && position >= doc.progress.position;
@@ -278,26 +308,34 @@ impl Sender {
             return Ok(());
         };
         let subscriptions = &self.source.subscriptions;
-        let copy = subscriptions
-            .parking()
-            .copy(&self.source, doc, position)
-            .await?;
+        let parking = subscriptions.parking();
+        let copied = match parking.copy(&self.source, doc, position).await {
+            Err(error) if !error.is_invalid() => return Err(error),
+            copied => copied,
+        };
         let park = |mut current: Subscription| {
             if due(&current) == Some(position) {
-                current.progress.batches.park(position, copy);
-                current.progress.pass(position);
+                let progress = &mut current.progress;
+                match &copied {
+                    Ok(copy) => {
+                        progress.batches.parked.insert(position, *copy);
+                        if let Verdict::Failed = verdict {
+                            progress.batches.count_parked_in_a_row();
+                        }
+                        progress.pass(position);
+                    }
+                    Err(why) => {
+                        progress.last_error = Some(Failure {
+                            at_ms: subscriptions.context.now_ms(),
+                            message: format!("event {position} cannot be parked: {why}"),
+                        });
+                    }
+                }
             }
             std::future::ready(Ok(current))
         };
-        if Documents(subscriptions)
-            .change(&self.entry, park)
-            .await?
-            .progress
-            .batches
-            .parked
-            .get(&position)
-            == Some(&copy)
-        {
+        let stored = Documents(subscriptions).change(&self.entry, park).await?;
+        if stored.progress.batches.parked.get(&position) == Some(&copied?) {
             tracing::warn!(position, container = %doc.container, subscription = %doc.name, "an event was parked");
             metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => "parked").increment(1);
         }

@@ -1,30 +1,24 @@
 //! Reads a feed or a stream for a subscription.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::FutureExt;
 
 use crate::engine::{self, FoundByHash, Limit, ManifestVersion, Stream};
 use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::feed::Feed;
+use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Event;
-use crate::service::subscriptions::{Subscriptions, wake_streams};
 use crate::storage::feed_role::is_parked;
-use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
+use crate::storage::format::subscription::{Settings, Subscription, Topic};
 use crate::types::display::duration;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::Incarnation;
-use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::record::{ReadLimits, Record, SequencedRecord};
 use crate::types::{event::Direction, name::StreamName, query::Pattern};
-
-/// Reads in one scan.
-const PAGES_MAX: usize = 32;
-/// Streams that are looked up at the same time.
-const LOOKUPS_AT_ONCE: usize = 32;
 
 /// Events of a feed, or the records of a stream in the same form.
 pub(super) struct Page {
@@ -47,29 +41,6 @@ impl Page {
                 .into_iter()
                 .map(|(event, record)| Event::Change(event, record)),
         )
-    }
-}
-
-/// What a scan has found for a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    None,
-    /// An event or message has waited for its delivery since this time.
-    Due {
-        since_ms: u64,
-    },
-    /// The next event must wait for the delay of the subscription.
-    Delayed {
-        due_ms: u64,
-    },
-}
-
-impl Work {
-    pub(super) fn since_ms(self) -> Option<u64> {
-        match self {
-            Self::Due { since_ms } => Some(since_ms),
-            Self::None | Self::Delayed { .. } => None,
-        }
     }
 }
 
@@ -183,15 +154,6 @@ impl Source {
         known.ok_or_else(|| self.failed(engine::Error::NoStream))
     }
 
-    /// What the positions of a followed stream mean. A feed that loses events gets another id instead.
-    pub(super) fn history(&self) -> Result<u64> {
-        Ok(if self.feed.is_some() {
-            0
-        } else {
-            self.version()?.doc.header.history().0
-        })
-    }
-
     /// Grows whenever events are erased. 0 if the feed or stream has ended.
     pub(super) fn collection_epoch(&self) -> u64 {
         self.version()
@@ -264,22 +226,6 @@ impl Source {
         Box::pin(self.stream.first_arrived_after(&version.doc, latest_ms))
             .await
             .map_err(|error| self.failed(error))
-    }
-
-    /// The work if this record is the next one to send.
-    async fn work_for(&self, settings: &Settings, record: &SequencedRecord) -> Result<Work> {
-        if record.seq_num < self.due_end(settings).await? {
-            return Ok(Work::Due {
-                since_ms: record.timestamp,
-            });
-        }
-        let version = self.version()?;
-        let arrival_ms = Box::pin(self.stream.arrival_ms(&version.doc, record.seq_num))
-            .await
-            .map_err(|error| self.failed(error))?;
-        // If the record has just been trimmed, the next scan finds that at once.
-        let due_ms = arrival_ms.unwrap_or(0) + settings.delay_ms.unwrap_or(0);
-        Ok(Work::Delayed { due_ms })
     }
 
     /// Refuses a delay that the events of the stream would not outlast.
@@ -389,108 +335,5 @@ impl Source {
             next: first + events.len() as u64,
             events,
         })
-    }
-
-    /// Advances a subscription towards the tail, as far as that needs no delivery.
-    pub(super) async fn scan(&self, doc: &mut Subscription) -> Result<Work> {
-        if doc.progress.history != self.history()? {
-            return Err(Error::invalid(
-                "a repair or recovery may have given the positions of the stream to other records: set `position` to continue",
-            ));
-        }
-        let tail = self.tail()?;
-        // With a delay, the scan loads only the first match, because the others may not be due for a long time.
-        let bytes_max = if doc.settings.delay_ms.is_some() {
-            1
-        } else {
-            BATCH_METERED_BYTES_MAX
-        };
-        for _ in 0..PAGES_MAX {
-            if doc.progress.position >= tail {
-                break;
-            }
-            let _permit = self.subscriptions.shared.scans.acquire().await;
-            let page = self
-                .read(&doc.settings, doc.progress.position, bytes_max)
-                .await?;
-            if doc.settings.delivery() != Delivery::Events {
-                self.track(doc, &page).await?;
-            } else if page.expired > 0 {
-                // They are at least as old as the retention.
-                let age_ms = self.retention_secs()?.unwrap_or(0).saturating_mul(1_000);
-                let since_ms = self.subscriptions.context.now_ms().saturating_sub(age_ms);
-                return Ok(Work::Due { since_ms });
-            } else if let Some((_, record)) = page.events.first() {
-                doc.progress.position = record.seq_num;
-                return self.work_for(&doc.settings, record).await;
-            } else {
-                doc.progress.position = page.next;
-            }
-            // Nothing stores the scan of a paused subscription, which only needs its lag.
-            let has_lag = doc.progress.is_paused && doc.progress.pending_since_ms().is_some();
-            if has_lag || doc.progress.position < page.next {
-                break;
-            }
-        }
-        let pending = doc.progress.pending_since_ms();
-        Ok(pending.map_or(Work::None, |since_ms| Work::Due { since_ms }))
-    }
-
-    /// Records the tails of the streams in a page. The position stops at a stream for which there is no room.
-    async fn track(&self, doc: &mut Subscription, page: &Page) -> Result<()> {
-        let Subscription {
-            settings, progress, ..
-        } = doc;
-        let has_messages = |event: &FeedEvent| {
-            matches!(
-                event.kind,
-                EventKind::Record | EventKind::Reference | EventKind::Lost
-            )
-        };
-        let mut matches = BTreeMap::new();
-        for (event, _) in &page.events {
-            if has_messages(event) && settings.matches(event.stream.as_str()) {
-                matches.insert(event.incarnation, event.stream.clone());
-            }
-        }
-        let matches = self.without_wake_streams(matches).await?;
-        progress.miss(page.expired, self.subscriptions.context.now_ms());
-        for (event, record) in &page.events {
-            let is_named = progress
-                .links
-                .get(event.stream.as_str())
-                .is_some_and(|link| link.is_named);
-            if event.kind == EventKind::Deleted {
-                progress.reset(event.stream.as_str());
-            } else if has_messages(event)
-                && (is_named || matches.contains(&event.incarnation))
-                && progress.add_messages(event, record.timestamp).is_none()
-            {
-                progress.position = record.seq_num;
-                return Ok(());
-            }
-        }
-        progress.position = page.next;
-        Ok(())
-    }
-
-    /// Subscriptions that match wake streams could wake each other forever.
-    async fn without_wake_streams(
-        &self,
-        streams: BTreeMap<Incarnation, StreamName>,
-    ) -> Result<BTreeSet<Incarnation>> {
-        let store = self.subscriptions.context.store();
-        let bucket = self.topic.container.as_str();
-        let lookups = futures::stream::iter(streams).map(|(stream, name)| async move {
-            Ok(wake_streams::find_sender(store, bucket, &name, stream)
-                .await?
-                .is_none()
-                .then_some(stream))
-        });
-        lookups
-            .buffered(LOOKUPS_AT_ONCE)
-            .try_filter_map(|stream| std::future::ready(Ok(stream)))
-            .try_collect()
-            .await
     }
 }

@@ -3,7 +3,8 @@
 use crate::service::durable;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Event;
-use crate::service::subscriptions::source::{Source, Work};
+use crate::service::subscriptions::scan::{Work, scan};
+use crate::service::subscriptions::source::Source;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::subscription::{Delivery, Entry, Failure, Subscription};
 use crate::types::{error::describe, name::StreamName};
@@ -63,11 +64,12 @@ impl Status {
         // The retention may have been shortened since the delay was set.
         let delay_error = source.check_delay(&doc.settings).err();
         let blocked = blocked.or(delay_error.map(|error| error.to_string()));
-        let (work, problem) = match source.scan(&mut scanned).await {
+        let (work, problem) = match scan(source, &mut scanned).await {
             // The operator needs the subscription to move it past events that are damaged or refused.
             Err(error @ Error::Other(_)) if source.feed.is_none() => {
                 (Work::None, Some(error.to_string()))
             }
+            Err(error) if error.is_invalid() => (Work::None, Some(error.to_string())),
             Err(error @ Error::Other(durable::Error::Other(_))) => {
                 (Work::None, Some(format!("feed: {error}")))
             }
@@ -91,7 +93,8 @@ impl Status {
         if !doc.progress.is_paused {
             doc = scanned;
         }
-        let tail = source.tail()?.max(doc.progress.position);
+        // The scan has loaded the current version if the position seemed to lie beyond the tail.
+        let tail = source.tail()?;
         Ok(Self {
             doc,
             tail,

@@ -8,6 +8,8 @@ use crate::runtime::telemetry::SUBSCRIPTION_LAG;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::lag_ms;
 use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Topic};
@@ -184,6 +186,7 @@ async fn visit(
             return Ok(Found::default());
         }
     };
+    Positions(source).note_loss(&base).await?;
     let mut next = base.doc.clone();
     next.progress
         .batches
@@ -194,7 +197,7 @@ async fn visit(
         }
         return Ok(Found::default());
     }
-    let waits_since_ms = source.scan(&mut next).await?.since_ms();
+    let waits_since_ms = scan(source, &mut next).await?.since_ms();
     // The worker that has read the wake event may have died before its claim.
     if next.progress.wake.as_ref().is_some_and(|wake| {
         wake.phase() == Phase::Announced && wake.due_ms < subscriptions.context.now_ms()

@@ -20,6 +20,8 @@ pub struct Call<'a> {
     pub body: Bytes,
     /// Whether the body of a successful answer matters.
     pub needs_answer: bool,
+    /// Time for which the caller waits from now on; the value of the header `leat-timeout-ms`.
+    pub timeout: Option<Duration>,
 }
 
 /// What a receiver has answered.
@@ -32,6 +34,8 @@ pub struct Answer {
     pub body: Bytes,
     /// Pause for which the header `retry-after` asks.
     pub retry_after: Option<Duration>,
+    /// Value of the header `leat-refused`.
+    pub refused: Option<String>,
 }
 
 impl Answer {
@@ -42,6 +46,7 @@ impl Answer {
             status,
             body,
             retry_after: None,
+            refused: None,
         }
     }
 }

@@ -5,8 +5,8 @@ use crate::service::durable::DurableRef;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::scan::{Work, scan};
 use crate::service::subscriptions::signing::Ticket;
-use crate::service::subscriptions::source::Work;
 use crate::storage::format::subscription::{Delivery, Phase, Subscription, SubscriptionKey};
 use crate::types::subscription::stream_path;
 
@@ -101,7 +101,7 @@ impl Workers<'_> {
                     generation: doc.progress.generation,
                 });
             }
-            if doc.progress.is_paused || source.scan(&mut doc).await? == Work::None {
+            if doc.progress.is_paused || scan(source, &mut doc).await? == Work::None {
                 source.check_is_complete()?;
                 // This claim may have used up the wake event, so later work needs another.
                 doc.progress.end_wake();
@@ -146,10 +146,10 @@ impl Workers<'_> {
         };
         let apply = |mut doc: Subscription| async move {
             report.check_is_current(&mut doc, arrived_ms)?;
-            source.scan(&mut doc).await?;
+            scan(source, &mut doc).await?;
             report.acknowledge(&mut doc, tail)?;
             // There may be room for more streams now.
-            source.scan(&mut doc).await?;
+            scan(source, &mut doc).await?;
             match report.lease {
                 Lease::Extend => {
                     doc.progress

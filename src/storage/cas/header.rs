@@ -15,7 +15,7 @@ use crate::storage::frame::{Damaged, WRITER};
 use crate::storage::key;
 use crate::types::config::Protection;
 use crate::types::event::History;
-use crate::types::id::{CommitId, Incarnation, Lineage};
+use crate::types::id::{CommitId, Incarnation, Lineage, random};
 use crate::types::limits::RING_COMMITS_MAX;
 
 /// More versions than any document can have lost.
@@ -240,6 +240,11 @@ impl DocumentHeader {
         ]))
     }
 
+    /// Whether no version of this key is known to be lost. The incarnation alone then says what the positions mean.
+    pub(crate) fn is_without_losses(&self) -> bool {
+        self.version < LOST_VERSIONS_MAX && self.features.shortenings == 0
+    }
+
     /// The collection epochs of a stream that have changed none of its events (I-43).
     pub(crate) fn orphan_epochs(&self) -> u64 {
         self.features.orphan_epochs
@@ -264,7 +269,9 @@ impl DocumentHeader {
 
     /// Begins another history, because the newest records may be lost, and their positions will be used again (I-34).
     pub(crate) fn begin_history(&mut self) {
-        self.features.shortenings = self.features.shortenings.wrapping_add(1);
+        // The step is random, because the lost versions may have begun a history, too.
+        let step = u32::from_le_bytes(random()).max(1);
+        self.features.shortenings = self.features.shortenings.wrapping_add(step).max(1);
         self.renew_event_index();
     }
 

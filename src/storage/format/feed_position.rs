@@ -124,6 +124,16 @@ pub(crate) fn show_again(next: &mut Manifest, feed: FeedRef, created_ms: u64) {
     next.header.set_feed_role(Some(FeedRole::Member(member)));
 }
 
+/// The next version of a stream that has lost its newest records. It begins another history (I-34), and its feed shows it again.
+pub(crate) fn after_loss(now: &Manifest) -> Manifest {
+    let mut next = now.next();
+    next.header.begin_history();
+    if let Some(member) = now.header.membership() {
+        show_again(&mut next, member.feed.clone(), member.created_ms);
+    }
+    next
+}
+
 /// The version that deletes a live stream: its tombstone, or the state `Deleting` if its feed needs more of it (I-27).
 pub(crate) fn deletion(live: &Manifest, due: String) -> Manifest {
     if let Some(member) = live.header.membership() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::{RequestBuilder, StatusCode, header, redirect};
+use reqwest::{Method, RequestBuilder, StatusCode, header, redirect};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
@@ -81,10 +81,32 @@ impl<'a> Client<'a> {
         body: Option<&str>,
         patience: Patience,
     ) -> Result<Answer<T>, Failure> {
+        let request = |client: &Self| match body {
+            None => client.request(Method::GET, route, parameters),
+            Some(body) => client
+                .request(Method::POST, route, parameters)
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(body.to_owned()),
+        };
+        self.send(request, patience).await
+    }
+
+    /// Sends a DELETE, whose answer has no content.
+    pub(super) async fn delete(&mut self, route: &str) -> Result<(), Failure> {
+        let request = |client: &Self| client.request(Method::DELETE, route, "");
+        self.send::<()>(request, Patience::Short).await?;
+        Ok(())
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &mut self,
+        request: impl Fn(&Self) -> RequestBuilder,
+        patience: Patience,
+    ) -> Result<Answer<T>, Failure> {
         let mut backoff = None;
         let mut is_indefinite = false;
         loop {
-            let request = self.request(route, parameters, body);
+            let request = request(self);
             let mut failure = match self.attempt(request).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
@@ -109,21 +131,14 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn request(&self, route: &str, parameters: &str, body: Option<&str>) -> RequestBuilder {
+    fn request(&self, method: Method, route: &str, parameters: &str) -> RequestBuilder {
         let names = self.config.action.stream();
         let stream = encode(names.stream.as_str());
         let url = format!(
             "{}/v1/streams/{stream}/{route}?basin={}{parameters}",
             self.config.url, names.basin
         );
-        let request = match body {
-            None => self.http.get(url),
-            Some(body) => self
-                .http
-                .post(url)
-                .header(header::CONTENT_TYPE, "application/json")
-                .body(body.to_owned()),
-        };
+        let request = self.http.request(method, url);
         match &self.config.token {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -140,7 +155,10 @@ impl<'a> Client<'a> {
         let status = response.status();
         let is_repeat = response.headers().contains_key("leat-repeat");
         let text = response.text().await;
-        let text = text.map_err(|error| self.unanswered(&error))?;
+        let mut text = text.map_err(|error| self.unanswered(&error))?;
+        if status == StatusCode::NO_CONTENT {
+            "null".clone_into(&mut text);
+        }
         // A function that ends early can leave a part of its answer, or an error of its platform, with the status 200.
         if status.is_success()
             && let Ok(body) = serde_json::from_str(&text)
@@ -183,6 +201,8 @@ impl<'a> Client<'a> {
             format!("{url} needs a token: put it into the variable LEAT_TOKEN")
         } else if code == "not_found" && message.contains("/events/query`") {
             format!("{url} runs a release that takes no long queries: shorten the query")
+        } else if status == StatusCode::METHOD_NOT_ALLOWED && !code.is_empty() {
+            format!("{url} runs a release that lacks this request: update it")
         } else if code.is_empty() {
             let quote = self.quote(text);
             format!("{url} has answered {status}, but not as Leat does: `{quote}`")

@@ -5,3 +5,4 @@ pub(crate) mod client;
 pub(crate) mod erase;
 pub(crate) mod output;
 pub(crate) mod read;
+pub(crate) mod states;

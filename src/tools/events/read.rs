@@ -36,16 +36,32 @@ struct Page {
     warning: Option<String>,
 }
 
+/// Where a later command can continue: the position and the history of the last page that was printed.
+#[derive(Default)]
+pub(crate) struct Reached(Option<(u64, String)>);
+
+impl Reached {
+    pub(crate) fn report(&self) {
+        if let Some((position, history)) = &self.0 {
+            note(&format!(
+                "To continue later, use --after {position}:{history}"
+            ));
+        }
+    }
+}
+
 pub(crate) async fn run(
     client: &mut Client<'_>,
     args: &ReadArgs,
     mode: Mode,
+    reached: &mut Reached,
 ) -> Result<(), BoxError> {
     let query = args.selection.query();
     let limit = args.limit.unwrap_or(u64::MAX);
-    let mut after = args.after;
+    let mut after = args.after.map(|cursor| cursor.position);
     let mut before = None;
-    let mut history = None;
+    let given_history = args.after.and_then(|cursor| cursor.history);
+    let mut history = given_history.map(|history| history.to_string());
     let mut printed = 0;
     let mut is_first = true;
     while printed < limit {
@@ -74,6 +90,9 @@ pub(crate) async fn run(
         print_events(&page.events)?;
         printed += page.events.len() as u64;
         history = page.history.or(history);
+        if mode != Mode::Backwards {
+            reached.0 = after.zip(history.clone());
+        }
         if !page.has_more && mode != Mode::Follow {
             break;
         }

@@ -12,6 +12,7 @@
 //! | `journal` | journals and their streams |
 //! | `objects` | chunks, index pages, snapshots, producer pages and event indexes |
 //! | `erasures` | records of erasures; erases again what a repair may have brought back |
+//! | `renewal` | begins another edition or history of streams that seem intact |
 //! | `loose` | finds the records in objects whose refs are lost |
 //! | `writer` | writes chunks and index pages, with placeholders for lost records |
 
@@ -22,6 +23,7 @@ mod journal;
 mod loose;
 mod manifest;
 mod objects;
+mod renewal;
 mod work;
 mod writer;
 
@@ -29,6 +31,8 @@ use std::{fmt, sync::Arc};
 
 use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use tokio::sync::Semaphore;
+
+pub(crate) use renewal::Renewal;
 
 use crate::engine::{self, Engine};
 use crate::service::{self, Service};
@@ -76,7 +80,7 @@ impl Step<'_> {
             Damage::Attached(..) => outcome.is_err(),
             Damage::Objects(..)
             | Damage::EventIndex(..)
-            | Damage::LostEvents(..)
+            | Damage::LostEvents { .. }
             | Damage::Marker(_)
             | Damage::JournalMarker(_)
             | Damage::Feed(_)
@@ -201,7 +205,21 @@ impl Repairer {
             .collect()
     }
 
-    async fn repeat_erasures(&self) -> Option<Problem> {
+    /// Renews a stream, those of a container if `stream` is `None`, or all. Returns how many have changed.
+    pub(crate) async fn renew(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+        renewal: Renewal,
+    ) -> inspect::Result<u64> {
+        let engine = self.engine();
+        let renewed = renewal::renew_all(&engine, container, stream, renewal).await;
+        engine.wait_until_idle().await;
+        renewed
+    }
+
+    /// Erases again what a repair or an earlier copy may have brought back. Returns the problem if that fails.
+    pub(crate) async fn repeat_erasures(&self) -> Option<Problem> {
         let options = service::Options {
             engine: self.options.clone(),
             ..service::Options::default()
@@ -292,9 +310,11 @@ fn repair<'a>(
         Damage::EventIndex(identity, id) => {
             objects::renew_event_index(work, identity, *id).boxed_local()
         }
-        Damage::LostEvents(identity, id) => {
-            objects::begin_history(work, identity, *id).boxed_local()
-        }
+        Damage::LostEvents {
+            identity,
+            history,
+            from,
+        } => objects::end_history(work, identity, *history, *from).boxed_local(),
         Damage::Feed(link) => feed::rebuild(work, link).boxed_local(),
         Damage::Checkpoint(events, link) => {
             feed::replace_checkpoint(work, events, link).boxed_local()

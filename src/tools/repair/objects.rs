@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::storage::cas::{commit::check_writer, header::DocumentHeader};
+use crate::storage::cas::commit::check_writer;
+use crate::storage::format::feed_position::after_loss;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{
@@ -11,7 +12,9 @@ use crate::storage::format::{
 use crate::storage::index_page::StoredPage;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{loose::Loose, writer::Writer};
-use crate::types::{display::count, id::ObjectId};
+use crate::types::{display::count, event::History, id::ObjectId};
+
+const NEW_INDEX: &str = "start a new event index; queries are slower until a sweep has built it";
 
 /// Commits a version of a stream that names none of these objects. Appends may go on meanwhile.
 pub(super) async fn replace(
@@ -68,45 +71,39 @@ pub(super) async fn renew_event_index(
     identity: &Identity,
     id: ObjectId,
 ) -> Result<()> {
-    replace_event_index(work, identity, id, DocumentHeader::renew_event_index).await
-}
-
-/// Gives a stream whose newest events are lost another history and another index, because their positions are used again (I-34).
-pub(super) async fn begin_history(
-    work: &mut Work<'_>,
-    identity: &Identity,
-    id: ObjectId,
-) -> Result<()> {
-    let tail = work
-        .engine
-        .stream(identity)
-        .refresh_live()
-        .await?
-        .doc
-        .log
-        .next_seq_num;
-    work.loses_from(tail);
-    replace_event_index(work, identity, id, DocumentHeader::begin_history).await
-}
-
-async fn replace_event_index(
-    work: &mut Work<'_>,
-    identity: &Identity,
-    id: ObjectId,
-    replace: fn(&mut DocumentHeader),
-) -> Result<()> {
     let stream = work.engine.stream(identity);
     check_writer(&stream.refresh_live().await?.doc, identity)?;
-    work.does("start a new event index; queries are slower until a sweep has built it");
+    work.does(NEW_INDEX);
     let renew = |now: &Manifest| {
         if now.header.event_index()?.id != id {
             return None;
         }
         let mut next = now.next();
-        replace(&mut next.header);
+        next.header.renew_event_index();
         Some(next)
     };
     work.update(&stream, renew).await
+}
+
+/// Ends a history in which a stream has lost its newest records, because their positions are used again (I-34).
+pub(super) async fn end_history(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    history: History,
+    lost_from: u64,
+) -> Result<()> {
+    let stream = work.engine.stream(identity);
+    let base = &stream.refresh_live().await?.doc;
+    check_writer(base, identity)?;
+    work.does(
+        "begin another history; subscriptions of the stream fail until you set their `position`",
+    );
+    if base.header.event_index().is_some() {
+        work.does(NEW_INDEX);
+    }
+    work.loses_from(lost_from);
+    let end = |now: &Manifest| (now.header.history() == history).then(|| after_loss(now));
+    work.update(&stream, end).await
 }
 
 /// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).

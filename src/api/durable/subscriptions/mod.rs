@@ -149,7 +149,7 @@ async fn create(State(api): State<Api>, access: Access, request: Request) -> Res
         service
             .subscriptions()
             .manage()
-            .subscribe(&bucket, &name, settings, None),
+            .subscribe(&bucket, &name, settings, None, None),
     );
     let (status, provision) = audit(&access, "create-subscription", &bucket, &name)
         .run(create)

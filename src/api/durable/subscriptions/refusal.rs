@@ -30,6 +30,7 @@ impl From<subscriptions::Error> for Refusal {
             E::UrlRejected(_) => (StatusCode::BAD_REQUEST, "webhook_url_rejected"),
             E::InvalidToken => (StatusCode::UNAUTHORIZED, "token_invalid"),
             E::Fenced => (StatusCode::CONFLICT, "fenced"),
+            E::OtherHistory => (StatusCode::CONFLICT, "other_history"),
             E::NoWork => (StatusCode::CONFLICT, "no_pending_work"),
             E::Claimed { worker, generation } => {
                 holder = Some((worker, generation));

@@ -18,8 +18,13 @@ use crate::api::http::webhooks::address::Reach;
 use crate::api::http::{auth::Auth, root_token::TokenText};
 use crate::runtime::freeze::Renewed;
 use crate::service::subscriptions::{Answer, Call, Webhooks};
-use crate::types::time::{Clock, http_date_ms};
+use crate::types::time::{Clock, Deadline, http_date_ms};
 use crate::types::{error::root_cause, secret::SigningKey};
+
+/// Header of a call: milliseconds for which Leat waits for the answer.
+const TIMEOUT: &str = "leat-timeout-ms";
+/// Header of an answer: position of an event that will never work.
+const REFUSED: &str = "leat-refused";
 
 /// Bytes of an answer that are read.
 const ANSWER_BYTES_MAX: usize = 64 * 1_024;
@@ -118,6 +123,7 @@ impl Webhooks for HttpWebhooks {
             headers: Vec::new(),
             body,
             needs_answer: true,
+            timeout: None,
         };
         match self.call(call).await? {
             Answer {
@@ -133,10 +139,12 @@ impl Webhooks for HttpWebhooks {
         let Call {
             url,
             signature,
-            headers,
+            mut headers,
             body,
             needs_answer,
+            timeout,
         } = call;
+        let end = timeout.map(Deadline::after);
         let (url, reach) = self
             .receivers
             .parse(url)
@@ -150,6 +158,11 @@ impl Webhooks for HttpWebhooks {
             .map_err(failed)?
             .post(url)
             .header(header::CONTENT_TYPE, "application/json");
+        // Building the first client takes time, so the remainder is computed after it.
+        if let Some(end) = end {
+            headers.retain(|(name, _)| name != TIMEOUT);
+            headers.push((TIMEOUT.to_owned(), end.remaining().as_millis().to_string()));
+        }
         let request = headers.into_iter().fold(request, |request, (name, value)| {
             request.header(name, value)
         });
@@ -171,6 +184,7 @@ impl Webhooks for HttpWebhooks {
             status: status.as_u16(),
             body: body.into(),
             retry_after: retry_after(&response),
+            refused: refused(&response),
         })
     }
 }
@@ -182,6 +196,11 @@ async fn read_start(response: &mut Response, body: &mut Vec<u8>) -> reqwest::Res
         body.extend(chunk.iter().take(ANSWER_BYTES_MAX - body.len()));
     }
     Ok(())
+}
+
+fn refused(response: &Response) -> Option<String> {
+    let value = response.headers().get(REFUSED)?;
+    Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
 /// The header has seconds or a date.

@@ -21,9 +21,10 @@ use crate::api::s2::events::pages::{Pages, PagesRequest};
 use crate::api::s2::wire::events::EventWriter;
 use crate::api::state::Api;
 use crate::types::event::EventPage;
+use crate::types::state::Edition;
 use crate::types::time::{Clock, Deadline};
 
-/// Shortest time before a page that reports nothing but progress.
+/// Shortest time before a page that reports nothing but progress, or another edition.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without any event after which a heartbeat is sent.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,8 +53,11 @@ struct Follower {
 enum Reached {
     /// No page was read yet.
     Nothing,
-    /// The last page had this `next`.
-    Page { next: Option<u64> },
+    /// The last page had this `next`, and this edition.
+    Page {
+        next: Option<u64>,
+        edition: Option<Edition>,
+    },
 }
 
 enum Step {
@@ -186,7 +190,10 @@ impl Follower {
             let Some(page) = self.pages.next_until(Deadline::after(longest)).await? else {
                 continue;
             };
-            let reached = Reached::Page { next: page.next };
+            let reached = Reached::Page {
+                next: page.next,
+                edition: page.edition,
+            };
             let has_moved = reached != self.reached;
             self.reached = reached;
             if !page.events.is_empty() {

@@ -55,6 +55,7 @@ pub(crate) struct GivenErase {
     query: Option<GivenQuery>,
     dry_run: Option<bool>,
     confirm_all: Option<bool>,
+    history: Option<String>,
 }
 
 /// A query whose items may have `tolerate`.
@@ -207,6 +208,7 @@ impl TryFrom<GivenErase> for Erase {
             query,
             dry_run,
             confirm_all,
+            history,
         }: GivenErase,
     ) -> Result<Self> {
         let erase = match (&positions, &query) {
@@ -218,7 +220,9 @@ impl TryFrom<GivenErase> for Erase {
                 ));
             }
         };
+        let history = history.map(|text| text.parse()).transpose();
         Ok(Self {
+            history: history.map_err(|Invalid(why)| Error::invalid(why))?,
             is_dry_run: dry_run == Some(true),
             confirms_all: confirm_all == Some(true),
             ..erase

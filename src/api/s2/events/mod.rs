@@ -1,4 +1,4 @@
-//! Handlers for events: append on a condition, read by query, save a state, index.
+//! Handlers for events: append on a condition, read by query, save and drop states, index.
 
 mod append_body;
 pub(super) mod erase;
@@ -8,6 +8,7 @@ mod output;
 mod pages;
 mod params;
 
+pub(crate) use output::HISTORY;
 pub(super) use output::REPEAT;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{HeaderMap, StatusCode, request::Parts};
 
+use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::http::foreign_names::Write;
 use crate::api::http::forward::{Transfer, forward};
 use crate::api::http::gateway::GatewayLimits;
@@ -210,6 +212,26 @@ pub(crate) async fn save_state(
     };
     let stream = StreamRef::new(basin, name);
     Box::pin(service.events().save_state(&stream, fold, new.state)).await??;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `DELETE /v1/streams/{stream}/state`
+pub(crate) async fn drop_states(
+    access: Access,
+    BasinHeader(basin): BasinHeader,
+    InPath(name): InPath<StreamName>,
+    deletion: Deletion,
+) -> Result<StatusCode> {
+    // Like an index, this changes the cost of reads, but no event.
+    let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
+    check_query_in(&basin, &deletion.parts.uri, &[])?;
+    deletion.check_no_body()?;
+    let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name)
+        .detail("drop states".to_owned());
+    let stream = StreamRef::new(basin, name);
+    audit
+        .run(Box::pin(service.events().drop_states(&stream)))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -12,6 +12,8 @@ use crate::types::event_json::{EventJson, join_lines};
 
 /// Header of the response to an append that an earlier request has stored.
 pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
+/// Header of the response to an append: the history to which its positions belong.
+pub(crate) const HISTORY: HeaderName = HeaderName::from_static("leat-history");
 
 #[derive(Serialize)]
 struct Page<'a> {
@@ -92,6 +94,7 @@ pub(super) fn appended(
         first,
         last,
         is_repeat,
+        history,
         retention_secs,
     }: Appended,
 ) -> Response {
@@ -110,6 +113,11 @@ pub(super) fn appended(
             warning: retention_secs.map(expiry_warning),
         },
     );
+    if let Some(history) = history {
+        let value = HeaderValue::try_from(history.to_string())
+            .expect("a history has only digits and letters");
+        response.headers_mut().insert(HISTORY, value);
+    }
     if is_repeat {
         response
             .headers_mut()

@@ -13,10 +13,10 @@ use crate::api::http::{access::Access, respond, uri::path_segment};
 use crate::api::s2::details::from_durable;
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::extract::{Json, Query};
-use crate::api::s2::subscriptions::requests::{Create, Update};
+use crate::api::s2::subscriptions::requests::{Create, Update, parse_history};
 use crate::api::state::Api;
 use crate::service::subscriptions;
-use crate::types::{access::Operation, error::Invalid, name::ContainerName};
+use crate::types::{access::Operation, error::Invalid, event::Declined, name::ContainerName};
 use crate::types::{stream::Provision, subscription::SubscriptionName};
 
 /// Subscriptions in a page of a listing.
@@ -134,13 +134,14 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     let position = body.position;
+    let history = parse_history(body.history.as_deref())?;
     let (mut settings, tuning) = body.check()?;
     tuning.apply(service.subscriptions(), &mut settings).await?;
     let create = Box::pin(
         service
             .subscriptions()
             .manage()
-            .subscribe(&container, &name, settings, position),
+            .subscribe(&container, &name, settings, position, history),
     );
     let (status, provision) = audit(&access, "create-subscription", &container, &name)
         .run(create)
@@ -207,6 +208,7 @@ impl From<subscriptions::Error> for Error {
         use subscriptions::Error as E;
         let code = match error {
             E::Other(error) => return from_durable(error),
+            E::OtherHistory => return Declined::OtherHistory.into(),
             E::NotFound(_) => Code::SubscriptionNotFound,
             E::NoFeed(_) => Code::FeedNotFound,
             E::Taken(_) => Code::ResourceAlreadyExists,

@@ -12,6 +12,7 @@ use crate::api::s2::error::{Code, Error, Result};
 use crate::service::subscriptions::{Change, Chosen, Delivery, Settings, TIMEOUT_MS_MAX, Tuning};
 use crate::types::capped::{List, Texts};
 use crate::types::error::{Invalid, check_length};
+use crate::types::event::History;
 use crate::types::limits::{BATCH_RECORDS_MAX, REQUEST_ELEMENTS_MAX, TERM_BYTES_MAX};
 use crate::types::name::{NamePart, StreamNamePart};
 use crate::types::{config::Patch, feed::EventKind, query::Query, subscription::SubscriptionName};
@@ -21,11 +22,12 @@ const DELAY_MS_MAX: u64 = 3_660 * 24 * 60 * 60 * 1_000;
 /// Size of the names and values of all headers of a subscription.
 const HEADERS_BYTES_MAX: usize = 8 * 1_024;
 /// Headers that Leat or the connection sets, and the beginnings of such names.
-const OWN_HEADERS: [&str; 8] = [
+const OWN_HEADERS: [&str; 9] = [
     "connection",
     "expect",
     "host",
     "keep-alive",
+    "leat-timeout-ms",
     "te",
     "trailer",
     "transfer-encoding",
@@ -44,6 +46,7 @@ pub(super) struct Create {
     types: Option<List<String>>,
     query: Option<Query>,
     pub(super) position: Option<u64>,
+    pub(super) history: Option<String>,
     format: Option<Format>,
     delay_ms: Option<u64>,
     batch_events: Option<u64>,
@@ -127,6 +130,7 @@ impl Create {
 pub(super) struct Update {
     paused: Option<bool>,
     position: Option<u64>,
+    history: Option<String>,
     url: Option<String>,
     queue: Option<String>,
     batch_events: Option<u64>,
@@ -230,6 +234,7 @@ impl Update {
         Ok(Change {
             paused,
             position,
+            history: parse_history(self.history.as_deref())?,
             url,
             tuning,
             skip,
@@ -239,6 +244,10 @@ impl Update {
             ..Change::default()
         })
     }
+}
+
+pub(super) fn parse_history(text: Option<&str>) -> Result<Option<History>> {
+    text.map(str::parse).transpose().map_err(invalid)
 }
 
 fn chosen(field: &str, json: Option<&RawValue>) -> Result<Option<Chosen>> {

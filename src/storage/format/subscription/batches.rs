@@ -76,6 +76,9 @@ pub(crate) struct Parked {
     /// Number of the expired events that it stands for, if it has no copy. Earlier releases take it for one.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) expired: Option<u64>,
+    /// History to which its position belongs, if the subscription has left that. Earlier releases drop it.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) history: Option<u64>,
 }
 
 impl Parked {
@@ -86,6 +89,7 @@ impl Parked {
             at_ms: now_ms,
             is_due: false,
             expired: Some(count),
+            history: None,
         }
     }
 }
@@ -197,8 +201,8 @@ impl Batches {
         (self.parked.len() < PARKED_MAX).then_some(failed.first)
     }
 
-    pub(crate) fn park(&mut self, position: u64, copy: Parked) {
-        self.parked.insert(position, copy);
+    /// Records that an event was parked after its failures.
+    pub(crate) fn count_parked_in_a_row(&mut self) {
         self.parked_in_a_row = self.parked_in_a_row.saturating_add(1);
     }
 

@@ -27,7 +27,9 @@ pub(crate) use progress::{Failure, Link, NAMED_STREAMS_MAX, Phase, Progress, ret
 pub(crate) use settings::{Delivery, Settings};
 
 use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
+use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged};
+use crate::types::event::History;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
 use crate::types::subscription::SubscriptionName;
@@ -235,6 +237,51 @@ impl Subscription {
     /// Whether this is a live version of that incarnation.
     pub(crate) fn is_live_as(&self, entry: &Entry) -> bool {
         self.header.is_live() && self.header.incarnation == entry.incarnation
+    }
+
+    /// The history to which its position belongs. Earlier releases store none for a feed.
+    pub(crate) fn history(&self) -> Option<History> {
+        match self.stream {
+            Some(_) => Some(History(self.progress.history)),
+            None => self.progress.feed_history.map(History),
+        }
+    }
+
+    /// Says to which history its position belongs. Parked events stay in theirs.
+    pub(crate) fn set_history(&mut self, history: History) {
+        if let Some(former) = self.history().filter(|former| *former != history) {
+            self.progress.lost_from = None;
+            for copy in self.progress.batches.parked.values_mut() {
+                copy.history.get_or_insert(former.0);
+            }
+        }
+        match self.stream {
+            Some(_) => self.progress.history = history.0,
+            None => self.progress.feed_history = Some(history.0),
+        }
+    }
+
+    /// Whether its position belongs to the history of this version of its feed or stream.
+    pub(crate) fn is_in_history_of(&self, followed: &DocumentHeader) -> bool {
+        // The first releases drop the lineage of a feed, which changes its history but no position.
+        let is_intact_feed = self.stream.is_none() && followed.is_without_losses();
+        is_intact_feed || self.history().is_none_or(|own| own == followed.history())
+    }
+
+    /// The first position that its feed or stream has lost without beginning another history. That version must be newer than this one.
+    pub(crate) fn lost_from(&self, followed: &Manifest) -> Option<u64> {
+        let header = &followed.header;
+        // The id of a feed is not the incarnation of the stream with its events.
+        let id = match self.stream {
+            Some(_) => header.incarnation,
+            None => header.feed_role()?.feed().id,
+        };
+        if id != self.feed || !self.is_in_history_of(header) {
+            return None;
+        }
+        let tail = followed.log.next_seq_num;
+        let is_beyond_tail = self.progress.position > tail;
+        self.progress.lost_from.or(is_beyond_tail.then_some(tail))
     }
 
     /// Reads a document of any subscription.

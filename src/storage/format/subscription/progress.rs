@@ -132,12 +132,18 @@ pub(crate) struct Progress {
     pub(crate) expired_events: u64,
     #[prost(message, required, tag = "9")]
     pub(crate) batches: Batches,
-    /// History of the followed stream to which the position belongs.
+    /// History of the followed stream to which the position belongs. Earlier releases demand 0 for a feed.
     #[prost(uint64, tag = "10")]
     pub(crate) history: u64,
     /// How often a client has set the position. A queue must not take the events after a move for duplicates.
     #[prost(uint64, tag = "11")]
     pub(crate) moves: u64,
+    /// History of the followed feed to which the position belongs. Earlier releases drop it, and the next scan takes the current one.
+    #[prost(uint64, optional, tag = "12")]
+    pub(crate) feed_history: Option<u64>,
+    /// Tail of the feed or stream when the position was found to lie beyond it.
+    #[prost(uint64, optional, tag = "13")]
+    pub(crate) lost_from: Option<u64>,
 }
 
 impl Progress {
@@ -212,6 +218,7 @@ impl Progress {
         self.end_wake();
         self.position = position;
         self.moves += 1;
+        self.lost_from = None;
         self.batches.end_search();
         self.links.retain(|_, link| link.is_named);
         self.links.values_mut().for_each(|link| {

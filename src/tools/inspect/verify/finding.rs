@@ -9,6 +9,7 @@ use crate::storage::format::{identity::Identity, manifest::Attachment};
 use crate::storage::key::{CatalogEntry, StreamKind};
 use crate::tools::inspect::text::quoted;
 use crate::types::display::count;
+use crate::types::event::History;
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 use crate::types::name::{BasinName, ContainerName, StreamName};
 
@@ -37,8 +38,12 @@ pub(crate) enum Damage {
     Objects(Identity, Vec<ObjectId>),
     /// Segments of the event index with this id do not have the terms of their records.
     EventIndex(Identity, ObjectId),
-    /// The event index with this id has segments beyond the end of its stream.
-    LostEvents(Identity, ObjectId),
+    /// A segment, a state or a subscription shows that a stream has lost its records `from` a position on, in this history.
+    LostEvents {
+        identity: Identity,
+        history: History,
+        from: u64,
+    },
     /// The due marker of a stream is missing.
     Marker(Identity),
     /// Entries or the index of a journal are damaged or missing.

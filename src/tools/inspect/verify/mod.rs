@@ -7,6 +7,7 @@
 //! | `finding` | results |
 //! | `stream`, `objects` | one stream, and its chunks, index pages and event index |
 //! | `feed` | the feed of a basin or bucket |
+//! | `subscriptions` | positions of subscriptions |
 //! | `journals` | journals |
 //! | `erasures` | records of erasures, and their due markers |
 //! | `unlisted` | manifests to which no catalog entry leads |
@@ -17,8 +18,10 @@ mod finding;
 mod journals;
 mod objects;
 mod stream;
+mod subscriptions;
 mod unlisted;
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
@@ -208,17 +211,34 @@ impl Run {
                 return Ok(());
             }
         }
+        let earlier_problems = self.done.problems.len();
         match stream {
             Some(stream) => {
                 self.check_streams(&container, Names::Only(stream.clone()))
-                    .await
+                    .await?;
             }
             None if container.is_open() => {
                 self.check_basin_entry(&container).await?;
-                self.check_streams(&container, Names::All).await
+                self.check_streams(&container, Names::All).await?;
             }
-            None => Ok(()),
+            None => return Ok(()),
         }
+        // The repair of another problem of a stream may begin another history already.
+        let problems = self.done.problems.iter().skip(earlier_problems);
+        let damaged: BTreeSet<_> = problems
+            .filter_map(|problem| problem.stream.clone())
+            .collect();
+        let is_checked = |name: &StreamName| {
+            stream.is_none_or(|only| only == name) && !damaged.contains(name.as_str())
+        };
+        match subscriptions::check_all(&self.shared.engine, &container, is_checked).await {
+            Ok(checked) => self.done.add(checked),
+            Err(error) => {
+                self.done
+                    .report((Some(name), None), Damage::Unchecked, [describe(&error)]);
+            }
+        }
+        Ok(())
     }
 
     async fn check_basin_entry(

@@ -269,7 +269,9 @@ impl StreamCheck<'_> {
                             "object `{key}` has the positions before {end}, but the stream has only {tail}: \
                              an earlier copy has replaced its manifest"
                         );
-                        self.report(Damage::LostEvents(identity.clone(), index.id), [message]);
+                        let history = current.doc.header.history();
+                        let damage = Damage::LostEvents { identity: identity.clone(), history, from: tail };
+                        self.report(damage, [message]);
                         // The repair of this damage renews the index, too.
                         return Ok(Some(()));
                     }

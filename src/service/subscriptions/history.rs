@@ -1,0 +1,89 @@
+//! Keeps the positions of a subscription in one history of its feed or stream.
+
+use crate::service::subscriptions::documents::{Documents, Stored};
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::payload::Origin;
+use crate::service::subscriptions::source::Source;
+use crate::storage::format::feed_position::after_loss;
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::subscription::Subscription;
+use crate::types::event::History;
+
+/// Compares the positions of subscriptions with what they follow.
+#[derive(Clone, Copy)]
+pub(super) struct Positions<'a>(pub(super) &'a Source);
+
+impl Positions<'_> {
+    /// The history of the feed or stream, as far as this process knows.
+    pub(super) fn history(self) -> Result<History> {
+        Ok(self.0.version()?.doc.header.history())
+    }
+
+    /// Fails if a client has read its position in another history than the current one.
+    pub(super) fn check_given(self, given: Option<History>) -> Result<()> {
+        let current = self.history()?;
+        if given.is_some_and(|given| given != current) {
+            return Err(Error::OtherHistory);
+        }
+        Ok(())
+    }
+
+    /// What a batch says about its positions. Fails unless the subscription is in the current history.
+    pub(super) fn origin(self, doc: &Subscription) -> Result<Origin> {
+        let version = self.0.version()?;
+        let header = &version.doc.header;
+        if !doc.is_in_history_of(header) {
+            return Err(Error::invalid(
+                "a repair or recovery may have given the positions of the feed or stream to other records: set `position` to continue",
+            ));
+        }
+        Ok(Origin::of(doc, header))
+    }
+
+    /// Fails unless a subscription can continue at its position.
+    pub(super) async fn check(self, doc: &mut Subscription) -> Result<()> {
+        let origin = self.origin(doc)?;
+        if let Some(tail) = self.lost_from(doc).await? {
+            return Err(Error::invalid(format!(
+                "the feed or stream has lost its records from {tail} on, and new ones get their positions: \
+                 run `leat repair`, and set `position` to continue"
+            )));
+        }
+        doc.set_history(origin.history);
+        Ok(())
+    }
+
+    /// The first lost position, if a subscription has got further than its feed or stream in the current history.
+    async fn lost_from(self, doc: &Subscription) -> Result<Option<u64>> {
+        // Another process may have delivered events that this one does not know yet.
+        if doc.progress.position > self.0.tail()? {
+            Box::pin(self.0.refresh()).await?;
+        }
+        Ok(doc.lost_from(&self.0.version()?.doc))
+    }
+
+    /// Stores that a subscription is beyond the tail, because new events would soon hide that.
+    pub(super) async fn note_loss(self, base: &Stored) -> Result<()> {
+        let lost_from = self.lost_from(&base.doc).await?;
+        if lost_from.is_none() || base.doc.progress.lost_from.is_some() {
+            return Ok(());
+        }
+        let mut next = base.doc.clone();
+        next.progress.lost_from = lost_from;
+        // After a conflict, the next attempt or sweep notes it.
+        Box::pin(Documents(&self.0.subscriptions).replace(base, &mut next)).await?;
+        Ok(())
+    }
+
+    /// Begins another history if a subscription has found a loss in the current one. Otherwise its receiver would take new
+    /// events for repeats (I-34).
+    pub(super) async fn accept_loss(self, doc: &Subscription) -> Result<()> {
+        if self.lost_from(doc).await?.is_none() {
+            return Ok(());
+        }
+        let change = |now: &Manifest| doc.lost_from(now).map(|_| after_loss(now));
+        let updated = Box::pin(self.0.stream.update(change)).await;
+        updated.map_err(|error| self.0.failed(error))?;
+        Ok(())
+    }
+}

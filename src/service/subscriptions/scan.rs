@@ -1,0 +1,157 @@
+//! Advances a subscription to its next work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt};
+
+use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::source::{Page, Source};
+use crate::service::subscriptions::wake_streams;
+use crate::storage::format::subscription::{Delivery, Settings, Subscription};
+use crate::types::feed::{EventKind, FeedEvent};
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
+use crate::types::{id::Incarnation, name::StreamName, record::SequencedRecord};
+
+/// Reads in one scan.
+const PAGES_MAX: usize = 32;
+/// Streams that are looked up at the same time.
+const LOOKUPS_AT_ONCE: usize = 32;
+
+/// What a scan has found for a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    None,
+    /// An event or message has waited for its delivery since this time.
+    Due {
+        since_ms: u64,
+    },
+    /// The next event must wait for the delay of the subscription.
+    Delayed {
+        due_ms: u64,
+    },
+}
+
+impl Work {
+    pub(super) fn since_ms(self) -> Option<u64> {
+        match self {
+            Self::Due { since_ms } => Some(since_ms),
+            Self::None | Self::Delayed { .. } => None,
+        }
+    }
+}
+
+/// Advances a subscription towards the tail, as far as that needs no delivery.
+pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work> {
+    Positions(source).check(doc).await?;
+    let tail = source.tail()?;
+    // With a delay, the scan loads only the first match, because the others may not be due for a long time.
+    let bytes_max = if doc.settings.delay_ms.is_some() {
+        1
+    } else {
+        BATCH_METERED_BYTES_MAX
+    };
+    for _ in 0..PAGES_MAX {
+        if doc.progress.position >= tail {
+            break;
+        }
+        let _permit = source.subscriptions.shared.scans.acquire().await;
+        let page = source
+            .read(&doc.settings, doc.progress.position, bytes_max)
+            .await?;
+        if doc.settings.delivery() != Delivery::Events {
+            track(source, doc, &page).await?;
+        } else if page.expired > 0 {
+            // They are at least as old as the retention.
+            let age_ms = source.retention_secs()?.unwrap_or(0).saturating_mul(1_000);
+            let since_ms = source.subscriptions.context.now_ms().saturating_sub(age_ms);
+            return Ok(Work::Due { since_ms });
+        } else if let Some((_, record)) = page.events.first() {
+            doc.progress.position = record.seq_num;
+            return work_for(source, &doc.settings, record).await;
+        } else {
+            doc.progress.position = page.next;
+        }
+        // Nothing stores the scan of a paused subscription, which only needs its lag.
+        let has_lag = doc.progress.is_paused && doc.progress.pending_since_ms().is_some();
+        if has_lag || doc.progress.position < page.next {
+            break;
+        }
+    }
+    let pending = doc.progress.pending_since_ms();
+    Ok(pending.map_or(Work::None, |since_ms| Work::Due { since_ms }))
+}
+
+/// Records the tails of the streams in a page. The position stops at a stream for which there is no room.
+async fn track(source: &Source, doc: &mut Subscription, page: &Page) -> Result<()> {
+    let Subscription {
+        settings, progress, ..
+    } = doc;
+    let has_messages = |event: &FeedEvent| {
+        matches!(
+            event.kind,
+            EventKind::Record | EventKind::Reference | EventKind::Lost
+        )
+    };
+    let mut matches = BTreeMap::new();
+    for (event, _) in &page.events {
+        if has_messages(event) && settings.matches(event.stream.as_str()) {
+            matches.insert(event.incarnation, event.stream.clone());
+        }
+    }
+    let matches = without_wake_streams(source, matches).await?;
+    progress.miss(page.expired, source.subscriptions.context.now_ms());
+    for (event, record) in &page.events {
+        let is_named = progress
+            .links
+            .get(event.stream.as_str())
+            .is_some_and(|link| link.is_named);
+        if event.kind == EventKind::Deleted {
+            progress.reset(event.stream.as_str());
+        } else if has_messages(event)
+            && (is_named || matches.contains(&event.incarnation))
+            && progress.add_messages(event, record.timestamp).is_none()
+        {
+            progress.position = record.seq_num;
+            return Ok(());
+        }
+    }
+    progress.position = page.next;
+    Ok(())
+}
+
+/// Subscriptions that match wake streams could wake each other forever.
+async fn without_wake_streams(
+    source: &Source,
+    streams: BTreeMap<Incarnation, StreamName>,
+) -> Result<BTreeSet<Incarnation>> {
+    let store = source.subscriptions.context.store();
+    let bucket = source.topic.container.as_str();
+    let lookups = futures::stream::iter(streams).map(|(stream, name)| async move {
+        Ok(wake_streams::find_sender(store, bucket, &name, stream)
+            .await?
+            .is_none()
+            .then_some(stream))
+    });
+    lookups
+        .buffered(LOOKUPS_AT_ONCE)
+        .try_filter_map(|stream| std::future::ready(Ok(stream)))
+        .try_collect()
+        .await
+}
+
+/// The work if this record is the next one to send.
+async fn work_for(source: &Source, settings: &Settings, record: &SequencedRecord) -> Result<Work> {
+    if record.seq_num < source.due_end(settings).await? {
+        return Ok(Work::Due {
+            since_ms: record.timestamp,
+        });
+    }
+    let version = source.version()?;
+    let arrival_ms = Box::pin(source.stream.arrival_ms(&version.doc, record.seq_num))
+        .await
+        .map_err(|error| source.failed(error))?;
+    // If the record has just been trimmed, the next scan finds that at once.
+    let due_ms = arrival_ms.unwrap_or(0) + settings.delay_ms.unwrap_or(0);
+    Ok(Work::Delayed { due_ms })
+}

@@ -1,0 +1,77 @@
+//! Finds the feeds and streams that have lost records which a subscription has passed.
+
+use std::collections::BTreeMap;
+
+use crate::engine::Engine;
+use crate::storage::Error;
+use crate::storage::format::subscription::Subscription;
+use crate::storage::subscriptions::{entries, load_listed};
+use crate::tools::inspect::verify::finding::{Damage, Verification};
+use crate::tools::walk::{self, Container};
+use crate::types::name::StreamName;
+
+/// Checks the subscriptions of a container that follow the streams which `is_checked` selects.
+pub(super) async fn check_all(
+    engine: &Engine,
+    container: &Container,
+    is_checked: impl Fn(&StreamName) -> bool + Send + Sync,
+) -> Result<Verification, Error> {
+    let mut done = Verification::default();
+    for (name, subscriptions) in by_followed_name(engine, container).await? {
+        if !is_checked(&name) {
+            continue;
+        }
+        let identity = container.identity(&name);
+        // It is loaded after the subscriptions, so it has all that they have passed. Its own check reports a failure.
+        let Ok(Some(version)) = walk::load_stream(engine, &identity).await else {
+            continue;
+        };
+        let losses: Vec<_> = subscriptions
+            .iter()
+            .filter_map(|doc| Some((doc, doc.lost_from(&version.doc)?)))
+            .collect();
+        let Some(from) = losses.iter().map(|(_, from)| *from).min() else {
+            continue;
+        };
+        let messages = losses.iter().map(|(doc, from)| {
+            format!(
+                "subscription `{}` has got to position {}, but the stream had only {from} records afterwards: \
+                 an earlier copy has replaced its manifest",
+                doc.name, doc.progress.position
+            )
+        });
+        let damage = Damage::LostEvents {
+            identity,
+            history: version.doc.header.history(),
+            from,
+        };
+        done.report((Some(&container.name()), Some(&name)), damage, messages);
+    }
+    Ok(done)
+}
+
+/// The intact subscriptions of a container, by the name of the feed or stream that they follow.
+async fn by_followed_name(
+    engine: &Engine,
+    container: &Container,
+) -> Result<BTreeMap<StreamName, Vec<Subscription>>, Error> {
+    let store = &**engine.store();
+    let link = container.header().feed_link();
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries(store, &container.name()).await? {
+        let doc = match load_listed(store, &entry, link.map(|link| link.feed.id)).await {
+            Ok(Some(doc)) => doc,
+            Ok(None) => continue,
+            Err(error) if error.is_damaged() => continue,
+            Err(error) => return Err(error),
+        };
+        let name = match &doc.settings.stream {
+            Some(name) => StreamName::try_from(name.as_str()).ok(),
+            None => link.map(|link| link.config.name.clone()),
+        };
+        if let Some(name) = name {
+            found.entry(name).or_default().push(doc);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,96 @@
+//! Ends what clients remember of streams that may have been replaced by earlier copies.
+//!
+//! Such a copy can be intact in every way, so no verification finds it.
+
+use futures::{StreamExt, TryStreamExt};
+
+use crate::engine::{self, Engine, States};
+use crate::storage::format::{feed_position::after_loss, manifest::Manifest};
+use crate::tools::inspect::Result;
+use crate::tools::walk::{self, Container, Found, FoundStream, Names};
+use crate::types::name::{ContainerName, StreamName};
+
+/// Streams that are changed at the same time.
+const STREAMS_AT_ONCE: usize = 32;
+
+/// What a stream begins anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Renewal {
+    /// Its edition, so that models fold its events again.
+    Edition,
+    /// Its history, so that no position that was read earlier is valid.
+    History,
+}
+
+/// Renews a stream, those of a container if `stream` is `None`, or all. Returns how many have changed.
+pub(super) async fn renew_all(
+    engine: &Engine,
+    container: Option<&ContainerName>,
+    stream: Option<&StreamName>,
+    renewal: Renewal,
+) -> Result<u64> {
+    let store = &**engine.store();
+    let containers = match container {
+        Some(name) => vec![name.clone()],
+        None => Container::names(store).await?,
+    };
+    let names = stream.cloned().map_or(Names::All, Names::Only);
+    let mut renewed = 0;
+    for name in containers {
+        let container = Container::load(store, &name).await?;
+        let Some(container) = container.filter(Container::is_open) else {
+            continue;
+        };
+        let names = &names;
+        let mut outcomes = walk::streams(engine, &container, names.clone())
+            .map(|found| async move {
+                match found? {
+                    Found::Stream(found) => renew(engine, found, names, renewal).await,
+                    Found::DamagedEntry(_) => Ok(0),
+                }
+            })
+            .buffer_unordered(STREAMS_AT_ONCE);
+        while let Some(count) = outcomes.try_next().await? {
+            renewed += count;
+        }
+    }
+    Ok(renewed)
+}
+
+/// Renews a stream that a walk over `names` has found. Returns 1, or 0 if it has nothing to renew.
+async fn renew(
+    engine: &Engine,
+    found: FoundStream,
+    names: &Names,
+    renewal: Renewal,
+) -> Result<u64> {
+    let Some(version) = found.version?.filter(|found| found.doc.header.is_live()) else {
+        return Ok(0);
+    };
+    let stream = engine.stream(&found.identity);
+    let outcome = match renewal {
+        Renewal::Edition if version.doc.header.event_index().is_none() => return Ok(0),
+        Renewal::Edition => Box::pin(States(&stream).drop_all()).await,
+        Renewal::History => {
+            let change = |now: &Manifest| Some(next_history(now, names));
+            Box::pin(stream.update(change)).await.map(drop)
+        }
+    };
+    match outcome {
+        Ok(()) => Ok(1),
+        // It was deleted meanwhile.
+        Err(engine::Error::NoStream) => Ok(0),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The version that begins another history. If only this stream has gone back, its feed has records that it lacks, and must show
+/// it again. A feed that has gone back with its streams agrees with them.
+fn next_history(now: &Manifest, names: &Names) -> Manifest {
+    if let Names::Only(_) = names {
+        return after_loss(now);
+    }
+    let mut next = now.next();
+    next.header.begin_history();
+    next
+}
