@@ -8,13 +8,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 from threading import Event as Flag
+from threading import Thread
 from types import SimpleNamespace
 from unittest import TestCase
 from unittest.mock import patch
+from wsgiref.simple_server import WSGIRequestHandler, make_server
 from wsgiref.util import setup_testing_defaults
 from wsgiref.validate import validator
 
-from support import WAIT_SECONDS
+from support import WAIT_SECONDS, ClientCase, call
 
 from leat_events import (
     AsyncEventStream,
@@ -348,3 +350,31 @@ class HandlersAsync(Handlers):
         for _ in range(2):
             call_lambda(handler, self.headers, self.body)
         self.assertEqual(len(loops), 1)
+
+
+class Quiet(WSGIRequestHandler):
+    def log_message(self, *_):
+        pass
+
+
+class WithLeat(ClientCase):
+    def test_leat_parks_a_bad_event_at_once_and_names_its_limit_and_history(self):
+        hide_log(self)
+        seen = SimpleQueue()
+
+        def react(event, context):
+            seen.put((event.position, context.history, context.seconds_left <= 20))
+            if event.position == 1:
+                raise BadEventError("never")
+
+        handler = self.stream.wsgi_handler({"mails": react})
+        server = self.enterContext(make_server("127.0.0.1", 0, handler, handler_class=Quiet))
+        Thread(target=server.serve_forever, args=[0.01]).start()
+        self.addCleanup(server.shutdown)
+        self.stream.append(PAYMENTS)
+        self.stream.subscribe("mails", url=f"http://127.0.0.1:{server.server_port}/", start=0, timeout=20)
+        self.addCleanup(self.stream.unsubscribe, "mails")
+        history = self.stream.read().cursor.history
+        self.assertEqual([seen.get(timeout=WAIT_SECONDS) for _ in range(3)], [(n, history, True) for n in range(3)])
+        parked = call("GET", f"basins/{self.basin}/subscriptions/mails/parked")
+        self.assertEqual([copy["event"]["position"] for copy in parked["parked"]], [1])

@@ -7,7 +7,7 @@ import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { EventStream } from "leat-events";
+import { BadEventError, EventStream } from "leat-events";
 import type { LeatError, StoredEvent, WebhookHandler } from "leat-events";
 import { added, memory, MINE, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
@@ -137,6 +137,22 @@ test("an event whose reaction fails comes again", async (context) => {
   const a = collector();
   await deliverUntil(stream.webhookHandler({ a: a.react }), () => a.events.length > 0);
   assert.deepEqual(a.numbers(), [1]);
+});
+
+test("a bad event does not stop the others, and reactions get the history of reads", async (context) => {
+  const { stream, url, deliverUntil } = await setUpReceiver(context);
+  await stream.append(added(0, 1, 2));
+  await stream.subscribe("a", { url, from: "start" });
+  const seen: unknown[] = [];
+  const handler = stream.webhookHandler({
+    a({ data }, { history }) {
+      seen.push([data, history]);
+      if (data === 1) throw new BadEventError("never");
+    },
+  });
+  await deliverUntil(handler, () => seen.length >= 3);
+  const { history } = (await stream.read()).cursor;
+  assert.deepEqual(seen, [0, 1, 2].map((data) => [data, history]));
 });
 
 testOfLeat("a call that Leat has given up begins no reaction, and its repeat comes after it", async (context) => {
