@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial, singledispatchmethod
 from hashlib import blake2b
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
@@ -19,10 +19,20 @@ SCALARS = frozenset([type(None), type(...), bool, int, float, complex, str, byte
 MODULES_OF_VALUES = ("datetime", "decimal", "fractions", "re", "uuid", "zoneinfo")
 # Python calls these methods although the code does not name them.
 IMPLICIT_NAMES = ("__call__", "__init__", "__post_init__")
+# With these, code can call a function whose name it computes, such as `f"on_{event.type}"`.
+LOOKUPS = frozenset(["getattr", "methodcaller", "vars", "__dict__"])
+FUNCTIONS = (FunctionType, classmethod, staticmethod)
 CHANGING_METHODS = ("add", "append", "appendleft", "clear", "extend", "insert", "pop", "put", "setdefault", "update")
 # Each call on a model pays for the values that it visits, and for the elements of a collection.
 VALUES_MAX = 500
 ELEMENTS_MAX = 1_000
+
+
+class Change(NamedTuple):
+    name: str
+    """That of a variable or an attribute."""
+    owner: str = ""
+    """For an attribute of `self` or `cls`, the class of the method."""
 
 
 class Code(NamedTuple):
@@ -31,8 +41,8 @@ class Code(NamedTuple):
     digest: str
     globals: list[str]
     attributes: frozenset[str]
-    changed: frozenset[str]
-    """The variables and attributes that it changes, such as a counter. They are no input of a fold."""
+    changed: frozenset[Change]
+    """What it changes outside of the state, such as a counter. That is no input of a fold."""
 
 
 def fingerprint(values: Iterable[object]) -> str:
@@ -56,7 +66,7 @@ class Walk:
         # The instances, classes and modules of the program, each with the names that were looked up in it.
         self._holders: list[tuple[object, set[str]]] = []
         self._attributes = set(IMPLICIT_NAMES)
-        self._changed: set[str] = set()
+        self._changed: set[Change] = set()
         self._package: str | None = None
 
     def visit(self, root: object) -> None:
@@ -81,10 +91,18 @@ class Walk:
             size = len(self._holders), len(self._attributes)
             for holder, done in self._holders:
                 found = getattr(holder, "__dict__", None) or slots_of(holder)
-                for name in sorted((self._attributes - self._changed - done) & found.keys()):
+                for name in sorted(self._inputs_among(holder, found) - done):
                     done.add(name)
                     self.parts.append(name)
                     self.visit(found[name])
+
+    def _inputs_among(self, holder: object, found: dict[str, object]) -> set[str]:
+        names = self._attributes & found.keys()
+        if self._attributes & LOOKUPS:
+            names |= {name for name, value in list(found.items()) if isinstance(value, FUNCTIONS)}
+        kind = holder if isinstance(holder, type) else type(holder)
+        owners = {"", *(base.__qualname__ for base in kind.__mro__)}
+        return names - {change.name for change in self._changed if change.owner in owners}
 
     def _parts_of(self, value: Any) -> Iterable[object]:
         match value:
@@ -96,6 +114,10 @@ class Walk:
                 return value.func, value.args, value.keywords
             case property():
                 return (value.fget,)
+            case cached_property():
+                return (value.func,)
+            case singledispatchmethod():
+                return (value.dispatcher,)
             case staticmethod() | classmethod():
                 return (value.__func__,)
             case dict() | MappingProxyType():
@@ -128,11 +150,13 @@ class Walk:
         yield code.digest
         yield function.__defaults__
         yield function.__kwdefaults__
+        # `singledispatch` keeps the functions for each type here.
+        yield vars(function).get("registry")
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-            if name not in code.changed:
+            if Change(name) not in code.changed:
                 yield content_of(cell)
         for name in code.globals:
-            if name not in code.changed:
+            if Change(name) not in code.changed:
                 yield function.__globals__.get(name)
 
     def _hold(self, holder: object, module: str, parts: tuple[object, ...]) -> tuple[object, ...]:
@@ -186,26 +210,38 @@ def describe(code: CodeType) -> Code:
     own = fingerprint([code.co_code, code.co_exceptiontable, code.co_names, arguments, *constants])
     instructions = list(dis.get_instructions(code))
     names = {one.argval for one in instructions if one.opname == "LOAD_GLOBAL"}
+    # A constructor also sets attributes that no fold reads, such as the time at which a service has started.
+    read = {one.argval for one in instructions if one.opcode in dis.hasname and one.opname != "STORE_ATTR"}
     return Code(
         digest=digest_of([own, *(one.digest for one in inner)]),
         globals=sorted(names.union(*(one.globals for one in inner))),
-        attributes=frozenset(code.co_names).union(*(one.attributes for one in inner)),
-        changed=frozenset(changed_names(code, instructions)).union(*(one.changed for one in inner)),
+        attributes=frozenset(read).union(*(one.attributes for one in inner)),
+        changed=frozenset(changes_in(code, instructions)).union(*(one.changed for one in inner)),
     )
 
 
-def changed_names(code: CodeType, instructions: list[dis.Instruction]) -> Iterator[str]:
-    """Finds `name = …`, `holder.name = …`, `name[key] = …` and calls such as `name.append(…)`."""
+def changes_in(code: CodeType, instructions: list[dis.Instruction]) -> Iterator[Change]:
+    """Finds `name = …`, `holder.name = …`, `name[key] = …` and calls such as `name.append(…)`.
+
+    What begins with a local variable is left out, because `state.fee = fee` does not change the program's `fee`.
+    """
     # All steps of an expression such as `self.counts[key]` begin at the same place in the source.
-    last_loaded: dict[tuple[int | None, int | None], str] = {}
+    last_loaded: dict[tuple[int | None, int | None], Change] = {}
     for instruction in instructions:
         operation, name = instruction.opname, instruction.argval
         source = instruction.positions or dis.Positions()
         place = source.lineno, source.col_offset
+        loaded = last_loaded.get(place)
         is_changing_call = operation in ("LOAD_ATTR", "LOAD_METHOD") and name in CHANGING_METHODS
-        if operation in ("STORE_GLOBAL", "STORE_ATTR") or (operation == "STORE_DEREF" and name in code.co_freevars):
-            yield name
-        elif (is_changing_call or operation == "STORE_SUBSCR") and place in last_loaded:
-            yield last_loaded[place]
-        elif operation in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"):
-            last_loaded[place] = name
+        if operation == "STORE_GLOBAL" or (operation == "STORE_DEREF" and name in code.co_freevars):
+            yield Change(name)
+        elif operation == "LOAD_GLOBAL" or (operation == "LOAD_DEREF" and name in code.co_freevars):
+            last_loaded[place] = Change(name)
+        elif operation.startswith(("LOAD_FAST", "LOAD_DEREF")) and name in ("self", "cls"):
+            last_loaded[place] = Change(name, code.co_qualname.rpartition(".")[0])
+        elif loaded and (is_changing_call or operation == "STORE_SUBSCR"):
+            yield loaded
+        elif loaded and operation == "STORE_ATTR":
+            yield Change(name, loaded.owner)
+        elif loaded and operation == "LOAD_ATTR":
+            last_loaded[place] = Change(name, loaded.owner)

@@ -53,6 +53,25 @@ class Wallet:
 initial = Wallet()
 apply = lambda wallet, event: wallet.book(event)
 """,
+    "fee = $\ndef apply(wallet, event): wallet.fee = fee",
+    "fees = [$]\ndef apply(wallet, event): wallet.fees.append(fees[0])",
+    "class Rules: fee = $\nclass Wallet:\n    def book(self, event): self.fee = Rules.fee\napply = Wallet.book",
+    "class Wallet:\n    def on_a(self): return $\napply = lambda _, event: getattr(Wallet(), f'on_{event.type}')()",
+    """
+import functools
+@functools.singledispatch
+def fee(data): return 0
+fee.register(int, lambda data: $)
+apply = lambda total, event: total + fee(event.data)
+""",
+    """
+import functools
+class Wallet:
+    @functools.singledispatchmethod
+    def book(self, data): return 0
+    book.register(int, lambda self, data: $)
+apply = lambda _, event: Wallet().book(event.data)
+""",
 ]
 
 
@@ -108,6 +127,20 @@ class Fingerprints(TestCase):
         before = saved_name(Model("model", A, 0, apply))
         apply(0, None)
         self.assertEqual(saved_name(Model("model", A, 0, apply)), before)
+
+    def test_attributes_that_a_method_only_counts_or_never_reads_do_not_change_the_name(self):
+        class Service:
+            def __init__(self, started_at):
+                self.started_at = started_at
+                self.calls = 0
+
+            def apply(self, total, event):
+                self.calls += 1
+                return total
+
+        old, new = Service(1), Service(2)
+        old.apply(0, None)
+        self.assertEqual(saved_name(Model("model", A, 0, old.apply)), saved_name(Model("model", A, 0, new.apply)))
 
 
 @dataclass
