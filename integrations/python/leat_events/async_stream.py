@@ -31,6 +31,7 @@ from .events import (
     normal_query,
     typed,
     with_first_id,
+    without_copied_tag,
     without_copied_tags,
 )
 from .folding import Bounds, States
@@ -38,7 +39,7 @@ from .handlers import Handlers
 from .memory import MemorySender, MemoryStore
 from .models import Model
 from .reactions import Receiver
-from .reads import Batches, Following, Reader
+from .reads import Batches, Following, Reader, check_tags
 from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of
 from .runtime import Runtime
 from .signatures import Signatures
@@ -118,11 +119,13 @@ class AsyncEventStream(Handlers):
         if not check_events(events, "events"):
             raise ValueError("An append needs at least one event")
         checked = None
+        query: Query = []
         if condition is not None:
             if not isinstance(condition, Condition):
                 raise TypeError(f"condition must be a Condition, but is {condition!r}")
-            checked = condition_of(normal_query(condition.fail_if_events_match), check_cursor(condition.after))
-        identified = with_first_id([without_copied_tags(event) for event in events])
+            query = list(map(without_copied_tag, normal_query(condition.fail_if_events_match)))
+            checked = condition_of(query, check_cursor(condition.after))
+        identified = with_first_id([without_copied_tags(event, query) for event in events])
         return await self._routes.append(identified, checked, has_own_id=events[0].id is not None)
 
     async def repeat(self, error: UnknownOutcomeError) -> Appended:
@@ -287,7 +290,9 @@ class AsyncEventStream(Handlers):
             raise TypeError(f"dry_run and confirm_all must be True or False, but are {dry_run!r} and {confirm_all!r}")
         selection: Json
         if query is not None and positions is None:
-            selection = {"query": normal_query(query)}
+            items = normal_query(query)
+            check_tags(self._routes, items)
+            selection = {"query": items}
         elif positions is not None and query is None:
             selection = {"positions": [check_whole_number(position, "A position") for position in positions]}
         else:

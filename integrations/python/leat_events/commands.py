@@ -185,7 +185,8 @@ class Command:
         finally:
             self._is_deciding = False
             DECIDING.reset(outer)
-        events = [without_copied_tags(event) for event in check_events(decided, "The result of a decision")]
+        query = [item for identity in self._identities for item in identity.model.query]
+        events = [without_copied_tags(event, query) for event in check_events(decided, "The result of a decision")]
         return [self._id.tagged(event) for event in events] if self._id else events
 
     async def _refuse(self, refusal: Refusal, states: list[Folded], search: Search | None) -> Appended | None:

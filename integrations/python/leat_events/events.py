@@ -10,7 +10,7 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, cast
 
-from .tags import unmarked, users_tags
+from .tags import is_of_command, unmarked
 
 # The type of the data of events. Python has defaults for type variables from 3.13 on, and only checkers need them.
 if TYPE_CHECKING:
@@ -176,10 +176,16 @@ def with_first_id(events: Sequence[Event]) -> Sequence[Event]:
     return events if events[0].id is not None else [replace(events[0], id=os.urandom(16).hex()), *events[1:]]
 
 
-def without_copied_tags(event: Event) -> Event:
-    """The event without the tags of other commands."""
-    tags = users_tags(event.tags)
+def without_copied_tags(event: Event, query: Query) -> Event:
+    """The event without the tags of other commands. It keeps those by which `query` would find it the next time."""
+    tags = [tag for tag in event.tags if not is_of_command(tag) or any(tag in item.get("tags", ()) for item in query)]
     return event if len(tags) == len(event.tags) else replace(event, tags=tags)
+
+
+def without_copied_tag(item: QueryItem, is_copied: Callable[[str], bool] = is_of_command) -> QueryItem:
+    """Leaves out the tag of a command beside other tags. An item that has it alone asks for that command."""
+    tags = [tag for tag in item.get("tags", ()) if not is_copied(tag)]
+    return {**item, "tags": tags} if tags else item
 
 
 def data_of(body: bytes) -> Any:

@@ -18,8 +18,8 @@ from .events import (
     normal_item,
     normal_query,
     typed,
+    without_copied_tag,
 )
-from .tags import users_tags
 
 S = TypeVar("S")
 Erased = Literal["error", "deliver", "skip"]
@@ -142,12 +142,6 @@ class Model(Generic[S]):
             fact = f"The state of the model {self.name!r} does not survive the way through JSON"
             raise TypeError(f"{fact}: {error}") from error
         return text
-
-
-def without_copied_tag(item: QueryItem) -> QueryItem:
-    """Leaves out the tag of a command beside other tags. An item that has it alone asks for that command."""
-    tags = users_tags(item.get("tags", ()))
-    return {**item, "tags": tags} if tags else item
 
 
 @overload

@@ -7,8 +7,9 @@ from typing import Generic, Self
 
 from .api import RECORDS_MAX, Json
 from .errors import LeatError
-from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery
+from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery, without_copied_tag
 from .routes import Routes, cursor_of
+from .tags import is_from_event
 
 
 @dataclass(frozen=True)
@@ -42,12 +43,21 @@ class Span:
         return page, replace(self, after=cursor_of(page))
 
 
+def check_tags(routes: Routes, query: Query) -> None:
+    """Unlike a decision, a read or an erasure can mean the events of one command on one entity."""
+    for item in query:
+        if without_copied_tag(item) != item:
+            fact = f"The query {item} matches only the events of one command"
+            routes.warn_once("copied tag", f"{fact}. If you have copied the tags of an event, leave its last one out")
+
+
 class Reader(Generic[D]):
     """Reads the events of one query."""
 
     def __init__(self, routes: Routes, query: TypedQuery[D]) -> None:
         self.routes = routes
-        self.query = query.items
+        self.query = [without_copied_tag(item, is_from_event) for item in query.items]
+        check_tags(routes, self.query)
         self._decode = query.decode
 
     def events_of(self, page: Json, count_max: int | None = None) -> list[StoredEvent[D]]:

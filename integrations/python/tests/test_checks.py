@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 from support import TOKEN, URL, WAIT_SECONDS, ClientCase, InMemory, on_both_clients, recorded_requests
 
-from leat_events import Appended, Event, LeatError, Model, capacity
+from leat_events import Appended, Condition, Event, LeatError, Model, capacity
 from leat_events.api import Api
 from leat_events.fold import Identity
 
@@ -225,6 +225,33 @@ class Checks(Case):
     def test_a_repeat_of_an_earlier_release_ignores_the_tags_that_it_has_copied(self):
         self.stream.append([Event("added", ["command:old", "command:copied", "a"], 1)])
         self.assertTrue(self.stream.decide(TOTAL, lambda _: add(1), command_id="old").is_repeat)
+
+    def placed(self):
+        self.stream.decide(TOTAL, lambda _: add(1), command_id="place")
+        return self.stream.last(A)
+
+    def test_a_condition_with_copied_tags_finds_the_event_that_has_copied_them(self):
+        tags = self.placed().tags
+        shipped, condition = [Event("shipped", tags, 0)], Condition([{"types": ["shipped"], "tags": tags}])
+        self.stream.append(shipped, condition)
+        self.assert_fails("condition_failed", self.stream.append, shipped, condition)
+
+    def test_an_event_keeps_the_tag_of_a_command_for_which_its_decision_asks(self):
+        tags = self.placed().tags
+        mails = Model("mails", [{"types": ["mailed"], "tags": ["command:place"]}], 0, lambda count, _: count + 1)
+        for _ in range(2):
+            self.stream.decide(mails, lambda count: [] if count else [Event("mailed", tags)])
+        self.assertEqual(len(self.stream.read([{"types": ["mailed"]}]).events), 1)
+
+    def test_a_read_with_the_tags_of_an_event_is_not_limited_to_its_command_but_an_erasure_is(self):
+        tags = self.placed().tags
+        self.stream.append(add(2))
+        with self.assertNoLogs("leat_events"):
+            self.assertEqual(len(self.stream.read([{"tags": tags}]).events), 2)
+        with self.assertLogs("leat_events"):
+            self.assertEqual(len(self.new_stream().read([{"tags": ["a", "command:place"]}]).events), 1)
+        with self.assertLogs("leat_events"):
+            self.assertEqual(self.stream.erase([{"tags": tags}]).events, 1)
 
     def test_a_fold_that_fails_leaves_its_progress_to_the_next_call(self):
         for _ in range(2):
