@@ -1,6 +1,7 @@
 // The states that a client has kept most recently.
 
 import type { Snapshot } from "./fold.js";
+import { charactersOf } from "./identity.js";
 
 const STATES_MAX = 10_000;
 const CHARACTERS_MAX = 16 << 20;
@@ -16,7 +17,7 @@ export class Cache {
 
   set(key: string, snapshot: Snapshot): void {
     this.delete(key);
-    const characters = charactersOf(key, snapshot);
+    const characters = sizeOf(key, snapshot);
     if (characters > CHARACTERS_MAX) return;
     this.#snapshots.set(key, snapshot);
     this.#characters += characters;
@@ -28,11 +29,11 @@ export class Cache {
 
   delete(key: string): void {
     const snapshot = this.#snapshots.get(key);
-    if (snapshot) this.#characters -= charactersOf(key, snapshot);
+    if (snapshot) this.#characters -= sizeOf(key, snapshot);
     this.#snapshots.delete(key);
   }
 }
 
-function charactersOf(key: string, { json, sample }: Snapshot): number {
-  return sample.events.reduce((sum, event) => sum + event.length, key.length + json.length);
+function sizeOf(key: string, { json, sample }: Snapshot): number {
+  return charactersOf([key, json, ...sample.first, ...sample.later, ...sample.types]);
 }

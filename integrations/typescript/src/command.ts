@@ -10,7 +10,7 @@ import type { Reader } from "./reader.js";
 import type { CommandId, EarlierCommand } from "./repeats.js";
 import { tryEvents } from "./trial.js";
 import type { Turn, Turns } from "./turns.js";
-import type { Appended, Cursor, NewEvent } from "./types.js";
+import type { Appended, Cursor, NewEvent, Query } from "./types.js";
 import { withFirstId } from "./writer.js";
 import type { Identified, Writer } from "./writer.js";
 
@@ -23,7 +23,8 @@ type Client = { connection: Connection; reader: Reader; writer: Writer; folds: F
 type Call = {
   /** A model, or an object of models. */
   subject: unknown;
-  decideOn(input: unknown): Promise<readonly NewEvent[]>;
+  /** `query` has the items of all models. */
+  decideOn(input: unknown, query: Query): Promise<readonly NewEvent[]>;
   id: CommandId | undefined;
   signal: AbortSignal | undefined;
 };
@@ -171,7 +172,7 @@ export class Command {
   /** Calls the decision, and tries its events. */
   async #judge(states: Folded[]): Promise<Verdict> {
     try {
-      const decided = await this.#call.decideOn(this.#inputOf(states));
+      const decided = await this.#callDecision(states);
       if (decided.length === 0) return { kind: "no events" };
       const identified = withFirstId(decided);
       return { kind: "approval", identified, items: tryEvents(states, identified.events) };
@@ -185,7 +186,7 @@ export class Command {
     turn.end();
     const states = await this.#fold({ before: earlier.first });
     this.#checkOneHistory([{ cursor }, ...states]);
-    return earlier.confirm(this.#call.decideOn(this.#inputOf(states)));
+    return earlier.confirm(this.#callDecision(states), this.#call.signal);
   }
 
   async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Appended> {
@@ -213,9 +214,11 @@ export class Command {
     if (new Set(reads.map(({ cursor }) => cursor.history)).size > 1) throw this.#client.reader.otherHistory();
   }
 
-  #inputOf(states: Folded[]): unknown {
+  #callDecision(states: Folded[]): Promise<readonly NewEvent[]> {
     const values = states.map((folded) => folded.state());
-    return this.#fields ? Object.fromEntries(this.#fields.map((field, index) => [field, values[index]])) : values[0];
+    const entries = this.#fields?.map((field, index) => [field, values[index]]);
+    const query = this.#models.flatMap((model) => model.query);
+    return this.#call.decideOn(entries ? Object.fromEntries(entries) : values[0], query);
   }
 }
 

@@ -23,7 +23,9 @@ export function encodeState(model: AnyModel, state: unknown, shared: "alias" | "
   }
   function replace(this: Record<string, unknown>, field: string, value: unknown): unknown {
     // `value` is the result of `toJSON`, which hides a `Date`.
-    if (this[field] !== value || !isJson(value)) throw notJson(model, field, this[field]);
+    if (this[field] !== value || !isJson(value)) throw notJson(model, field, describe(this[field]));
+    const name = Array.isArray(value) ? nameInArray(value) : undefined;
+    if (name !== undefined) throw notJson(model, field, `an array with the key ${JSON.stringify(name)}`);
     if (!isObject(value) || shared === "copy") return value;
     const place = { holder: this, field };
     const first = places.get(value);
@@ -60,7 +62,16 @@ export function survives(model: AnyModel, state: unknown, json: string): boolean
   return isSame(state, decodeState(model, json));
 }
 
+/** Whether a fold can begin with a copy of the initial state. JSON turns a getter into the value that it has now. */
+export function initialSurvives(model: AnyModel): boolean {
+  const { initial, codec } = model;
+  if (codec) return survives(model, initial, encodeState(model, initial));
+  return !isObject(initial) || Object.values(Object.getOwnPropertyDescriptors(initial)).every((field) => !field.get);
+}
+
 export function describe(value: unknown): string {
+  if (isObject(value)) return `an instance of ${classOf(value) ?? "no class"}`;
+  if (value === null) return "null";
   return value === undefined || typeof value === "number" ? String(value) : `a ${typeof value}`;
 }
 
@@ -78,14 +89,19 @@ function ownField(holder: unknown, field: string): unknown {
   return Reflect.get(holder, field);
 }
 
-function notJson({ name, codec }: AnyModel, field: string, value: unknown): TypeError {
-  const kind = isObject(value) ? `an instance of ${classOf(value) ?? "no class"}` : describe(value);
+function notJson({ name, codec }: AnyModel, field: string, kind: string): TypeError {
   const place = field === "" ? `is ${kind}` : `has ${kind} in the field ${JSON.stringify(field)}`;
   const remedy = codec
     ? "codec.encode must return plain JSON."
     : "initial and the result of apply must be plain JSON, unless the model has a codec.";
   const fact = `The state of the model ${JSON.stringify(name)} ${place}, which does not survive JSON.`;
   return new TypeError(`${fact} ${remedy}`);
+}
+
+/** A key that JSON would drop, as after `list[id] = …`. Those of the result of `match` do not count. */
+function nameInArray(array: unknown[]): string | undefined {
+  // Such keys come after the indexes.
+  return Object.hasOwn(array, "input") ? undefined : Object.keys(array)[array.length];
 }
 
 /** Whether JSON keeps the value, apart from its fields. */

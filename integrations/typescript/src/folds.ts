@@ -2,7 +2,7 @@
 
 import { Cache } from "./cache.js";
 import type { Connection, Limits } from "./connection.js";
-import { encodeState } from "./encoding.js";
+import { encodeState, initialSurvives } from "./encoding.js";
 import { hasCode, isUnknownField, LeatError } from "./errors.js";
 import { Fold } from "./fold.js";
 import type { Folded, Snapshot } from "./fold.js";
@@ -145,17 +145,24 @@ export class Folds {
       }
       fold.apply(page, this.#accepted(identity, page.events));
       if (!page.has_more) return fold;
-      // A call that is aborted leaves its progress to the next one.
-      const progress = options.before === undefined ? progressOf(fold) : undefined;
-      const isSaveDue = pages - lastSave.pages >= SAVE_AFTER_PAGES || performance.now() - lastSave.atMs > SAVE_AFTER_MS;
-      if (progress && isSaveDue) {
-        await this.keep(progress, options.signal);
+      if (pages - lastSave.pages >= SAVE_AFTER_PAGES || performance.now() - lastSave.atMs > SAVE_AFTER_MS) {
+        const progress = progressOf(fold, options);
+        if (progress) await this.keep(progress, options.signal);
         lastSave = { pages, atMs: performance.now() };
-      } else if (progress) {
-        this.#cacheIfSound(progress);
       }
-      page = await this.#page(identity, fold.cursor, undefined, options);
+      page = await this.#nextPage(identity, fold, options);
       if (typeof page === "string") return page;
+    }
+  }
+
+  async #nextPage(identity: Identity, fold: Fold, options: FoldOptions): Promise<Page | Origin> {
+    try {
+      return await this.#page(identity, fold.cursor, undefined, options);
+    } catch (error) {
+      // A call that fails or is aborted leaves its progress to the next one.
+      const progress = progressOf(fold, options);
+      if (progress) this.#cacheIfSound(progress);
+      throw error;
     }
   }
 
@@ -230,6 +237,10 @@ export class Folds {
   }
 
   #checkInitial(identity: Identity): void {
+    if (!initialSurvives(identity.model)) {
+      const fact = "begins with another state than initial, which has a getter or something that its codec loses.";
+      this.#warn("lossy initial", identity, `${fact} Use plain values, or a codec that keeps all of it.`);
+    }
     if (encodeState(identity.model, identity.model.initial) === identity.initialJson) return;
     const fact = "has one object in several places of initial. Each place begins with a copy of its own.";
     this.#warn("shared initial", identity, fact);
@@ -245,8 +256,9 @@ export class Folds {
   }
 }
 
-/** The state so far, unless it is not JSON, which only the last state of a fold must be. */
-function progressOf(fold: Fold): Folded | undefined {
+/** The state so far, unless the fold is for the past. Only the last state of a fold must be JSON. */
+function progressOf(fold: Fold, { before }: FoldOptions): Folded | undefined {
+  if (before !== undefined) return undefined;
   try {
     return fold.result();
   } catch {

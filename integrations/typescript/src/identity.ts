@@ -5,7 +5,10 @@ import { isCapacity } from "./models.js";
 import type { AnyModel } from "./models.js";
 import type { Options, StoredEvent } from "./types.js";
 
-const SAMPLE_CHARACTERS_MAX = 2_048;
+/** The limits of a sample, which each call folds. */
+const FIRST_CHARACTERS_MAX = 2_048;
+const LATER_CHARACTERS_MAX = 8_192;
+const TYPES_MAX = 32;
 /** Each gives 32 bits of a hash. */
 const MULTIPLIERS = [0x9e3779b1, 0x85ebca77, 0xc2b2ae3d];
 
@@ -20,12 +23,20 @@ export type Identity = {
 };
 
 /**
- * The first events of a model as JSON, and a hash of their state.
+ * Some events of a model as JSON, and a hash of their states.
  *
  * The text of a function does not show the values that it has captured, or the code that it calls. Their effect on
  * these events does.
  */
-export type Sample = { events: readonly string[]; isFull: boolean; result: string };
+export type Sample = {
+  first: readonly string[];
+  /** The first event of each type that `first` lacks, because most code is for one type. */
+  later: readonly string[];
+  types: readonly string[];
+  /** Whether an event has not fitted into `first`. */
+  isFull: boolean;
+  result: string;
+};
 
 export function identify(model: AnyModel, options: Options<"deliver">): Identity {
   const { name, query, apply, codec, from = "start" } = model;
@@ -37,36 +48,47 @@ export function identify(model: AnyModel, options: Options<"deliver">): Identity
   return { model, savedName, key: JSON.stringify([savedName, query]), initialJson, erased };
 }
 
-export const NO_SAMPLE: Sample = { events: [], isFull: false, result: "" };
+export const NO_SAMPLE: Sample = { first: [], later: [], types: [], isFull: false, result: "" };
 
 /** Adds the next events of a fold as far as they fit. */
 export function extendSample(identity: Identity, sample: Sample, next: readonly StoredEvent[]): Sample {
-  if (sample.isFull || next.length === 0) return sample;
-  const events = [...sample.events];
-  let characters = events.join("").length;
+  const [first, later, types] = [[...sample.first], [...sample.later], new Set(sample.types)];
+  let { isFull } = sample;
   for (const event of next) {
+    const isNewType = !types.has(event.type) && types.size < TYPES_MAX;
+    if (isFull && !isNewType) continue;
+    if (isNewType) types.add(event.type);
     const json = JSON.stringify(event);
-    characters += json.length;
-    if (characters > SAMPLE_CHARACTERS_MAX) break;
-    events.push(json);
+    isFull ||= charactersOf(first) + json.length > FIRST_CHARACTERS_MAX;
+    if (!isFull) first.push(json);
+    else if (isNewType && charactersOf(later) + json.length <= LATER_CHARACTERS_MAX) later.push(json);
   }
-  return { events, isFull: characters > SAMPLE_CHARACTERS_MAX, result: resultOf(identity, events) };
+  const hasGrown = first.length > sample.first.length || later.length > sample.later.length;
+  const result = hasGrown ? resultOf(identity, first, later) : sample.result;
+  return { first, later, types: [...types], isFull, result };
 }
 
-/** Whether the model gets the same state from these events as the code that has folded them. */
-export function reproduces(identity: Identity, { events, result }: Sample): boolean {
-  return events.length === 0 || resultOf(identity, events) === result;
+/** Whether the model gets the same states from these events as the code that has folded them. */
+export function reproduces(identity: Identity, { first, later, result }: Sample): boolean {
+  return result === NO_SAMPLE.result || resultOf(identity, first, later) === result;
 }
 
-function resultOf({ model, initialJson }: Identity, events: readonly string[]): string {
-  try {
-    let state = decodeState(model, initialJson);
-    for (const event of events) state = model.apply(state, JSON.parse(event));
-    return hash(encodeState(model, state));
-  } catch {
-    // Only the last state of a fold must be JSON, and the fold itself reports what `apply` throws.
-    return "error";
-  }
+export function charactersOf(texts: readonly string[]): number {
+  return texts.reduce((sum, text) => sum + text.length, 0);
+}
+
+function resultOf({ model, initialJson }: Identity, first: readonly string[], later: readonly string[]): string {
+  let state = decodeState(model, initialJson);
+  const results = [first, ...later.map((event) => [event])].map((events) => {
+    try {
+      for (const event of events) state = model.apply(state, JSON.parse(event));
+      return encodeState(model, state);
+    } catch {
+      // A later event lacks those before it, and only the last state of a fold must be JSON.
+      return "error";
+    }
+  });
+  return hash(results.join());
 }
 
 /** A capacity needs no data, so an erased event is no error for it. */

@@ -1,6 +1,7 @@
 // Recognises repeated commands, and reports repeats.
 
 import { fromBase64 } from "./bytes.js";
+import { isAbort } from "./connection.js";
 import { LeatError } from "./errors.js";
 import { COMMAND_PREFIX, withCommandTag } from "./tags.js";
 import type { AnyEvent, Appended, NewEvent, QueryItem, StoredEvent } from "./types.js";
@@ -17,7 +18,7 @@ export type EarlierCommand = {
   /** The position of its first event. */
   first: number;
   /** Returns its positions if the decision has the same events, and fails with `id_in_use` otherwise. */
-  confirm(decided: Promise<readonly NewEvent[]>): Promise<Appended>;
+  confirm(decided: Promise<readonly NewEvent[]>, signal: AbortSignal | undefined): Promise<Appended>;
 };
 
 /** The id of a command, which its events have as a tag. Leat looks for the id of an event only after the cursor, and a later call has a later cursor. */
@@ -45,9 +46,9 @@ export class CommandId {
     const stored = eventsOfCommand(events, this.#tag);
     const first = stored[0]?.position;
     if (first === undefined) return undefined;
-    const confirm = async (decision: Promise<readonly NewEvent[]>) => {
+    const confirm = async (decision: Promise<readonly NewEvent[]>, signal: AbortSignal | undefined) => {
       const decided = await decision.catch((cause: unknown) => {
-        throw this.#inUse(first, { cause });
+        throw isAbort(cause, signal) ? cause : this.#inUse(first, { cause });
       });
       if (!areSameEvents(decided, stored)) throw this.#inUse(first);
       return appended(first, first + stored.length - 1, "repeat");

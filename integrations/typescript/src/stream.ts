@@ -17,7 +17,7 @@ import type { Found, Page } from "./reader.js";
 import { Receiver, subscriptionsOf } from "./receiver.js";
 import { CommandId } from "./repeats.js";
 import { Subscriptions } from "./subscriptions.js";
-import { hasCopiedTag, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
+import { hasCopiedTag, itemForRead, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
 import { Turns } from "./turns.js";
 import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
 import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
@@ -117,15 +117,13 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /** Returns all events that match, and the cursor for a condition or for the next read. */
   async read(query: Query<E["type"]> = [], options: ReadOptions = {}): Promise<Batch<E, OnErased>> {
-    this.#checkTags(query);
-    const { events, cursor } = await this.#reader.all(query, options.after, { signal: options.signal });
+    const { events, cursor } = await this.#reader.all(this.#forRead(query), options.after, { signal: options.signal });
     return { events: this.#accepted(events), cursor };
   }
 
   /** Returns the newest `limit` events that match, the newest first, and the cursor for a condition. */
   async readBackwards(query: Query<E["type"]> = [], options: BackwardsOptions = {}): Promise<Batch<E, OnErased>> {
-    this.#checkTags(query);
-    const { events, cursor } = await this.#reader.backwards(query, options);
+    const { events, cursor } = await this.#reader.backwards(this.#forRead(query), options);
     return { events: events as ReadEvent<E, OnErased>[], cursor };
   }
 
@@ -169,8 +167,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    */
   async append(events: readonly NewEvent<E>[], options?: AppendOptions<E["type"]>): Promise<Appended> {
     checkArray(events, "events");
-    const identified = withFirstId(events.map(withoutCopiedTags));
-    return this.#writer.append(identified, conditionOf(options), { signal: options?.signal });
+    const condition = conditionOf(options);
+    const identified = withFirstId(events.map((event) => withoutCopiedTags(event, condition?.failIfEventsMatch ?? [])));
+    return this.#writer.append(identified, condition, { signal: options?.signal });
   }
 
   /**
@@ -205,10 +204,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#checkOptions("decide", options, ["commandId", "signal"]);
     const { commandId, signal } = options;
     const id = commandId === undefined ? undefined : new CommandId(commandId, this.#name);
-    const decideOn = async (input: unknown) => {
-      const decided = await decision(input as never);
+    const decideOn = async (input: unknown, query: Query) => {
+      const decided = await untilAborted(decision(input as never), signal);
       checkArray(decided, "The result of a decision");
-      const events = decided.map(withoutCopiedTags);
+      const events = decided.map((event) => withoutCopiedTags(event, query));
       return id ? id.tagged(events) : events;
     };
     if (Array.isArray(subject)) return this.#decideOnEvents(subject.map(withoutCopiedTag), decideOn, id, signal);
@@ -283,6 +282,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /** Removes the data and metadata of the events that match, for good. It returns when no read has them any more. */
   erase(query: Query<E["type"]>, options: EraseOptions = {}): Promise<Erasure> {
+    this.#checkTags(query);
     return erase(this.#connection, { path: this.#path, basin: this.#options.basin }, query, options);
   }
 
@@ -293,14 +293,14 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   async #decideOnEvents(
     query: Query,
-    decision: (events: ReadEvent<E, OnErased>[]) => Promise<readonly NewEvent<E>[]>,
+    decision: (events: ReadEvent<E, OnErased>[], query: Query) => Promise<readonly NewEvent<E>[]>,
     id: CommandId | undefined,
     signal: AbortSignal | undefined,
   ): Promise<Appended | undefined> {
     if (query.some(isModel)) throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
     const boundary = id && query.length > 0 ? [...query, id.item] : query;
     // A decision that changes its argument must not change that of the next attempt.
-    const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events));
+    const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events), query);
     let known = { events: [] as Found<E>[], cursor: START };
     const adviseModel = (error: unknown) => {
       const oldest = hasCode(error, "events_gone") ? (error as LeatError).oldest : undefined;
@@ -314,7 +314,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
       if (earlier) {
         // The condition of the earlier command has ensured that it has seen exactly these events.
         const before = this.#accepted(known.events.filter(({ position }) => position < earlier.first));
-        return earlier.confirm(decideOn(before));
+        return earlier.confirm(decideOn(before), signal);
       }
       const decided = await decideOn(this.#accepted(known.events));
       if (decided.length === 0) return undefined;
@@ -351,7 +351,13 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#warnings.once("unknown option", message);
   }
 
-  /** Unlike a decision, a read can mean the events of one command on one entity, so its query stays as it is. */
+  #forRead(given: Query): Query {
+    const query = Array.isArray(given) ? given.map(itemForRead) : given;
+    this.#checkTags(query);
+    return query;
+  }
+
+  /** Unlike a decision, a read or an erasure can mean the events of one command on one entity. */
   #checkTags(query: Query): void {
     const item = Array.isArray(query) ? query.find(hasCopiedTag) : undefined;
     if (!item) return;
@@ -361,10 +367,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /** Yields only pages that advance. */
   async *#batches(query: Query, options: ReadOptions, waitSecs: number | undefined): AsyncGenerator<Batch<E, OnErased>, void> {
-    this.#checkTags(query);
     const { after, signal } = options;
     let position = after?.position ?? null;
-    for await (const { events, cursor } of this.#reader.pages(query, after, { signal, waitSecs })) {
+    for await (const { events, cursor } of this.#reader.pages(this.#forRead(query), after, { signal, waitSecs })) {
       if (cursor.position === position) continue;
       position = cursor.position;
       yield { events: this.#accepted(events), cursor };
@@ -376,5 +381,17 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 function conditionOf(options: AppendOptions | undefined): Condition | undefined {
   if (options === undefined || Object.keys(options).join() === "signal") return undefined;
   checkArray(options.failIfEventsMatch, "failIfEventsMatch");
-  return options as Condition;
+  const condition = options as Condition;
+  return { after: condition.after, failIfEventsMatch: condition.failIfEventsMatch.map(withoutCopiedTag) };
+}
+
+/** A decision that hangs must not keep its call from ending with the signal. */
+function untilAborted<Result>(result: Result | PromiseLike<Result>, signal: AbortSignal | undefined): Promise<Result> {
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal?.reason);
+    signal?.addEventListener("abort", abort);
+    const settled = Promise.resolve(result).then(resolve, reject);
+    void settled.then(() => signal?.removeEventListener("abort", abort));
+    if (signal?.aborted) abort();
+  });
 }

@@ -3,7 +3,7 @@
 // Programs copy `event.tags` into new events and queries, and may have tags that begin with `command:` themselves. So
 // an event names the client's tag in its metadata. Reads remove that mark, and remember the tag.
 
-import type { AnyEvent, NewEvent, QueryItem } from "./types.js";
+import type { AnyEvent, NewEvent, Query, QueryItem } from "./types.js";
 
 export const COMMAND_PREFIX = "command:";
 const MARK = "client-tag";
@@ -11,6 +11,8 @@ const REMEMBERED_TAGS_MAX = 10_000;
 
 /** All clients share these, because a program can copy tags from one stream to another. The oldest comes first. */
 const remembered = new Set<string>();
+/** The `tags` of the events that had a mark. */
+const markedLists = new WeakSet<readonly string[]>();
 
 /** Adds the tag of a command after those of the user. */
 export function withCommandTag<E extends AnyEvent>(event: NewEvent<E>, tag: string): NewEvent<E> {
@@ -23,16 +25,24 @@ export function unmark(event: NewEvent): void {
   if (!tag?.startsWith(COMMAND_PREFIX) || !event.tags?.includes(tag)) return;
   if (Object.keys(metadata).length > 0) event.metadata = metadata;
   else delete event.metadata;
+  markedLists.add(event.tags);
   remembered.delete(tag);
   remembered.add(tag);
   const [oldest = ""] = remembered;
   if (remembered.size > REMEMBERED_TAGS_MAX) remembered.delete(oldest);
 }
 
-/** The event without the tags of other commands. */
-export function withoutCopiedTags<E extends AnyEvent>(event: NewEvent<E>): NewEvent<E> {
+/** The event without the tags of other commands. It keeps those by which `query` would find it the next time. */
+export function withoutCopiedTags<E extends AnyEvent>(event: NewEvent<E>, query: Query): NewEvent<E> {
   const tags = event?.tags;
-  return Array.isArray(tags) && tags.some(isRemembered) ? { ...event, tags: usersTags(tags) } : event;
+  if (!Array.isArray(tags) || !tags.some(isRemembered)) return event;
+  const isKept = (tag: string) => !isRemembered(tag) || query.some((item) => item?.tags?.includes(tag));
+  return { ...event, tags: tags.filter(isKept) };
+}
+
+/** A read can mean the events of one command on one entity, unless its item has the very `tags` of an event. */
+export function itemForRead(item: QueryItem): QueryItem {
+  return item?.tags && markedLists.has(item.tags) ? withoutCopiedTag(item) : item;
 }
 
 /** Whether an item has the tag of a command beside other tags. An item that has it alone asks for that command. */
@@ -42,11 +52,7 @@ export function hasCopiedTag(item: QueryItem): boolean {
 }
 
 export function withoutCopiedTag(item: QueryItem): QueryItem {
-  return hasCopiedTag(item) ? { ...item, tags: usersTags(item.tags ?? []) } : item;
-}
-
-function usersTags(tags: readonly string[]): string[] {
-  return tags.filter((tag) => !isRemembered(tag));
+  return hasCopiedTag(item) ? { ...item, tags: item.tags?.filter((tag) => !isRemembered(tag)) } : item;
 }
 
 function isRemembered(tag: string): boolean {

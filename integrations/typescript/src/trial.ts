@@ -22,11 +22,12 @@ export function tryEvents(states: readonly Folded[], events: readonly NewEvent[]
   const first = Math.max(...states.map(({ cursor }) => cursor.position ?? -1)) + 1;
   // The clock of this process can be behind that of Leat.
   const timestamp = Math.max(Date.now(), ...states.map((folded) => folded.timestamp));
-  const spares = states.flatMap(({ identity: { model }, json }) => {
+  const spares = states.flatMap(({ identity: { model }, json, flaw }) => {
     // Each model gets its own copy, because `apply` may change an event.
     const stored = events.map((event, index) => asStored(event, first + index, timestamp));
     const spare = spareAfter(model, json, stored);
-    const { counts } = model;
+    // What a codec loses can be a part of the count.
+    const counts = flaw === "lossy codec" ? undefined : model.counts;
     return strictItems(model).map((item) => ({ item, spare: counts && isSameItem(item, counts.uses) ? spare : 0 }));
   });
   const share = Math.floor(TOLERATED_MAX / spares.filter(({ spare }) => spare > 0).length);
@@ -49,7 +50,8 @@ function spareAfter(model: AnyModel, json: string, events: readonly StoredEvent[
     if (leftAfter < fewestLeft - ROUNDING_UNITS) throw takesTooMuch(model, event, left - leftAfter);
     left = leftAfter;
   }
-  decodeState(model, encodeState(model, state));
+  const encoded = encodeState(model, state);
+  if (model.codec) decodeState(model, encoded);
   // Events that take no unit may depend on the exact count, so they leave none.
   return taken === 0 ? 0 : Math.floor(Math.min(leftBefore - taken, left));
 }

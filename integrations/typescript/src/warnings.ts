@@ -4,6 +4,7 @@ type Kind =
   | "retention"
   | "other results"
   | "lossy codec"
+  | "lossy initial"
   | "shared initial"
   | "skipped unit"
   | "copied tag"

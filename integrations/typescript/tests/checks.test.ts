@@ -31,6 +31,77 @@ test("a function that depends on something else gets right states, and one warni
   assert.match(warnings()[0]!, /"sum" gets another state/);
 });
 
+test("other code for a type that comes late or is large gets no state of the former code", async (context) => {
+  warningsOf(context);
+  const store = new MemoryStore();
+  const events = [{ type: "opened", data: "x".repeat(3_000) }, ...added(...range(50)), { type: "blocked" }];
+  await store.open().append(events);
+  const fees: Record<string, number> = {};
+  const apply = (total: number, { type }: StoredEvent) => total + (fees[type] ?? 0);
+  const totals = [];
+  for (const type of ["other", "opened", "added", "blocked"]) {
+    fees[type] = 1;
+    totals.push(await store.open().state({ name: "fees", query: [], initial: 0, apply }));
+  }
+  assert.deepEqual(totals, [0, 1, 51, 52]);
+});
+
+test("an array with named keys is refused, and a lossy initial state causes a warning", async (context) => {
+  const warnings = warningsOf(context);
+  const { stream, open } = await setUp();
+  const seen = { name: "seen", query: MINE, initial: [], apply: (ids: string[]) => Object.assign(ids, { a: true }) };
+  await assert.rejects(stream.decide<string[]>(seen, () => added(1)), /is an array with the key "a"/);
+  await stream.append(added(1));
+  assert.equal((await stream.state<string[]>({ ...seen, apply: () => /a/.exec("a")! }))[0], "a");
+  const initial = {
+    get total() {
+      return 0;
+    },
+  };
+  await stream.state({ name: "getter", query: MINE, initial, apply: (state) => state });
+  await open().state({ ...sum, initial: 0.5, codec: { encode: Math.floor, decode: Number } });
+  assert.deepEqual(warnings().map((warning) => warning.includes("another state than initial")), [true, true]);
+});
+
+test("a buyer tolerates nothing if its codec loses a part of the count", async (context) => {
+  warningsOf(context);
+  const { stream, open } = await setUp();
+  await stream.append(added(1));
+  const counts = { uses: MINE[0]!, left: (left: number) => left };
+  const codec = { encode: () => 2, decode: Number };
+  const stock = { ...sum, initial: 2, apply: (left: number) => left - 1, counts, codec };
+  const sold = await stream.decide(stock, async (left) => {
+    if (left < 1) return [];
+    await open().append(added(1));
+    return added(1);
+  });
+  assert.equal(sold, undefined);
+});
+
+test("a call ends with its signal although its decision hangs, also as a repeat", async () => {
+  const { stream } = await setUp();
+  await stream.decide(sum, () => added(1), { commandId: "used" });
+  for (const [subject, commandId] of [[sum], [MINE], [sum, "used"], [MINE, "used"]] as const) {
+    const stop = new AbortController();
+    const hang = () => new Promise<never>(() => setImmediate(() => stop.abort()));
+    await assert.rejects(stream.decide(subject as typeof sum, hang, { commandId, signal: stop.signal }), {
+      name: "AbortError",
+    });
+  }
+});
+
+test("a fold that fails leaves its progress to the next call", async () => {
+  const { stream, faulty } = await setUp();
+  for (const length of [700, 500]) await stream.append(added(...Array(length).fill(1)));
+  const client = faulty([(forward) => forward(), refuse(400, "invalid")]);
+  let calls = 0;
+  const counted = { ...sum, apply: (total: number) => (calls++, total + 1) };
+  await assert.rejects(client.state(counted), { code: "invalid" });
+  calls = 0;
+  assert.equal(await client.state(counted), 1_200);
+  assert.ok(calls < 1_000);
+});
+
 test("a codec that loses a part of the state makes it slow, but not wrong", async (context) => {
   const warnings = warningsOf(context);
   const { stream, open } = await setUp();
@@ -121,6 +192,37 @@ test("a reaction can build its query and its events from the tags of its event",
   assert.deepEqual(events.map(({ tags }) => tags), [["order:2"]]);
   assert.equal((await shop.read([{ tags: ["order:1", "command:place-order:1"] }])).events.length, 1);
   assert.match(warnings()[0]!, /only the events of one command/);
+});
+
+/** A stream with the event of a command, and the tags that a read returns for it. */
+async function placed() {
+  const stream = new EventStream((await setUp()).options);
+  await stream.decide(MINE, () => added(1), { commandId: "place" });
+  return { stream, tags: (await stream.last()).event!.tags };
+}
+
+test("a condition with copied tags finds the event that has copied them", async () => {
+  const { stream, tags } = await placed();
+  const ship = () => stream.append([{ type: "shipped", tags }], { failIfEventsMatch: [{ types: ["shipped"], tags }] });
+  assert.deepEqual([await codeOf(ship()), await codeOf(ship())], ["ok", "condition_failed"]);
+});
+
+test("an event keeps the tag of a command for which its decision asks", async () => {
+  const { stream, tags } = await placed();
+  const query = [{ types: ["mailed"], tags: ["command:place"] }];
+  const mails = { name: "mails", query, initial: 0, apply: (count: number) => count + 1 };
+  const mail = () => stream.decide(mails, (count) => (count > 0 ? [] : [{ type: "mailed", tags }]));
+  await mail();
+  await mail();
+  assert.equal((await stream.read([{ types: ["mailed"] }])).events.length, 1);
+});
+
+test("a read with the tags of an event is not limited to its command, but an erasure is", async (context) => {
+  const warnings = warningsOf(context);
+  const { stream, tags } = await placed();
+  await stream.append(added(2));
+  assert.deepEqual([(await stream.read([{ tags }])).events.length, warnings().length], [2, 0]);
+  assert.deepEqual([(await stream.erase([{ tags }])).events, warnings().length], [1, 1]);
 });
 
 test("a decision on a query stores an event with an id once", async () => {
