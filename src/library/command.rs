@@ -1,117 +1,100 @@
 //! Runs commands: reads the state of a model, lets the program decide, and appends on a condition.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use crate::library::folding::{FoldKey, Folded, Folding};
-use crate::library::model::{Model, matches};
+use crate::library::command_id::{CommandId, Earlier, without_copied_tags};
+use crate::library::folding::{Bounds, Folded, Folding};
+use crate::library::model::{Model, Provisional, matches};
+use crate::library::turns::{HOLD_TIME_MAX, Turn};
 use crate::library::{AppendError, Stream};
-use crate::service::Result;
+use crate::service::{Error, Result};
 use crate::types::event::{Appended, Condition, Declined, NewEvent};
 use crate::types::id::{random_below, random_hex};
 use crate::types::limits::TOLERATED_MAX;
 use crate::types::query::{Query, QueryItem};
 use crate::types::time::Deadline;
 
-/// Time after which a command whose condition fails is not decided again.
+/// Time after which a command whose condition fails is not decided again. It includes the waits for other commands.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 /// Longest pause after a first failed condition. It doubles with each further one, up to 32 times that.
 const FIRST_PAUSE_MS: u64 = 10;
 /// Age of the stream that a command accepts after it has waited for another one, which has just read or committed.
 const AGE_AFTER_WAIT: Duration = Duration::from_secs(1);
 
-/// Lets the commands of a process on one fold take turns, instead of failing each other.
-#[derive(Debug, Default)]
-pub(super) struct Turns(parking_lot::Mutex<HashMap<FoldKey, Weak<Mutex<()>>>>);
+/// What a decision returns.
+type Decided<E> = std::result::Result<Vec<NewEvent>, E>;
 
-/// The right to decide on some folds.
-struct Turn {
-    _locks: Vec<OwnedMutexGuard<()>>,
-    has_waited: bool,
+/// How an attempt has ended, unless it has failed.
+enum Attempt<E> {
+    Appended(Appended),
+    /// The decision has no events, or has failed.
+    Refused(Option<E>),
+    /// No condition checks a refusal, so it needs a current state.
+    RefusedOnOldState,
+    /// Events have changed between the reads of two parts.
+    Misaligned,
 }
 
-impl Turns {
-    fn lock_of(&self, key: &FoldKey) -> Arc<Mutex<()>> {
-        let mut locks = self.0.lock();
-        if let Some(lock) = locks.get(key).and_then(Weak::upgrade) {
-            return lock;
-        }
-        if locks.len() == locks.capacity() {
-            locks.retain(|_, lock| lock.strong_count() > 0);
-        }
-        let lock = Arc::default();
-        locks.insert(key.clone(), Arc::downgrade(&lock));
-        lock
-    }
-
-    async fn take(&self, foldings: &[Folding<'_>]) -> Turn {
-        let mut keys: Vec<_> = foldings.iter().map(|folding| &folding.key).collect();
-        // With one order for all commands, no two can wait for each other.
-        keys.sort();
-        keys.dedup();
-        let mut locks = Vec::new();
-        let mut has_waited = false;
-        for key in keys {
-            let lock = self.lock_of(key);
-            if let Ok(held) = lock.clone().try_lock_owned() {
-                locks.push(held);
-            } else {
-                has_waited = true;
-                locks.push(lock.lock_owned().await);
-            }
-        }
-        Turn {
-            _locks: locks,
-            has_waited,
-        }
-    }
+/// Events that have passed their trial, and the items of their condition.
+struct Approval {
+    events: Vec<NewEvent>,
+    items: Vec<QueryItem>,
 }
 
 /// A model in one stream.
 pub(super) struct Command<'a, S> {
     stream: &'a Stream,
     model: &'a Model<S>,
+    id: Option<CommandId>,
     foldings: Vec<Folding<'a>>,
+    deadline: Deadline,
 }
 
 impl<'a, S> Command<'a, S> {
-    pub(super) fn new(stream: &'a Stream, model: &'a Model<S>) -> Result<Self> {
-        let foldings = model.parts.iter().map(|part| Folding::new(stream, part));
+    pub(super) fn new(stream: &'a Stream, model: &'a Model<S>, id: Option<&str>) -> Result<Self> {
+        let deadline = Deadline::after(RETRY_TIME_MAX);
+        let parts = model.parts.iter();
+        let foldings = parts.map(|part| Folding::new(stream, part, deadline));
         Ok(Self {
             stream,
             model,
+            id: id.map(CommandId::new).transpose()?,
             foldings: foldings.collect::<Result<_>>()?,
+            deadline,
         })
     }
 
     /// The current state.
     pub(super) async fn state(&self) -> Result<S> {
-        self.state_of(&self.fold(Duration::ZERO).await?)
-    }
-
-    async fn fold(&self, max_age: Duration) -> Result<Vec<Folded>> {
-        try_join_all(self.foldings.iter().map(|folding| folding.run(max_age))).await
-    }
-
-    fn state_of(&self, parts: &[Folded]) -> Result<S> {
-        let parts: Vec<_> = parts.iter().map(|part| part.json.clone()).collect();
-        self.model.state_of(&parts)
+        let mut failures = 0;
+        loop {
+            let parts = self.fold(Bounds::default()).await?;
+            if let Some(aligned) = self.align(parts).await? {
+                return self.model.state_of(&json_of(&aligned));
+            }
+            if self.deadline.has_passed() {
+                return Err(self.keeps_changing());
+            }
+            pause(&mut failures).await;
+        }
     }
 
     /// Decides until the events are stored, or the decision has none.
     pub(super) async fn decide<E: From<AppendError>>(
         &self,
-        mut decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
+        mut decide: impl FnMut(&S) -> Decided<E>,
     ) -> std::result::Result<Option<Appended>, E> {
-        let deadline = Deadline::after(RETRY_TIME_MAX);
+        let mut keys: Vec<_> = self.foldings.iter().map(Folding::turn_key).collect();
+        keys.sort();
+        keys.dedup();
+        let wait_deadline = Deadline::after(RETRY_TIME_MAX.saturating_sub(HOLD_TIME_MAX));
         let mut failures = 0;
         let mut needs_current_state = false;
         loop {
-            let turn = self.stream.leat.0.turns.take(&self.foldings).await;
+            let turn = self.stream.leat.0.turns.take(&keys, wait_deadline).await;
             // The condition catches an old state, unless it is narrower than the queries.
             let may_be_old = turn.has_waited && !needs_current_state && !self.model.is_narrowed;
             let max_age = if may_be_old {
@@ -119,61 +102,244 @@ impl<'a, S> Command<'a, S> {
             } else {
                 Duration::ZERO
             };
-            let parts = self.fold(max_age).await.map_err(AppendError::from)?;
             needs_current_state = true;
-            let (events, items) = {
-                let state = self.state_of(&parts).map_err(AppendError::from)?;
-                let events = match decide(&state) {
-                    Ok(events) if !events.is_empty() => events,
-                    // No condition checks a decision without events.
-                    _ if may_be_old => continue,
-                    refusal => return refusal.map(|_| None),
-                };
-                let items = self.model.conflicts(&state, &events);
-                (events, items)
+            let conflict = match self.attempt(turn, max_age, &mut decide).await {
+                Ok(Attempt::Appended(appended)) => return Ok(Some(appended)),
+                Ok(Attempt::Refused(error)) => return error.map_or(Ok(None), Err),
+                Ok(Attempt::RefusedOnOldState) => continue,
+                Ok(Attempt::Misaligned) => AppendError::from(self.keeps_changing()),
+                Err(
+                    conflict @ AppendError::Declined(
+                        Declined::ConditionFailed { .. } | Declined::OtherHistory,
+                    ),
+                ) => conflict,
+                Err(error) => return Err(error.into()),
             };
-            match self.append(events, items, &parts, turn).await {
-                Err(AppendError::Declined(
-                    Declined::ConditionFailed { .. } | Declined::OtherHistory,
-                )) if !deadline.has_passed() => {}
-                outcome => return Ok(Some(outcome?)),
+            if self.deadline.has_passed() {
+                return Err(conflict.into());
             }
-            let pause_ms = random_below(FIRST_PAUSE_MS << failures.min(5));
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            failures += 1;
+            pause(&mut failures).await;
+        }
+    }
+
+    /// Reads, decides and appends once. It holds no state and no `E` while it waits, so neither has to be `Send`.
+    async fn attempt<E>(
+        &self,
+        turn: Turn<'_>,
+        max_age: Duration,
+        decide: &mut impl FnMut(&S) -> Decided<E>,
+    ) -> std::result::Result<Attempt<E>, AppendError> {
+        let before = None;
+        let parts = self.fold(Bounds { max_age, before }).await;
+        // The search comes last, so that it covers all events of the states. A repeat does not need those.
+        if let Some(id) = &self.id
+            && let Some(earlier) = id.find(self.stream, max_age).await?
+        {
+            drop(turn);
+            return Ok(Attempt::Appended(self.repeat(&earlier, decide).await?));
+        }
+        let mut parts = parts?;
+        // A condition catches appends between the reads, unless it is narrower. It misses erasures, and a refusal has none.
+        let mut should_align = self.model.is_narrowed || !have_one_edition(&parts);
+        let approval = loop {
+            if should_align {
+                let Some(aligned) = self.align(parts).await? else {
+                    return Ok(Attempt::Misaligned);
+                };
+                parts = aligned;
+            }
+            let decided = decide(&self.model.state_of(&json_of(&parts))?);
+            let refusal = match decided {
+                Ok(events) if events.is_empty() => Ok(None),
+                Ok(events) => match self.try_events(events, &parts) {
+                    Ok(approval) => break approval,
+                    Err(error) => Err(error),
+                },
+                Err(error) => Ok(Some(error)),
+            };
+            if !max_age.is_zero() {
+                return Ok(Attempt::RefusedOnOldState);
+            }
+            if should_align || are_in_step(&parts) {
+                return Ok(Attempt::Refused(refusal?));
+            }
+            should_align = true;
+        };
+        let appended = self.append(approval, &parts, turn).await?;
+        Ok(Attempt::Appended(appended))
+    }
+
+    async fn fold(&self, bounds: Bounds) -> Result<Vec<Folded>> {
+        try_join_all(self.foldings.iter().map(|folding| folding.run(bounds))).await
+    }
+
+    /// Brings the parts to the highest of their heads, so that they have existed at the same moment; `None` if that has failed.
+    async fn align(&self, parts: Vec<Folded>) -> Result<Option<Vec<Folded>>> {
+        if are_in_step(&parts) {
+            return Ok(Some(parts));
+        }
+        let bounds = Bounds {
+            max_age: Duration::ZERO,
+            before: Some(next_position(&parts)),
+        };
+        let pairs = self.foldings.iter().zip(&parts);
+        let reads = pairs.map(|(folding, part)| folding.advance(part.clone(), bounds));
+        let aligned = try_join_all(reads).await?;
+        // An erasure that has changed none of the states does not matter.
+        let is_unchanged = json_of(&aligned) == json_of(&parts);
+        let all = [parts.as_slice(), aligned.as_slice()].concat();
+        let has_existed = have_one_history(&all) && (is_unchanged || have_one_edition(&all));
+        Ok(has_existed.then_some(aligned))
+    }
+
+    fn try_events(&self, decided: Vec<NewEvent>, parts: &[Folded]) -> Result<Approval> {
+        let events = self.with_own_tag(decided);
+        let provisional = Provisional {
+            position: next_position(parts),
+            timestamp: self.stream.leat.service().engine().clock().now_ms(),
+        };
+        let mut items = self
+            .model
+            .try_events(json_of(parts), &events, provisional)?;
+        let tolerant = items.iter().filter(|item| item.tolerate > 0).count();
+        let share = TOLERATED_MAX / u32::try_from(tolerant.max(1)).unwrap_or(u32::MAX);
+        for item in &mut items {
+            item.tolerate = item.tolerate.min(share);
+        }
+        Ok(Approval { events, items })
+    }
+
+    /// Gives the events the tag of this command, if it has an id, and no tag of another one.
+    fn with_own_tag(&self, decided: Vec<NewEvent>) -> Vec<NewEvent> {
+        let events = decided.into_iter().map(without_copied_tags);
+        match &self.id {
+            Some(id) => events.map(|event| id.tag(event)).collect(),
+            None => events.collect(),
+        }
+    }
+
+    /// Checks that the decision, on the state from before the earlier command, has the events of that command.
+    async fn repeat<E>(
+        &self,
+        earlier: &Earlier,
+        decide: &mut impl FnMut(&S) -> Decided<E>,
+    ) -> std::result::Result<Appended, AppendError> {
+        let position = earlier.appended.first;
+        let bounds = Bounds {
+            max_age: Duration::ZERO,
+            before: Some(position),
+        };
+        let parts = self.fold(bounds).await?;
+        if parts
+            .iter()
+            .any(|part| part.history != earlier.appended.history)
+        {
+            return Err(Declined::OtherHistory.into());
+        }
+        let state = self.model.state_of(&json_of(&parts))?;
+        if decide(&state).is_ok_and(|events| earlier.has_stored(&self.with_own_tag(events))) {
+            Ok(earlier.appended)
+        } else {
+            Err(Declined::IdInUse { position }.into())
         }
     }
 
     /// Appends the events of a decision on these parts.
     async fn append(
         &self,
-        mut events: Vec<NewEvent>,
-        mut items: Vec<QueryItem>,
+        approval: Approval,
         parts: &[Folded],
-        turn: Turn,
+        turn: Turn<'_>,
     ) -> std::result::Result<Appended, AppendError> {
-        let history = parts.first().and_then(|part| part.history);
-        if parts.iter().any(|part| part.history != history) {
-            return Err(AppendError::Declined(Declined::OtherHistory));
-        }
-        let tolerant = items.iter().filter(|item| item.tolerate > 0).count();
-        let share = TOLERATED_MAX / u32::try_from(tolerant.max(1)).unwrap_or(u32::MAX);
-        for item in &mut items {
-            item.tolerate = item.tolerate.min(share);
-        }
-        if tolerant > 0
-            && let Some(first) = events.first_mut()
-        {
-            first.id.get_or_insert_with(random_hex);
+        let Approval {
+            mut events,
+            mut items,
+        } = approval;
+        if !have_one_history(parts) {
+            return Err(Declined::OtherHistory.into());
         }
         let is_failed_by_own_events = |item: &QueryItem| {
             item.tolerate == 0 && events.iter().any(|event| matches(item, event))
         };
         // The next command waits only if these events would fail it.
         let _turn = items.iter().any(is_failed_by_own_events).then_some(turn);
+        let is_tolerant = items.iter().any(|item| item.tolerate > 0);
+        items.extend(self.id.as_ref().map(CommandId::item));
         let condition = Condition::no_match(Query::from_iter(items))
             .after(parts.iter().map(|part| part.head).min().flatten())
-            .in_history(history);
-        self.stream.append_events(events, condition).await
+            .in_history(parts.first().and_then(|part| part.history));
+        if events.first().is_some_and(|first| first.id.is_some()) {
+            let oldest = parts.iter().map(|part| part.oldest).max().unwrap_or(0);
+            if let Some(appended) = self.find_event_id(&events, &condition, oldest).await? {
+                return Ok(appended);
+            }
+        } else if is_tolerant && let Some(first) = events.first_mut() {
+            first.id = Some(random_hex());
+        }
+        self.stream.append_as_given(events, Some(condition)).await
     }
+
+    /// Leat looks for the id of an event only after the position of a condition, and a later command has a later one. So this
+    /// appends on a condition that covers the whole stream. That fails, unless Leat finds the id.
+    async fn find_event_id(
+        &self,
+        events: &[NewEvent],
+        condition: &Condition,
+        mut oldest: u64,
+    ) -> std::result::Result<Option<Appended>, AppendError> {
+        while oldest < condition.first_position() {
+            let is_empty = Condition::no_match(Query::all())
+                .after(oldest.checked_sub(1))
+                .in_history(condition.history);
+            let append = self.stream.append_as_given(events.to_vec(), Some(is_empty));
+            match append.await {
+                Err(AppendError::Declined(Declined::ConditionFailed { .. })) => break,
+                Err(AppendError::Declined(Declined::EventsGone { oldest: later }))
+                    if later > oldest =>
+                {
+                    oldest = later;
+                }
+                outcome => return outcome.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    fn keeps_changing(&self) -> Error {
+        Error::TransactionConflict(self.stream.target.name.to_string())
+    }
+}
+
+/// Waits for a random time, which grows with the number of failures.
+async fn pause(failures: &mut u32) {
+    let pause_ms = random_below(FIRST_PAUSE_MS << (*failures).min(5));
+    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+    *failures += 1;
+}
+
+fn json_of(parts: &[Folded]) -> Vec<Arc<str>> {
+    parts.iter().map(|part| part.json.clone()).collect()
+}
+
+/// The position after the highest head.
+fn next_position(parts: &[Folded]) -> u64 {
+    let head = parts.iter().filter_map(|part| part.head).max();
+    head.map_or(0, |head| head + 1)
+}
+
+fn are_in_step(parts: &[Folded]) -> bool {
+    agree(parts, |part| (part.head, part.history, part.edition))
+}
+
+fn have_one_edition(parts: &[Folded]) -> bool {
+    agree(parts, |part| part.edition)
+}
+
+fn have_one_history(parts: &[Folded]) -> bool {
+    agree(parts, |part| part.history)
+}
+
+fn agree<T: PartialEq>(parts: &[Folded], field: fn(&Folded) -> T) -> bool {
+    let first = parts.first().map(field);
+    parts.iter().all(|part| Some(field(part)) == first)
 }

@@ -1,30 +1,44 @@
 //! Brings the state of a model up to date: from memory, from a saved state, or from the first event.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::FutureExt;
 use quick_cache::{Weighter, sync::Cache};
+use serde::Serialize;
 
-use crate::library::model::Part;
+use crate::config::executable_version;
+use crate::library::command_id::unmark;
+use crate::library::model::{Beginning, Part};
 use crate::library::{Stream, invalid};
 use crate::service::{Error, Result};
 use crate::storage::key::long_hash;
 use crate::types::error::describe;
 use crate::types::event::{EventPage, EventRead, History};
+use crate::types::id::random_hex;
 use crate::types::limits::{BATCH_RECORDS_MAX, STATE_BYTES_MAX};
 use crate::types::state::{Edition, Fold, SavedState, StateName};
+use crate::types::time::Deadline;
 
 /// Events after which a state is saved again.
 const SAVE_AFTER_EVENTS: usize = 10;
+/// A long fold saves its progress after this many pages, or this time.
+const SAVE_AFTER_PAGES: usize = 5;
+const SAVE_AFTER_TIME: Duration = Duration::from_secs(5);
 /// Memory of the cache, and the number of states that it expects.
 const CACHE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 const CACHE_STATES: usize = 10_000;
-/// Times that a fold begins again because the edition has changed. An erasure changes it with each of its commits.
-const RESTARTS_MAX: usize = 3;
+/// Attempts that end when the edition changes. An erasure changes it with each of its commits.
+const STRICT_ATTEMPTS: usize = 2;
+/// Characters of the name of a model that fit into a saved name beside the hash.
+const NAME_CHARACTERS_MAX: usize = 100;
+
+/// The code version of a handle that has none. Another build of the program may fold differently.
+static DEFAULT_CODE_VERSION: LazyLock<String> =
+    LazyLock::new(|| executable_version().unwrap_or_else(random_hex));
 
 /// Identifies a fold of one stream.
-pub(super) type FoldKey = String;
+type FoldKey = String;
 
 /// A state, and the events that it has.
 #[derive(Clone, Debug)]
@@ -32,10 +46,21 @@ pub(super) struct Folded {
     pub(super) json: Arc<str>,
     pub(super) head: Option<u64>,
     pub(super) history: Option<History>,
-    /// `None` if the state must not be kept.
-    edition: Option<Edition>,
+    /// That of its last page; `None` if the stream has no index.
+    pub(super) edition: Option<Edition>,
+    /// Whether an earlier page had another edition. Such a state must not be kept.
+    has_several_editions: bool,
+    /// First position that the stream had.
+    pub(super) oldest: u64,
     /// Events since the state was last saved.
     unsaved: usize,
+}
+
+impl Folded {
+    /// Whether another fold can begin with this state.
+    fn is_sound(&self) -> bool {
+        self.edition.is_some() && self.head.is_some() && !self.has_several_editions
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -62,7 +87,18 @@ pub(super) struct Folding<'a> {
     stream: &'a Stream,
     part: &'a Part,
     name: StateName,
-    pub(super) key: FoldKey,
+    key: FoldKey,
+    /// A fold whose events keep changing fails after this.
+    deadline: Deadline,
+}
+
+/// The events that a fold must have.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bounds {
+    /// It may miss what other processes have appended within this time.
+    pub(super) max_age: Duration,
+    /// It has only the events before this position, and is not kept.
+    pub(super) before: Option<u64>,
 }
 
 /// Where an attempt begins.
@@ -72,69 +108,117 @@ enum Start {
     FirstEvent,
 }
 
-/// Why an attempt has not ended with a state.
-enum Restart {
-    /// Events have changed since the start was folded.
-    OtherEdition,
-    /// The start was folded by other code with the same name.
-    OtherShape,
+/// How an attempt has ended, unless it has failed.
+enum Attempt {
+    Finished(Pass),
+    Restart(Start),
+}
+
+/// The result of an attempt, and the positions of the erased events that it has met.
+struct Pass {
+    folded: Folded,
+    erased: Vec<u64>,
+}
+
+impl Pass {
+    /// Whether this pass has found the events of an earlier one unchanged. Both must have begun with the first event.
+    fn confirms(&self, earlier: &Self) -> bool {
+        let is_in_both = |position: &&u64| {
+            **position >= self.folded.oldest && Some(**position) <= earlier.folded.head
+        };
+        let erased = self.erased.iter().filter(is_in_both);
+        self.folded.history == earlier.folded.history
+            && erased.eq(earlier.erased.iter().filter(is_in_both))
+    }
 }
 
 /// What an attempt does if the edition changes between two pages.
 #[derive(Clone, Copy, PartialEq)]
 enum OnChange {
     Restart,
-    /// The result is as good as a read without states, but is not kept.
     GoOn,
 }
 
 impl<'a> Folding<'a> {
-    pub(super) fn new(stream: &'a Stream, part: &'a Part) -> Result<Self> {
-        let target = &stream.target;
-        let names = (
-            target.basin.as_str(),
-            target.name.as_str(),
-            &part.name,
-            &part.query,
-        );
-        let text = serde_json::to_vec(&names).expect("a query is JSON");
+    pub(super) fn new(stream: &'a Stream, part: &'a Part, deadline: Deadline) -> Result<Self> {
+        StateName::new(part.name.clone()).map_err(invalid)?;
+        let version = match &stream.code_version {
+            Some(version) => version.as_str(),
+            None => DEFAULT_CODE_VERSION.as_str(),
+        };
+        let may_begin_late = part.beginning == Beginning::Oldest;
+        let code = hash_of(&(&part.name, &part.code, version, may_begin_late));
+        let readable: String = part.name.chars().take(NAME_CHARACTERS_MAX).collect();
+        let name = format!("{readable};{code}");
         Ok(Self {
             stream,
             part,
-            name: StateName::new(part.name.clone()).map_err(invalid)?,
-            key: long_hash(&text),
+            key: key_of(stream, &name, part),
+            name: StateName::new(name).map_err(invalid)?,
+            deadline,
         })
     }
 
-    /// The state with all events, except perhaps those that other processes have appended within `max_age`.
-    pub(super) async fn run(&self, max_age: Duration) -> Result<Folded> {
-        let cache = &self.stream.leat.0.states.0;
-        let mut start = cache.get(&self.key).map_or(Start::Saved, Start::Cached);
-        for restarts in 0..=RESTARTS_MAX {
-            let mut on_change = OnChange::Restart;
-            if restarts == RESTARTS_MAX {
-                start = Start::FirstEvent;
-                on_change = OnChange::GoOn;
-            }
-            start = match self.attempt(start, max_age, on_change).await? {
-                Ok(folded) => return Ok(self.keep(folded).await),
-                Err(Restart::OtherEdition) => Start::Saved,
-                Err(Restart::OtherShape) => Start::FirstEvent,
-            };
-            cache.remove(&self.key);
-        }
-        Err(Error::TransactionConflict(
-            self.stream.target.name.to_string(),
-        ))
+    /// Identifies the commands that would fail each other, whatever their code is.
+    pub(super) fn turn_key(&self) -> String {
+        key_of(self.stream, &self.part.name, self.part)
     }
 
-    async fn attempt(
-        &self,
-        start: Start,
-        max_age: Duration,
-        on_change: OnChange,
-    ) -> Result<std::result::Result<Folded, Restart>> {
-        let mut read = EventRead::from(self.part.query.clone()).with_max_age(max_age);
+    /// Folds the events that follow a cached state, a saved state, or the start of the stream.
+    pub(super) async fn run(&self, bounds: Bounds) -> Result<Folded> {
+        match self.cache().get(&self.key) {
+            Some(cached) => self.advance(cached, bounds).await,
+            None => self.run_from(Start::Saved, bounds).await,
+        }
+    }
+
+    /// Folds the events that follow a state, if that is of use.
+    pub(super) async fn advance(&self, folded: Folded, bounds: Bounds) -> Result<Folded> {
+        let is_early_enough = bounds.before.is_none() || folded.head < bounds.before;
+        let start = if is_early_enough && folded.is_sound() {
+            Start::Cached(folded)
+        } else {
+            Start::Saved
+        };
+        self.run_from(start, bounds).await
+    }
+
+    async fn run_from(&self, mut start: Start, bounds: Bounds) -> Result<Folded> {
+        for _ in 0..STRICT_ATTEMPTS {
+            start = match self.attempt(start, bounds, OnChange::Restart).await? {
+                Attempt::Finished(pass) => return Ok(self.keep(pass.folded, bounds).await),
+                Attempt::Restart(next) => next,
+            };
+        }
+        self.run_across_editions(bounds).await
+    }
+
+    /// Folds from the first event, whatever the editions are, until a pass finds the events of the one before unchanged. An erasure
+    /// is final, so these events were the same at the moment between the two.
+    async fn run_across_editions(&self, bounds: Bounds) -> Result<Folded> {
+        let mut earlier: Option<Pass> = None;
+        let mut attempts = 0;
+        // A pass needs another one to confirm it, however long it has taken.
+        while attempts < 2 || !self.deadline.has_passed() {
+            attempts += 1;
+            let attempt = self.attempt(Start::FirstEvent, bounds, OnChange::GoOn);
+            let Attempt::Finished(pass) = attempt.await? else {
+                continue;
+            };
+            if !pass.folded.has_several_editions {
+                return Ok(self.keep(pass.folded, bounds).await);
+            }
+            if let Some(confirmed) = earlier.take_if(|earlier| pass.confirms(earlier)) {
+                return Ok(confirmed.folded);
+            }
+            earlier = Some(pass);
+        }
+        let stream = self.stream.target.name.to_string();
+        Err(Error::TransactionConflict(stream))
+    }
+
+    async fn attempt(&self, start: Start, bounds: Bounds, on_change: OnChange) -> Result<Attempt> {
+        let mut read = EventRead::from(self.part.query.clone()).with_max_age(bounds.max_age);
         let mut folded = None;
         match start {
             Start::Cached(cached) => {
@@ -146,26 +230,47 @@ impl<'a> Folding<'a> {
         }
         let events = self.stream.leat.open_service()?.events();
         let mut reader = events.read(&self.stream.target, read).boxed().await?;
+        let mut erased = Vec::new();
+        let mut unsaved_pages = 0;
+        let mut next_save = Deadline::after(SAVE_AFTER_TIME);
         loop {
-            let page = match reader.try_next_page(BATCH_RECORDS_MAX).boxed().await? {
-                Ok(page) => page,
-                Err(_) if on_change == OnChange::Restart => return Ok(Err(Restart::OtherEdition)),
-                Err(declined) => return Err(Error::invalid(declined.to_string())),
+            let Ok(mut page) = reader.try_next_page(BATCH_RECORDS_MAX).boxed().await? else {
+                self.cache().remove(&self.key);
+                return Ok(Attempt::Restart(Start::Saved));
             };
-            let has_changed = folded
-                .as_ref()
-                .is_some_and(|folded| folded.edition != page.edition);
-            if has_changed && on_change == OnChange::Restart {
-                return Ok(Err(Restart::OtherEdition));
+            let has_changed = |folded: &Folded| folded.edition != page.edition;
+            if folded.as_ref().is_some_and(has_changed) {
+                self.cache().remove(&self.key);
+                if on_change == OnChange::Restart {
+                    return Ok(Attempt::Restart(Start::Saved));
+                }
             }
+            if let Some(before) = bounds.before {
+                if (page.state.as_ref()).is_some_and(|state| state.position >= before) {
+                    return Ok(Attempt::Restart(Start::FirstEvent));
+                }
+                cut_before(&mut page, before);
+            }
+            page.events.iter_mut().for_each(unmark);
+            let erased_events = page.events.iter().filter(|event| event.is_erased);
+            erased.extend(erased_events.map(|event| event.position));
             let Some(mut next) = self.apply(folded, &page)? else {
-                return Ok(Err(Restart::OtherShape));
+                return Ok(Attempt::Restart(Start::FirstEvent));
             };
-            if has_changed {
-                next.edition = None;
-            }
             if !page.has_more {
-                return Ok(Ok(next));
+                return Ok(Attempt::Finished(Pass {
+                    folded: next,
+                    erased,
+                }));
+            }
+            // A call that is dropped leaves its progress to the next one.
+            unsaved_pages += 1;
+            if unsaved_pages >= SAVE_AFTER_PAGES || next_save.has_passed() {
+                next = self.keep(next, bounds).await;
+                unsaved_pages = 0;
+                next_save = Deadline::after(SAVE_AFTER_TIME);
+            } else if bounds.before.is_none() && next.is_sound() {
+                self.cache().insert(self.key.clone(), next.clone());
             }
             folded = Some(next);
         }
@@ -173,9 +278,9 @@ impl<'a> Folding<'a> {
 
     /// The state after a page; `None` if the model cannot use the state before it.
     fn apply(&self, before: Option<Folded>, page: &EventPage) -> Result<Option<Folded>> {
-        if page.oldest > 0 {
+        if page.oldest > 0 && self.part.beginning == Beginning::Start {
             return Err(Error::invalid(format!(
-                "the events before position {} were trimmed or have expired, so the state of `{}` may be wrong: use `read_events` for such a stream",
+                "the events before position {} were trimmed or have expired, so the state of `{}` may be wrong: if it is right without them, use `Model::beginning_at_oldest`",
                 page.oldest, self.part.name
             )));
         }
@@ -189,44 +294,39 @@ impl<'a> Folding<'a> {
             Some(before) => Some(&*before.json),
             None => page.state.as_ref().map(SavedState::data),
         };
-        let json = match (self.part.apply)(json, &page.events) {
-            Ok(json) => json.into(),
+        let json = match self.part.apply(json, &page.events) {
+            Ok(json) => json,
             // A fold from the first event shows whether the model is at fault.
-            Err(_) if json.is_some_and(|json| (self.part.apply)(Some(json), &[]).is_err()) => {
-                return Ok(None);
-            }
-            Err(why) => {
-                return Err(Error::invalid(format!(
-                    "the state of `{}` does not survive the way through JSON: {why}",
-                    self.part.name
-                )));
-            }
+            Err(_) if json.is_some() && self.part.apply(json, &[]).is_err() => return Ok(None),
+            Err(error) => return Err(error),
         };
+        let has_other_edition =
+            |before: &Folded| before.has_several_editions || before.edition != page.edition;
         Ok(Some(Folded {
             json,
             head: page.head,
             history: page.history,
             edition: page.edition,
+            has_several_editions: before.as_ref().is_some_and(has_other_edition),
+            oldest: page.oldest,
             unsaved: before.map_or(0, |before| before.unsaved) + page.events.len(),
         }))
     }
 
     /// Puts a state into the cache, and saves it if that spares other processes enough events.
-    async fn keep(&self, mut folded: Folded) -> Folded {
+    async fn keep(&self, mut folded: Folded, bounds: Bounds) -> Folded {
         let (Some(edition), Some(head)) = (folded.edition, folded.head) else {
             return folded;
         };
+        if bounds.before.is_some() || folded.has_several_editions {
+            return folded;
+        }
         let should_save =
             folded.unsaved >= SAVE_AFTER_EVENTS && folded.json.len() <= STATE_BYTES_MAX;
         if should_save {
             folded.unsaved = 0;
         }
-        self.stream
-            .leat
-            .0
-            .states
-            .0
-            .insert(self.key.clone(), folded.clone());
+        self.cache().insert(self.key.clone(), folded.clone());
         if should_save && let Err(error) = self.save(edition, head, &folded.json).await {
             tracing::warn!(
                 error = describe(&error),
@@ -234,6 +334,10 @@ impl<'a> Folding<'a> {
             );
         }
         folded
+    }
+
+    fn cache(&self) -> &Cache<FoldKey, Folded, ByBytes> {
+        &self.stream.leat.0.states.0
     }
 
     async fn save(&self, edition: Edition, position: u64, json: &str) -> Result<()> {
@@ -250,4 +354,23 @@ impl<'a> Folding<'a> {
             .await?;
         Ok(())
     }
+}
+
+/// Leaves the part of a page that lies before a position.
+fn cut_before(page: &mut EventPage, before: u64) {
+    let last = before.checked_sub(1);
+    if page.head >= last {
+        page.events.retain(|event| event.position < before);
+        page.head = last;
+        page.has_more = false;
+    }
+}
+
+fn key_of(stream: &Stream, name: &str, part: &Part) -> FoldKey {
+    let basin = stream.target.basin.as_str();
+    hash_of(&(basin, stream.target.name.as_str(), name, &part.query))
+}
+
+fn hash_of(fields: &impl Serialize) -> String {
+    long_hash(&serde_json::to_vec(fields).expect("texts and queries are JSON"))
 }

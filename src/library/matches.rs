@@ -4,6 +4,7 @@ use std::{time::Duration, vec};
 
 use futures::FutureExt;
 
+use crate::library::command_id::unmark;
 use crate::library::{Leat, closed};
 use crate::service::s2::{EventReader, StreamRef};
 use crate::service::{Error, Result, Service};
@@ -107,7 +108,7 @@ impl Matches {
             self.reader.wait(WAIT_MAX).boxed().await?;
         }
         let EventPage {
-            events,
+            mut events,
             head,
             has_more,
             oldest,
@@ -117,6 +118,7 @@ impl Matches {
         self.page_events_max = (4 * self.page_events_max).min(BATCH_RECORDS_MAX);
         // The first page of a backward read has the highest one.
         self.head = self.head.max(head);
+        events.iter_mut().for_each(unmark);
         self.page = events.into_iter();
         self.has_more = has_more;
         self.oldest = oldest;

@@ -5,6 +5,7 @@
 mod basin;
 mod builder;
 mod command;
+mod command_id;
 mod feed;
 mod folding;
 #[cfg(test)]
@@ -12,6 +13,7 @@ mod full_disk;
 mod matches;
 mod model;
 mod stream;
+mod turns;
 
 use std::{sync::Arc, time::Duration};
 
@@ -85,7 +87,7 @@ struct Shared {
     /// Work that can be interrupted at any point. It ends with the last handle.
     tasks: Mutex<JoinSet<()>>,
     states: folding::StateCache,
-    turns: command::Turns,
+    turns: turns::Turns,
 }
 
 impl Leat {
@@ -128,11 +130,28 @@ impl Leat {
             let usage = service.clone();
             tasks.spawn(async move { usage.write_usage_regularly().await });
         }
+        Self::assemble(service, process, stop_deliveries, tasks)
+    }
+
+    /// The library over a service, without background work. For tests that bring their own store.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn over(service: Service) -> Self {
+        let stop_deliveries = watch::Sender::new(false);
+        Self::assemble(service, Process::Function, stop_deliveries, JoinSet::new())
+    }
+
+    fn assemble(
+        service: Service,
+        process: Process,
+        stop_deliveries: watch::Sender<bool>,
+        tasks: JoinSet<()>,
+    ) -> Self {
         Self(Arc::new(Shared {
             service,
             process,
             states: folding::StateCache::default(),
-            turns: command::Turns::default(),
+            turns: turns::Turns::default(),
             draining: watch::Sender::new(false),
             stop_deliveries,
             tasks: tasks.into(),

@@ -1,11 +1,14 @@
 //! Models: how events become a state, and which events make a decision on that state wrong.
 
+use std::any::{type_name, type_name_of_val};
 use std::fmt;
+use std::panic::Location;
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::library::command_id::{item_without_copied_tags, query_without_copied_tags, unmark};
 use crate::service::{Error, Result};
 use crate::types::event::{NewEvent, StoredEvent};
 use crate::types::query::{Query, QueryItem, Terms};
@@ -42,12 +45,43 @@ impl<S: 'static> Resource<S> {
     }
 }
 
+/// The first event that a fold needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Beginning {
+    /// The first that the stream has ever had.
+    Start,
+    /// The first that it still has.
+    Oldest,
+}
+
 /// One fold, whose state is cached and saved.
 #[derive(Clone)]
 pub(super) struct Part {
     pub(super) name: String,
     pub(super) query: Query,
-    pub(super) apply: Arc<Apply>,
+    /// The initial state, and all that Rust shows of the function.
+    pub(super) code: String,
+    pub(super) beginning: Beginning,
+    apply: Arc<Apply>,
+}
+
+impl Part {
+    /// Applies events to a state in JSON, or to the initial one.
+    pub(super) fn apply(&self, json: Option<&str>, events: &[StoredEvent]) -> Result<Arc<str>> {
+        (self.apply)(json, events).map(Arc::from).map_err(|why| {
+            Error::invalid(format!(
+                "the state of `{}` does not survive the way through JSON: {why}",
+                self.name
+            ))
+        })
+    }
+}
+
+/// The position and time that the first event of a command is expected to get.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Provisional {
+    pub(super) position: u64,
+    pub(super) timestamp: u64,
 }
 
 /// Folds the events that match a query into a state `S`, for [`Stream::state`](crate::Stream::state) and
@@ -78,14 +112,18 @@ where
 {
     /// A model that begins with `initial`, and passes each match to `apply`. That includes erased events, which have no data.
     ///
-    /// `name` stands for `initial` and `apply`. **Change it when you change them,** or states that the former code has saved are used.
-    /// A state that does not survive the way through JSON is refused.
+    /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and have the same
+    /// [code version](crate::Stream::with_code_version). **Put the values that `apply` captures into the name,** unless the query
+    /// has them. `apply` gets some events more than once. A state that does not survive the way through JSON is refused.
+    #[track_caller]
     pub fn new(
         name: impl Into<String>,
         query: impl Into<Query>,
         initial: S,
         apply: impl Fn(&mut S, &StoredEvent) + Send + Sync + 'static,
     ) -> Self {
+        let types = (type_name::<S>(), type_name_of_val(&apply));
+        let code = format!("{} {types:?} {}", Location::caller(), sorted_json(&initial));
         let apply = move |json: Option<&str>, events: &[StoredEvent]| {
             let mut state = match json {
                 Some(json) => serde_json::from_str(json)?,
@@ -96,12 +134,14 @@ where
             }
             to_faithful_json(&state)
         };
-        let query = query.into();
+        let query = query_without_copied_tags(&query.into());
         let items = items_of(&query);
         Self {
             parts: vec![Part {
                 name: name.into(),
                 query,
+                code,
+                beginning: Beginning::Start,
                 apply: Arc::new(apply),
             }],
             decode: Arc::new(|parts| serde_json::from_str(parts.first().map_or("", |json| json))),
@@ -112,12 +152,34 @@ where
     }
 }
 
+impl Model<u64> {
+    /// A resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes one, also if it
+    /// is erased. The state is the number of units that are left. A decision may only ask whether that is enough.
+    #[must_use]
+    pub fn capacity(uses: QueryItem, units: u64) -> Self {
+        // The used units are saved, so a saved state stays right when the capacity changes.
+        let mut model = Self::new("leat-used-units", uses.clone(), 0, |used, _| *used += 1);
+        let used = model.decode;
+        model.decode = Arc::new(move |parts| Ok(units.saturating_sub(used(parts)?)));
+        model.counting(uses, |left| *left)
+    }
+}
+
 impl<S: 'static> Model<S> {
+    /// Lets the model do without events that were trimmed or have expired. Otherwise it fails on a stream that has lost any.
+    #[must_use]
+    pub fn beginning_at_oldest(mut self) -> Self {
+        for part in &mut self.parts {
+            part.beginning = Beginning::Oldest;
+        }
+        self
+    }
+
     /// Lets only the events that match this query fail a decision, and those that use up a [counted](Self::counting) resource. A
     /// withdrawal need not fail because of a deposit.
     #[must_use]
     pub fn conflicting_with(mut self, query: impl Into<Query>) -> Self {
-        self.strict = items_of(&query.into());
+        self.strict = items_of(&query_without_copied_tags(&query.into()));
         for resource in &self.resources {
             self.strict.retain(|item| *item != resource.uses);
         }
@@ -129,13 +191,15 @@ impl<S: 'static> Model<S> {
     /// units then do not fail each other as long as there are enough.
     ///
     /// `uses` must be an item of the query, and the only one that matches these events. A decision may only ask whether enough is
-    /// left, and its events must not contain anything that was derived from the count.
+    /// left, and its events must not contain anything that was derived from the count. A command fails if one of its events
+    /// takes more than one unit.
     #[must_use]
     pub fn counting(
         mut self,
         uses: QueryItem,
         left: impl Fn(&S) -> u64 + Send + Sync + 'static,
     ) -> Self {
+        let uses = item_without_copied_tags(uses);
         self.strict.retain(|item| *item != uses);
         self.resources.push(Resource {
             uses,
@@ -177,24 +241,120 @@ impl<S> Model<S> {
             .map_err(|why| Error::invalid(format!("a state cannot be read from JSON: {why}")))
     }
 
-    /// The items of the condition for these events. Their tolerances may exceed the limit.
-    pub(super) fn conflicts(&self, state: &S, events: &[NewEvent]) -> Vec<QueryItem> {
+    /// Applies the events of a command to a state, and returns the items of its condition. Their tolerances may exceed the limit.
+    ///
+    /// Fails if the model could not go on after these events, or if they take more units than other commands expect.
+    pub(super) fn try_events(
+        &self,
+        mut parts: Vec<Arc<str>>,
+        events: &[NewEvent],
+        provisional: Provisional,
+    ) -> Result<Vec<QueryItem>> {
         let mut items = self.strict.clone();
-        for Resource { uses, left } in &self.resources {
-            let taken = events.iter().filter(|event| matches(uses, event)).count();
+        if self.resources.is_empty() {
+            self.apply_new(&mut parts, events, provisional)?;
+            return Ok(items);
+        }
+        let left_before = self.units_left(&parts)?;
+        let mut left = left_before.clone();
+        for (event, position) in events.iter().zip(provisional.position..) {
+            let place = Provisional {
+                position,
+                ..provisional
+            };
+            self.apply_new(&mut parts, std::slice::from_ref(event), place)?;
+            let left_after = self.units_left(&parts)?;
+            for ((resource, before), after) in self.resources.iter().zip(&left).zip(&left_after) {
+                self.check_taken(&resource.uses, event, before.saturating_sub(*after))?;
+            }
+            left = left_after;
+        }
+        for ((resource, before), after) in self.resources.iter().zip(left_before).zip(left) {
+            let uses = resource.uses.clone();
+            let taken = events.iter().filter(|event| matches(&uses, event)).count();
             // A decision that takes nothing may depend on the count in any way.
             let spare = if taken == 0 {
                 0
             } else {
-                left(state).saturating_sub(taken as u64)
+                before.saturating_sub(taken as u64).min(after)
             };
-            items.push(
-                uses.clone()
-                    .tolerating(u32::try_from(spare).unwrap_or(u32::MAX)),
-            );
+            items.push(uses.tolerating(u32::try_from(spare).unwrap_or(u32::MAX)));
         }
-        items
+        Ok(items)
     }
+
+    /// Applies events that are not stored yet to each part whose query they match.
+    fn apply_new(
+        &self,
+        parts: &mut [Arc<str>],
+        events: &[NewEvent],
+        provisional: Provisional,
+    ) -> Result<()> {
+        for (part, json) in self.parts.iter().zip(parts) {
+            let items = items_of(&part.query);
+            let own: Vec<_> = (events.iter().zip(provisional.position..))
+                .filter(|(event, _)| items.iter().any(|item| matches(item, event)))
+                .map(|(event, position)| as_stored(event, position, provisional.timestamp))
+                .collect();
+            if !own.is_empty() {
+                *json = part.apply(Some(&**json), &own)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The units that a state has left of each resource.
+    fn units_left(&self, parts: &[Arc<str>]) -> Result<Vec<u64>> {
+        let state = self.state_of(parts)?;
+        let resources = self.resources.iter();
+        Ok(resources.map(|resource| (resource.left)(&state)).collect())
+    }
+
+    /// An event that is not counted may take any number of units if it fails the conditions of other commands.
+    fn check_taken(&self, uses: &QueryItem, event: &NewEvent, units: u64) -> Result<()> {
+        let is_counted = matches(uses, event);
+        let is_strict = self.strict.iter().any(|item| matches(item, event));
+        let rule = if is_counted && units > 1 {
+            "other commands expect one for each event: append an event for each unit, or remove `counting`"
+        } else if !is_counted && !is_strict && units > 0 {
+            "other commands would not notice that: add the event to `conflicting_with`"
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid(format!(
+            "the new event `{}` takes {units} of the units that its model counts, but {rule}",
+            event.event_type
+        )))
+    }
+}
+
+/// The event as a read would return it.
+fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
+    let event = event.clone();
+    let mut stored = StoredEvent {
+        position,
+        timestamp,
+        event_type: Some(event.event_type),
+        tags: event.tags,
+        id: event.id,
+        stream: None,
+        metadata: event.metadata,
+        data: event.data,
+        is_lost: false,
+        is_erased: false,
+    };
+    unmark(&mut stored);
+    stored
+}
+
+/// The JSON of a state, whatever the order of a `HashMap` is. It is empty if the state has none, which its first fold reports.
+fn sorted_json(state: &impl Serialize) -> String {
+    let Ok(mut value) = serde_json::to_value(state) else {
+        // A `Value` cannot hold all numbers.
+        return serde_json::to_string(state).unwrap_or_default();
+    };
+    value.sort_all_objects();
+    value.to_string()
 }
 
 /// The items of a query, in a form that can be joined with others. A query without items matches every event.

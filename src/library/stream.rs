@@ -5,6 +5,7 @@ use std::{task::Poll, vec};
 use futures::FutureExt;
 
 use crate::library::command::Command;
+use crate::library::command_id::without_copied_tags;
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
 use crate::library::{Leat, closed, invalid};
@@ -27,6 +28,7 @@ pub struct Stream {
     pub(super) leat: Leat,
     pub(super) target: StreamRef,
     fencing_token: Option<FencingToken>,
+    pub(super) code_version: Option<String>,
 }
 
 impl Stream {
@@ -35,6 +37,7 @@ impl Stream {
             leat,
             target,
             fencing_token: None,
+            code_version: None,
         }
     }
 
@@ -48,6 +51,16 @@ impl Stream {
     pub fn with_fencing_token(mut self, token: &str) -> Result<Self> {
         self.fencing_token = Some(FencingToken::new(token.to_owned()).map_err(invalid)?);
         Ok(self)
+    }
+
+    /// Names the version of the code that models run. States of another version are not used.
+    ///
+    /// The default is the size and time of the executable, so each build folds its models once. Set it if several programs should
+    /// share their states, and change it when a model, or code that it calls, changes.
+    #[must_use]
+    pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
+        self.code_version = Some(version.into());
+        self
     }
 
     /// Creates the stream, or gives an existing one this configuration over the defaults of its basin.
@@ -181,12 +194,20 @@ impl Stream {
         events: impl IntoIterator<Item = NewEvent>,
         condition: impl Into<Option<Condition>>,
     ) -> std::result::Result<Appended, AppendError> {
+        let events = events.into_iter().map(without_copied_tags).collect();
+        self.append_as_given(events, condition.into()).await
+    }
+
+    /// Appends events, and leaves them the tags of commands.
+    pub(super) async fn append_as_given(
+        &self,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+    ) -> std::result::Result<Appended, AppendError> {
         if self.fencing_token.is_some() {
             let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
             return Err(Error::Invalid(why.to_owned()).into());
         }
-        let events = events.into_iter().collect();
-        let condition = condition.into();
         Ok(self
             .leat
             .open_service()?
@@ -234,22 +255,61 @@ impl Stream {
 
     /// The state of a model, with all events that were appended before this call.
     ///
-    /// Fails if events were trimmed or have expired, and at the placeholder of a lost event until that is [erased](Self::erase).
+    /// Fails if events were trimmed or have expired, unless the model [allows that](Model::beginning_at_oldest), and at the
+    /// placeholder of a lost event until that is [erased](Self::erase).
     pub async fn state<S>(&self, model: &Model<S>) -> Result<S> {
-        Command::new(self, model)?.state().await
+        Command::new(self, model, None)?.state().await
     }
 
     /// Passes the state of a model to `decide`, and appends the events that it returns, unless other events have made the decision
     /// wrong meanwhile. Then it decides again, for up to 30 seconds. Yields `None` if the decision has no events.
     ///
     /// `decide` can run several times, so it should change nothing else. After [`Error::Indefinite`], the events may be stored.
+    ///
+    /// The model gets the events on trial first. Nothing is stored if it panics, or if its state would be refused afterwards.
     pub async fn decide<S, E: From<AppendError>>(
         &self,
         model: &Model<S>,
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
     ) -> std::result::Result<Option<Appended>, E> {
-        let command = Command::new(self, model).map_err(AppendError::from)?;
+        let command = Command::new(self, model, None).map_err(AppendError::from)?;
         command.decide(decide).await
+    }
+
+    /// Like [`decide`](Self::decide), but of all commands with this id only one appends, also among those of other clients. Its
+    /// events get `command:{command_id}` as their last tag.
+    ///
+    /// If the id was used before, `decide` gets the state from before that command. It must then return the same types, tags and
+    /// data, or the call fails with [`Declined::IdInUse`].
+    ///
+    /// ```
+    /// # use leat::{AppendError, BasinConfig, Leat, Model, NewEvent, QueryItem};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-cinema")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let cinema = basin.stream("events")?;
+    /// let seats = Model::capacity(QueryItem::of_type("booked"), 1);
+    /// let book = |free: &u64| Ok::<_, AppendError>(Vec::from_iter((*free >= 1).then(|| NewEvent::new("booked", "{}"))));
+    /// cinema.decide_once("order-7", &seats, book).await?;
+    ///
+    /// let again = cinema.decide_once("order-7", &seats, book).await?;
+    /// assert!(again.is_some_and(|appended| appended.is_repeat));
+    /// # Ok(()) }
+    /// ```
+    pub async fn decide_once<S, E: From<AppendError>>(
+        &self,
+        command_id: &str,
+        model: &Model<S>,
+        decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
+    ) -> std::result::Result<Option<Appended>, E> {
+        let command = Command::new(self, model, Some(command_id)).map_err(AppendError::from)?;
+        command.decide(decide).await
+    }
+
+    /// Drops the saved states of the stream. Each process then folds its models again, beginning with its next read.
+    pub async fn drop_states(&self) -> Result<()> {
+        let events = self.leat.open_service()?.events();
+        events.drop_states(&self.target).boxed().await
     }
 
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes

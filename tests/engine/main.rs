@@ -62,6 +62,8 @@ mod loads;
 mod losses;
 mod lost_manifests;
 mod memory;
+mod model_commands;
+mod model_scenarios;
 mod models;
 mod mount;
 mod policy;

@@ -1,0 +1,115 @@
+//! Lets the commands on one fold wait for each other.
+//!
+//! A turn only spares conflicts, so no wait is without end: a program may stop polling a command that has one.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::types::time::Deadline;
+
+/// Time after which a command loses its turn.
+pub(super) const HOLD_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Stands for one command, and wakes it.
+type Waiter = Arc<Notify>;
+
+#[derive(Debug)]
+struct Queue {
+    holder: Waiter,
+    held_until: Deadline,
+    /// In the order of their arrival.
+    waiters: VecDeque<Waiter>,
+}
+
+impl Queue {
+    fn give_to(&mut self, waiter: Waiter) {
+        self.remove(&waiter);
+        self.holder = waiter;
+        self.held_until = Deadline::after(HOLD_TIME_MAX);
+    }
+
+    fn remove(&mut self, waiter: &Waiter) {
+        self.waiters.retain(|other| !Arc::ptr_eq(other, waiter));
+    }
+}
+
+/// A key is present while a command has its turn.
+#[derive(Debug, Default)]
+pub(super) struct Turns(Mutex<HashMap<String, Queue>>);
+
+/// The right to decide on some folds. It ends when it is dropped.
+pub(super) struct Turn<'a> {
+    turns: &'a Turns,
+    keys: &'a [String],
+    waiter: Waiter,
+    pub(super) has_waited: bool,
+}
+
+impl Turns {
+    /// At the deadline, the command goes on without the turns that it lacks. The keys are sorted, so that no two commands wait for
+    /// each other.
+    pub(super) async fn take<'a>(&'a self, keys: &'a [String], deadline: Deadline) -> Turn<'a> {
+        let mut turn = Turn {
+            turns: self,
+            keys,
+            waiter: Waiter::default(),
+            has_waited: false,
+        };
+        for key in keys {
+            while let Some(wait) = self.take_or_queue(key, &turn.waiter, deadline) {
+                turn.has_waited = true;
+                // The queue says what has happened in either case.
+                let _ = timeout(wait, turn.waiter.notified()).await;
+            }
+        }
+        turn
+    }
+
+    /// The time for which the command waits before it asks again; `None` if its wait for this key is over.
+    fn take_or_queue(&self, key: &str, waiter: &Waiter, deadline: Deadline) -> Option<Duration> {
+        let mut queues = self.0.lock();
+        let queue = queues.entry(key.to_owned()).or_insert_with(|| Queue {
+            holder: waiter.clone(),
+            held_until: Deadline::after(HOLD_TIME_MAX),
+            waiters: VecDeque::new(),
+        });
+        if Arc::ptr_eq(&queue.holder, waiter) || queue.held_until.has_passed() {
+            queue.give_to(waiter.clone());
+            return None;
+        }
+        if deadline.has_passed() {
+            queue.remove(waiter);
+            return None;
+        }
+        if !queue.waiters.iter().any(|other| Arc::ptr_eq(other, waiter)) {
+            queue.waiters.push_back(waiter.clone());
+        }
+        Some(queue.held_until.remaining().min(deadline.remaining()))
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let mut queues = self.turns.0.lock();
+        for key in self.keys {
+            let Some(queue) = queues.get_mut(key) else {
+                continue;
+            };
+            queue.remove(&self.waiter);
+            if !Arc::ptr_eq(&queue.holder, &self.waiter) {
+                continue;
+            }
+            if let Some(next) = queue.waiters.pop_front() {
+                next.notify_one();
+                queue.give_to(next);
+            } else {
+                queues.remove(key);
+            }
+        }
+    }
+}
