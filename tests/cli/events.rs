@@ -253,6 +253,39 @@ async fn an_append_has_a_condition_and_is_stored_once_with_its_id() {
 }
 
 #[tokio::test]
+async fn stdin_is_data_on_request_and_is_never_dropped_without_a_warning() {
+    let (_server, _client, user) = start().await;
+    let person = "\u{feff}{\"name\":\"Cy\"}\r\n";
+    let warnings = |words: &str| stderr(&user.run(words, person));
+    assert_eq!(warnings("append --type a --data -"), "");
+    assert_eq!(warnings("append --type a --data 1"), "");
+    assert!(warnings("append --type a").contains("add `--data -`"));
+    let mut without_input = user.command("append --type a");
+    without_input.stdin(Stdio::null());
+    assert_eq!(stderr(&without_input.output().unwrap()), "");
+    for input in ["", "1\n2\n"] {
+        user.fails("append --type a --data -", input, "must be one value");
+    }
+    let read = user.ok("read", "");
+    let data: Value = read
+        .lines()
+        .map(|line| parse(line)["data"].take())
+        .collect();
+    assert_eq!(data, json!([{"name": "Cy"}, 1, null, null]));
+}
+
+#[tokio::test]
+async fn an_array_of_events_is_appended_like_their_lines() {
+    let (_server, _client, user) = start().await;
+    let array = " [\n {\"type\": \"a\"},\n {\"type\": \"b\", \"data\": [1]}\n]\n";
+    assert_eq!(parse(&user.ok("append", array))["last"], 1);
+    assert_eq!(parse(&user.ok("append", &array.repeat(2)))["last"], 5);
+    user.fails("append", "[]", "there is no event");
+    user.fails("append", "[1]", "expected an event");
+    user.fails("append", r#"[{"type":"a"},{}]"#, "number 2 of stdin has no");
+}
+
+#[tokio::test]
 async fn bad_input_is_named_and_nothing_is_stored() {
     let (_server, _client, user) = start().await;
     for (second, part) in [

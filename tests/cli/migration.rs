@@ -326,6 +326,11 @@ fn what_looks_like_a_mistake_is_reported_and_errors_name_their_field() {
             "began 1 stream at `seq_num` 1",
         ),
         (
+            "l",
+            r#"{"type":"t","seq_num":8}"#,
+            "began 1 stream after `seq_num` 1",
+        ),
+        (
             "d",
             r#"{"type":"t","data":"{\"n\":1}"}"#,
             "found 1 event whose `data` is a string",
@@ -466,11 +471,101 @@ fn backslashes_that_are_meant_cause_no_warning() {
     }
     folder.ok("import odd-basin s", r#"{"type":"t","data":"\\x7b"}"#);
     folder.ok("import odd-basin t", r#"{"type":"t","data":"C:\\new"}"#);
-    for (basin, flags) in [("record-basin", ""), ("event-basin", " --events")] {
-        let exported = folder.ok(&format!("export odd-basin{flags}"), "");
-        let summary = folder.ok(&format!("import {basin}"), &exported);
-        assert!(!summary.contains("warning"), "{summary}");
+    let exported = folder.ok("export odd-basin", "");
+    let summary = folder.ok("import record-basin", &exported);
+    assert!(!summary.contains("warning"), "{summary}");
+}
+
+#[test]
+fn a_dump_with_the_columns_of_an_export_gets_the_same_warnings() {
+    let folder = Folder::new();
+    for (stream, data, warning) in [
+        ("text", json!("{\"n\":1}"), "a string with JSON"),
+        ("list", json!(" [1]"), "a string with JSON"),
+        ("bytea", json!(r"\x7b7d"), "a text such as"),
+        ("copy", json!({"note": r"a\nb"}), "may be doubled"),
+    ] {
+        let line = json!({"position": 0, "timestamp": 1_772_357_400_000_u64, "type": "t", "tags": [], "data": data});
+        let summary = folder.ok(&format!("import demo-basin {stream}"), &lines([line]));
+        assert!(summary.contains(warning), "{summary}");
     }
+}
+
+#[test]
+fn each_spelling_of_bytes_gets_a_warning_and_is_stored_as_it_is_written() {
+    let marked = [
+        json!(r"\x7b7d"),
+        json!(r"\010\007door"),
+        json!(r"{\x22days\x22:14}"),
+        json!("base64:type252:CAc="),
+        json!("0x0807"),
+        json!("X'0807'"),
+        json!("\u{8}\u{7}door"),
+        json!("7B7D"),
+        json!("eyJhIjoxMjN9"),
+        json!("b'door'"),
+        json!("System.Byte[]"),
+        json!({"$binary": {"base64": "CAc=", "subType": "00"}}),
+        json!({"$base64": true, "encoded": "CAc="}),
+        json!({"B": "CAc="}),
+        json!({"type": "Buffer", "data": [8, 7]}),
+        json!({"0": 8, "1": 7}),
+        json!([123, 125]),
+    ];
+    let unmarked = [
+        json!("CAc="),
+        json!("CAcSBWRvb3Jz"),
+        json!("08071204646F6F72"),
+        json!([8, 7, 18, 4, -61, -85, 111, 114]),
+    ];
+    let all = || marked.iter().chain(&unmarked);
+    let events = all().map(|data| json!({"type": "t", "data": data}));
+    let records = all().map(|body| json!({"body": body}));
+    let metadata = marked
+        .iter()
+        .map(|value| json!({"type": "t", "metadata": {"k": value}}));
+    let others = [
+        json!({"type": "t", "id": "base64:type254:CAc="}),
+        json!({"type": "t", "tags": [r"\x0807"]}),
+        json!({"type": "t", "data_base64": "0x7B7D22"}),
+        json!({"body": "", "headers": [["k", r"\x0807"]]}),
+    ];
+    let input: Vec<_> = events
+        .chain(records)
+        .chain(metadata)
+        .chain(others)
+        .collect();
+    let folder = Folder::new();
+    let summary = folder.ok("import demo-basin s", &lines(input.clone()));
+    let warnings = summary
+        .lines()
+        .filter(|line| line.contains("a text such as"));
+    let counts = warnings.map(|line| line.split(' ').nth(2).unwrap().parse::<usize>().unwrap());
+    assert_eq!(counts.sum::<usize>(), input.len(), "{summary}");
+    let stored = folder.column("export demo-basin s --events", "data");
+    assert!(
+        all()
+            .zip(stored.as_array().unwrap())
+            .all(|(given, stored)| given == stored)
+    );
+}
+
+#[test]
+fn ordinary_values_are_not_taken_for_bytes() {
+    let values = [
+        json!("OrderWasPlaced12"),
+        json!("2026030109"),
+        json!("a line\tand\r\n\u{1b}[1manother"),
+        json!("3f2c8a9e-5b1d-4c7e-9a0f-6d2e8b4c1a73"),
+        json!([1, 2, 3]),
+        json!({"A": 1, "B": 2}),
+        json!({"0": "a"}),
+        json!({"type": "Cache", "name": "Buffer"}),
+    ];
+    let trace = json!({"trace": "4bf92f3577b34da6a3ce929d0e0e4736"});
+    let input = values.map(|data| json!({"type": "t", "data": data, "metadata": trace}));
+    let summary = Folder::new().ok("import demo-basin s", &lines(input));
+    assert!(!summary.contains("warning"), "{summary}");
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ pub(crate) enum Action {
     },
     /// Print the events that match, then new ones as they arrive, until Ctrl-C or SIGTERM
     Follow(ReadArgs),
-    /// Append one event from flags, or all JSON Lines of stdin in one atomic append
+    /// Append one event from flags, or all events of stdin, as JSON Lines or an array, in one atomic append
     Append(AppendArgs),
     /// Show which events match, ask, and erase their data and metadata for good
     Erase(EraseArgs),
@@ -107,9 +107,9 @@ pub(crate) struct AppendArgs {
     #[arg(long = "tag", value_name = "TAG", requires = "event_type")]
     pub(crate) tags: Vec<String>,
 
-    /// Data of the event, in JSON
-    #[arg(long, value_name = "JSON", value_parser = parse_value, requires = "event_type", allow_negative_numbers = true)]
-    pub(crate) data: Option<Box<RawValue>>,
+    /// Data of the event, in JSON; `-` reads it from stdin
+    #[arg(long, value_name = "JSON", value_parser = parse_data, requires = "event_type", allow_negative_numbers = true)]
+    pub(crate) data: Option<Data>,
 
     /// Id of the first event, by which a repeat is recognized [default: that of the first line, or a random one]
     #[arg(long)]
@@ -118,6 +118,13 @@ pub(crate) struct AppendArgs {
     /// Condition of the append, an object with fail_if_events_match and after
     #[arg(long, value_name = "JSON", value_parser = parse_condition)]
     pub(crate) condition: Option<Box<RawValue>>,
+}
+
+/// The value of `--data`.
+#[derive(Clone, Debug)]
+pub(crate) enum Data {
+    Given(Box<RawValue>),
+    Stdin,
 }
 
 #[derive(Debug, Args)]
@@ -214,6 +221,13 @@ fn parse_query(text: &str) -> Result<Query, Invalid> {
 
 fn parse_value(text: &str) -> Result<Box<RawValue>, Invalid> {
     parse_json(text.as_bytes()).map_err(|why| Invalid(format!("it must be JSON: {why}")))
+}
+
+fn parse_data(text: &str) -> Result<Data, Invalid> {
+    if text == "-" {
+        return Ok(Data::Stdin);
+    }
+    parse_value(text).map(Data::Given)
 }
 
 /// The server checks the fields. But it would take `null`, which `jq` prints for a missing value, for no condition.

@@ -1,16 +1,19 @@
 //! `leat events append`: one atomic append that is safe to repeat.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, IsTerminal, Read};
+use std::os::{fd::AsFd, unix::fs::FileTypeExt};
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
-use crate::config::{stores::BoxError, tools::events::AppendArgs};
+use crate::config::stores::BoxError;
+use crate::config::tools::events::{AppendArgs, Data};
 use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
-use crate::types::text::{any_value, explain_json, without_bom};
+use crate::types::text::{any_value, explain_json, parse_json, without_bom};
 use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
 
 /// An event as the API takes it, or as a read has printed it. The server checks the values.
@@ -48,6 +51,9 @@ pub(crate) struct Append<'a> {
     /// The id, if it is random.
     #[serde(skip)]
     random_id: Option<String>,
+    /// Whether the event has no data although stdin may have some.
+    #[serde(skip)]
+    ignores_stdin: bool,
 }
 
 #[derive(Deserialize)]
@@ -64,15 +70,16 @@ impl<'a> Append<'a> {
             Some(event_type) => vec![Event {
                 event_type: Some(event_type.clone()),
                 tags: Some(args.tags.clone()),
-                data: args.data.clone(),
+                data: data_of_flag(args.data.as_ref())?,
                 ..Event::default()
             }],
             None if io::stdin().is_terminal() => Vec::new(),
-            None => read_stdin()?,
+            None => parse_events(&read_stdin()?)?,
         };
         let Some(first) = events.first_mut() else {
             return Err(
-                "there is no event: use --type, or pipe JSON Lines into the command".into(),
+                "there is no event: use --type, or pipe JSON Lines or an array into the command"
+                    .into(),
             );
         };
         let mut random_id = None;
@@ -87,7 +94,9 @@ impl<'a> Append<'a> {
             (None, given) => first.id.clone_from(given),
             (Some(_), _) => {}
         }
+        let lacks_data = args.event_type.is_some() && args.data.is_none();
         Ok(Self {
+            ignores_stdin: lacks_data && may_have_input().unwrap_or(false),
             events,
             condition: args.condition.as_deref(),
             random_id,
@@ -112,6 +121,11 @@ impl<'a> Append<'a> {
         if let Some(warning) = warning {
             note(&format!("warning: {warning}"));
         }
+        if self.ignores_stdin {
+            note(
+                "warning: stdin was not read, so the event has no data; add `--data -` to read its data from there",
+            );
+        }
         // With a random id, the earlier request was an attempt of this command.
         if answer.is_repeat && self.random_id.is_none() {
             note("An earlier request has stored this already, so it was not stored again.");
@@ -132,7 +146,28 @@ impl<'a> Append<'a> {
     }
 }
 
-fn read_stdin() -> Result<Vec<Event>, BoxError> {
+/// The data of an event from flags. Stdin is read only on request, because it may be that of a loop, or may never end.
+fn data_of_flag(flag: Option<&Data>) -> Result<Option<Box<RawValue>>, BoxError> {
+    match flag {
+        Some(Data::Given(data)) => Ok(Some(data.clone())),
+        Some(Data::Stdin) => {
+            let data = parse_json(&read_stdin()?);
+            let invalid = |why| format!("with `--data -`, stdin must be one value in JSON: {why}");
+            Ok(Some(data.map_err(invalid)?))
+        }
+        None => Ok(None),
+    }
+}
+
+/// Whether stdin is a pipe, a socket, or a file that is not empty.
+fn may_have_input() -> io::Result<bool> {
+    let stdin = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let metadata = stdin.metadata()?;
+    let kind = metadata.file_type();
+    Ok(kind.is_fifo() || kind.is_socket() || kind.is_file() && metadata.len() > 0)
+}
+
+fn read_stdin() -> Result<Vec<u8>, BoxError> {
     let mut input = Vec::new();
     let mut stdin = io::stdin().take(REQUEST_BODY_BYTES_MAX as u64 + 1);
     stdin
@@ -142,15 +177,32 @@ fn read_stdin() -> Result<Vec<Event>, BoxError> {
         let max = size(REQUEST_BODY_BYTES_MAX as u64);
         return Err(format!("stdin has more than {max}, which is too much for one append").into());
     }
-    let input = without_bom(&input)?;
+    Ok(input)
+}
+
+/// Parses a sequence of events, or of arrays of events.
+fn parse_sequence(input: &[u8]) -> serde_json::Result<Vec<Event>> {
+    let values = serde_json::Deserializer::from_slice(input);
+    if !input.trim_ascii_start().starts_with(b"[") {
+        return values.into_iter().collect();
+    }
     let mut events = Vec::new();
-    for parsed in serde_json::Deserializer::from_slice(input).into_iter() {
-        let mut event: Event = parsed.map_err(|error| {
-            let why = explain_json(input, &error);
-            format!(
-                r#"each line of stdin must be like `{{"type":"a","tags":["b"],"data":1}}`: {why}"#
-            )
-        })?;
+    for array in values.into_iter::<Vec<Event>>() {
+        events.extend(array?);
+    }
+    Ok(events)
+}
+
+fn parse_events(input: &[u8]) -> Result<Vec<Event>, BoxError> {
+    let input = without_bom(input)?;
+    let parsed = parse_sequence(input).map_err(|error| {
+        let why = explain_json(input, &error);
+        format!(
+            r#"stdin must have lines like `{{"type":"a","tags":["b"],"data":1}}`, or an array of such events: {why}"#
+        )
+    })?;
+    let mut events = Vec::new();
+    for mut event in parsed {
         let mut has_content = !event.erased;
         // A feed describes its copies in metadata that no append may have.
         if event.stream.is_some()

@@ -159,8 +159,10 @@ impl Destination<'_> {
         let version = created.map_err(|why| Failure(first.line, why))?;
         let mut summary = self.summary.lock();
         summary.new_streams += 1;
-        if first.is_place_given && first.seq_num == 1 {
-            summary.note(Note::FromOne, first.line);
+        match first.seq_num {
+            1 if first.is_place_given => summary.note(Note::FromOne, first.line),
+            2.. if first.is_place_given => summary.note(Note::FromLater, first.line),
+            _ => {}
         }
         if let Some(entry) = future {
             summary.note(Note::Uncapped, entry.line);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::tools::transfer::dump::{is_bytea, is_quoted_json};
+use crate::tools::transfer::dump::{self, Spelling};
 use crate::tools::transfer::line::Encoding;
 use crate::tools::transfer::summary::Note;
 use crate::tools::transfer::value::{self, Time};
@@ -63,8 +63,8 @@ pub(super) struct Line {
     pub(super) record: Record,
     /// Whether it has the fields of an event instead of those of a record.
     pub(super) is_event: bool,
-    /// Whether it has the form that an export writes. Its values are then taken as they are.
-    pub(super) is_exported: bool,
+    /// Whether it has fields that only an export writes, so that no database has changed its values.
+    pub(super) is_own: bool,
     pub(super) notes: Vec<Note>,
 }
 
@@ -74,6 +74,7 @@ impl Line {
         let mut given = parse_object(json)?;
         let is_event = given.is_event()?;
         let is_exported = given.is_exported();
+        let is_own = given.is_own();
         let is_from_feed = given.is_from_feed();
         let mut notes = given.doubts();
         let mut record = if is_event {
@@ -147,7 +148,7 @@ impl Line {
             content_type,
             record,
             is_event,
-            is_exported,
+            is_own,
             notes,
         })
     }
@@ -186,12 +187,20 @@ impl Given<'_> {
         Ok(of_event.is_some())
     }
 
+    /// Whether it has the form that an export writes. The table of a database can have the columns of an event, too.
     fn is_exported(&self) -> bool {
         let is_read_event =
             self.position.is_some() && self.event_type.is_some() && self.tags.is_some();
-        let is_written_record = self.headers_encoding.is_some() && self.body_encoding.is_some();
         let is_number = |raw: &RawValue| raw.get().parse::<u64>().is_ok();
-        self.timestamp.is_some_and(is_number) && (is_read_event || is_written_record)
+        self.timestamp.is_some_and(is_number) && (is_read_event || self.has_encodings())
+    }
+
+    fn has_encodings(&self) -> bool {
+        self.headers_encoding.is_some() && self.body_encoding.is_some()
+    }
+
+    fn is_own(&self) -> bool {
+        self.has_encodings() && self.is_exported()
     }
 
     /// In the copy of a feed, the name of the stream is still among the metadata.
@@ -206,18 +215,39 @@ impl Given<'_> {
     /// Values that a database may have written in another form than their author expects.
     fn doubts(&self) -> Vec<Note> {
         let mut notes = Vec::new();
-        if self.is_exported() {
+        if self.is_own() {
             return notes;
         }
-        if self.data.is_some_and(is_quoted_json) {
+        if self.data.is_some_and(dump::is_quoted_json) {
             notes.push(Note::Quoted);
         }
-        let metadata = self.metadata.iter().flat_map(BTreeMap::values).copied();
-        let values = [self.data, self.body].into_iter().chain(metadata);
-        if values.flatten().any(is_bytea) {
-            notes.push(Note::Bytea);
-        }
+        let spelling = self.binary_content().or_else(|| self.binary_label());
+        notes.extend(spelling.map(Note::Binary));
         notes
+    }
+
+    fn binary_content(&self) -> Option<Spelling> {
+        if let Some(text) = &self.data_base64 {
+            return dump::hexadecimal(text);
+        }
+        if self.body_encoding == Some(Encoding::Base64) {
+            return dump::hexadecimal(&value::text("body", self.body?).ok()?);
+        }
+        dump::binary_content(not_null(self.data).or(self.body)?)
+    }
+
+    /// The spelling of bytes in any other field.
+    fn binary_label(&self) -> Option<Spelling> {
+        let names = [self.stream, self.event_type, self.id];
+        let metadata = self.metadata.iter().flat_map(BTreeMap::values).copied();
+        let tags = self.tags.iter().flatten().copied();
+        let mut values = names.into_iter().chain(metadata).flatten().chain(tags);
+        let spelling = values.find_map(dump::binary_value);
+        if spelling.is_some() || self.headers_encoding == Some(Encoding::Base64) {
+            return spelling;
+        }
+        let mut headers = self.headers.iter().flatten();
+        headers.find_map(|(_, text)| dump::binary_text(text))
     }
 
     fn record(&mut self) -> Result<Record, Invalid> {

@@ -193,7 +193,7 @@ impl<'a> Input<'a> {
             };
             Invalid(why + advice)
         })?;
-        if !line.is_exported && json.contains(&b'\\') {
+        if !line.is_own && json.contains(&b'\\') {
             if has_doubled_backslashes(json) {
                 line.notes.push(Note::Doubled);
             } else {
@@ -344,7 +344,7 @@ fn filler(event: &Line) -> Line {
             body,
         },
         is_event: true,
-        is_exported: event.is_exported,
+        is_own: event.is_own,
         notes: Vec::new(),
     }
 }

@@ -23,10 +23,12 @@ pub(super) enum Note {
     OtherUnit,
     Exponent,
     FromOne,
+    FromLater,
     Backwards,
     Gap,
     Quoted,
-    Bytea,
+    /// With an example of the spelling.
+    Binary(&'static str),
     Doubled,
     Joined,
     /// With the retention in seconds.
@@ -140,6 +142,12 @@ impl fmt::Display for Summary {
                     "warning: began {streams} at `seq_num` 1, as if record 0 were trimmed; if the numbers are versions \
                      that count from 1, delete these streams and import with --start-at 0"
                 ),
+                Note::FromLater => write!(
+                    f,
+                    "warning: began {streams} after `seq_num` 1, as if the records before were trimmed, so that conditions \
+                     and commands that need all events fail; if none is missing, as after a compaction, delete these streams \
+                     and import with --start-at 0"
+                ),
                 Note::Backwards => write!(
                     f,
                     "warning: renumbered {records} whose `seq_num` repeats or goes back; check the order of the lines"
@@ -153,10 +161,10 @@ impl fmt::Display for Summary {
                     "warning: found {} whose `data` is a string with JSON in it, and stays a string",
                     count(*lines, "event")
                 ),
-                Note::Bytea => write!(
+                Note::Binary(example) => write!(
                     f,
-                    "warning: found {records} with a text such as `\\x7b7d`, which stays text; for the bytes of a `bytea` column, \
-                     put encode(column, 'base64') into `data_base64`"
+                    "warning: found {records} with a text such as `{example}`, which is stored as it is written; \
+                     if it stands for the bytes of a binary column, put them into `data_base64`"
                 ),
                 Note::Doubled if self.has_own_backslashes => continue,
                 Note::Doubled => write!(

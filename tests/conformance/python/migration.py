@@ -82,6 +82,15 @@ class FromPostgres(InEmptyFolder):
             self.assertEqual([each["position"] for each in events], positions)
             self.assertEqual(events[0]["timestamp"], 1_772_357_400_123)
 
+    def test_an_event_that_marten_skips_keeps_its_place_under_another_type(self) -> None:
+        skip = "ALTER TABLE mt_events ADD is_skipped bool; UPDATE mt_events SET is_skipped = seq_id = 1;"
+        run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", given="DROP TABLE IF EXISTS mt_events;" + MARTEN_TABLE + skip)
+        self.addCleanup(run, "psql", "-Xq", given="DROP TABLE mt_events;")
+        self.dump()
+        self.import_dump("with-skipped")
+        events = [(each["position"], each["type"]) for each in exported("with-skipped", "order")]
+        self.assertEqual(events, [(0, "skipped:placed"), (1, "paid")])
+
     def test_emmett_reads_the_same_events_and_continues_their_streams(self) -> None:
         packages = Path(os.environ["NODE_PACKAGES"])
         Path("node_modules").symlink_to(packages / "node_modules")
