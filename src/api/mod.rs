@@ -34,6 +34,7 @@ use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
 pub use crate::api::http::forward::Forwarder;
 pub(crate) use crate::api::http::gateway::DecodedPath;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
+pub(crate) use crate::api::http::memory::Window;
 use crate::api::http::next::{Next, answer};
 use crate::api::http::request_log::RequestLog;
 use crate::api::http::respond::REQUEST_ID;

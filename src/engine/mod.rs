@@ -55,6 +55,7 @@ pub(crate) use stream::erase::{Eraser, Task};
 pub(crate) use stream::events::{EventOutcome, Events, Page};
 pub(crate) use stream::index::StreamIndex;
 pub use stream::reader::Reader;
+pub(crate) use stream::registry::InUse;
 pub(crate) use stream::rewrite::Rewrite;
 pub use stream::settle::Settled;
 pub(crate) use stream::states::States;
@@ -66,10 +67,12 @@ use crate::engine::journal::Journals;
 use crate::engine::objects::cache::ObjectCache;
 use crate::engine::places::Places;
 use crate::engine::query::Indexer;
-use crate::engine::stream::registry::{InUse, Registry};
+use crate::engine::stream::registry::Registry;
 use crate::engine::usage::counted_store::CountedStore;
 use crate::engine::usage::meter::ContainerMeter;
 use crate::engine::versions::{ArrivalClock, Versions};
+use crate::runtime::memory::OutOfMemory;
+use crate::runtime::reserve::{Loan, Reserve};
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::format::identity::{INTERNAL, Identity};
 use crate::storage::format::manifest::Manifest;
@@ -95,6 +98,8 @@ pub(crate) struct Shared {
     /// How often a known manifest was outdated: see `contention`.
     stale_share: Arc<AtomicU32>,
     objects: Arc<ObjectCache>,
+    /// Memory for loads while the budget is used up.
+    reserve: Reserve,
     journals: Arc<Journals>,
     scheduler: Arc<Scheduler>,
     indexer: Arc<Indexer>,
@@ -110,6 +115,16 @@ impl Shared {
     /// Deadline of a write that begins now.
     fn deadline(&self) -> Deadline {
         Deadline::after(self.options.write_timeout)
+    }
+
+    /// Waits for the memory of a load. Its holder must not wait for more, so that callers get theirs even if they hold the budget.
+    async fn hold_load(
+        &self,
+        bytes: usize,
+        longest: Duration,
+    ) -> std::result::Result<Loan, OutOfMemory> {
+        let share = self.options.memory.share();
+        self.reserve.take_within(&share, bytes, longest).await
     }
 
     /// The arrival time of a change to a stream.
@@ -200,6 +215,7 @@ impl Engine {
             latency,
             stale_share: Arc::default(),
             objects,
+            reserve: Reserve::default(),
             journals,
             indexer: Arc::default(),
             scheduler: Arc::new(Scheduler::new(tasks.clone())),
@@ -285,6 +301,16 @@ impl Engine {
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.shared.options
+    }
+
+    /// Waits for the memory of a batch that the process reads for itself. Its holder must not wait for more.
+    pub(crate) async fn hold_batch(&self, bytes: u64) -> Result<Loan> {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let longest = self.shared.options.write_timeout;
+        let loan = self.shared.hold_load(bytes, longest).await;
+        loan.map_err(|_out_of_memory| {
+            Error::Overloaded("the server has no memory left for this read")
+        })
     }
 
     /// Whether this process gets so many appends that a journal pays.

@@ -59,16 +59,22 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Divides this many bytes of memory: half for clients, a quarter each for manifests and for other objects.
+    /// Divides this many bytes of memory: half for clients, a quarter for manifests and access tokens, and a quarter for other objects.
     #[must_use]
     pub fn with_memory(self, bytes: usize) -> Self {
-        let cache_bytes_max = bytes as u64 / 4;
-        Self {
+        let quarter = bytes as u64 / 4;
+        let mut options = Self {
             memory: Budget::new(bytes / 2),
-            streams_bytes_max: cache_bytes_max,
-            cache_bytes_max,
+            cache_bytes_max: quarter,
             ..self
-        }
+        };
+        options.streams_bytes_max = quarter - options.tokens_bytes_max();
+        options
+    }
+
+    /// Size of the access tokens that stay in memory.
+    pub(crate) fn tokens_bytes_max(&self) -> u64 {
+        self.memory.bytes_max() as u64 / 16
     }
 
     pub(super) fn flush_interval(&self, class: StorageClass) -> Duration {

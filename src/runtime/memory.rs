@@ -106,7 +106,7 @@ impl Share {
         let mut held = pool.held.lock();
         let mut own = self.0.held.lock();
         let free = pool.bytes_max.saturating_sub(*held);
-        let is_allowed = bytes <= free && (*own == 0 || *own + bytes <= free);
+        let is_allowed = bytes == 0 || bytes <= free && (*own == 0 || *own + bytes <= free);
         is_allowed.then(|| {
             *held += bytes;
             *own += bytes;
@@ -164,6 +164,19 @@ impl Held {
         if let Some(unused) = self.bytes.checked_sub(bytes) {
             self.release(unused);
         }
+    }
+
+    /// Counts at least this much, even beyond the budget. It is for memory that is in use already, where waiting would save none.
+    pub(crate) fn raise_to(&mut self, bytes: usize) {
+        let more = bytes.saturating_sub(self.bytes);
+        if more == 0 {
+            return;
+        }
+        self.bytes += more;
+        let mut held = self.share.0.budget.0.held.lock();
+        *held += more;
+        *self.share.0.held.lock() += more;
+        HELD_MEMORY.with(|gauge| gauge.set(*held as f64));
     }
 
     fn release(&mut self, bytes: usize) {

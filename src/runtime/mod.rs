@@ -3,5 +3,6 @@
 pub(crate) mod cpu;
 pub(crate) mod freeze;
 pub mod memory;
+pub(crate) mod reserve;
 pub mod telemetry;
 pub(crate) mod timeout;

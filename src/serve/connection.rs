@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 
+use crate::api::Window;
 use crate::runtime::memory::{Budget, Share};
 use crate::serve::activity::{Activity, Connections};
 use crate::serve::limits::Limits;
@@ -319,8 +320,12 @@ fn service(
     Future: Send,
 > {
     let app = TowerToHyperService::new(app);
+    let window = Window::new(H2_CONNECTION_WINDOW_BYTES, H2_STREAM_WINDOW_BYTES);
     service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(memory.clone());
+        if request.version() == http::Version::HTTP_2 {
+            request.extensions_mut().insert(window.clone());
+        }
         let mut running = Some(activity.begin(request.version()));
         let response = app.call(request);
         let activity = activity.clone();

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use quick_cache::sync::Cache;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
@@ -23,14 +24,37 @@ use crate::types::stream::{ListRequest, Page};
 const LOADS_AT_ONCE: usize = 32;
 /// Attempts to write a token while the store reports conflicts.
 const ISSUE_ATTEMPTS_MAX: usize = 5;
-/// Tokens that a process remembers.
-const CACHED_MAX: usize = 4_096;
+/// Tokens that the cache expects.
+const CACHED_USUAL: usize = 4_096;
+/// Memory of a token without a query, or of an id without a token.
+const TOKEN_BYTES: u64 = 512;
+/// Most memory that the lists of a query need besides their text, and how many times their stored size that can be.
+const LISTS_BYTES_MAX: u64 = 64 * 1024;
+const LISTS_FACTOR_MAX: u64 = 12;
 
 /// What the store had for an id at some time.
 #[derive(Clone, Debug)]
 struct Known {
     since: Stopwatch,
-    found: Option<(ETag, Arc<StoredToken>)>,
+    found: Option<Found>,
+}
+
+#[derive(Clone, Debug)]
+struct Found {
+    etag: ETag,
+    token: Arc<StoredToken>,
+    stored_bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+struct ByBytes;
+
+impl Weighter<TokenId, Known> for ByBytes {
+    fn weight(&self, _id: &TokenId, known: &Known) -> u64 {
+        let stored_bytes = known.found.as_ref().map_or(0, |found| found.stored_bytes);
+        let in_query = stored_bytes.saturating_sub(TOKEN_BYTES / 4);
+        TOKEN_BYTES + stored_bytes + LISTS_BYTES_MAX.min(in_query * LISTS_FACTOR_MAX)
+    }
 }
 
 /// The access tokens of a store.
@@ -38,15 +62,21 @@ struct Known {
 pub(crate) struct AccessTokens {
     context: Arc<Context>,
     /// Tokens that were loaded recently.
-    cache: Cache<TokenId, Known>,
+    cache: Cache<TokenId, Known, ByBytes>,
 }
 
 impl AccessTokens {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self {
-            context,
-            cache: Cache::new(CACHED_MAX),
-        }
+        let options = OptionsBuilder::new()
+            .estimated_items_capacity(CACHED_USUAL)
+            .weight_capacity(context.engine.options().tokens_bytes_max())
+            // The largest token must fit into one of them.
+            .shards(4)
+            .build()
+            .expect("all required options are set");
+        let hasher = DefaultHashBuilder::default();
+        let cache = Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default());
+        Self { context, cache }
     }
 
     /// Stores a new token. Its id may be that of an expired one.
@@ -183,28 +213,30 @@ impl AccessTokens {
             self.cache
                 .insert(id.clone(), known.clone().expect("just set"));
         }
-        let found = known.and_then(|known| known.found).map(|(_, token)| token);
+        let found = known.and_then(|known| known.found).map(|found| found.token);
         Ok(found.filter(|found| !found.token.has_expired(self.context.now_ms())))
     }
 
-    async fn reload_token(
-        &self,
-        id: &TokenId,
-        known: Option<(ETag, Arc<StoredToken>)>,
-    ) -> Result<Option<(ETag, Arc<StoredToken>)>> {
+    async fn reload_token(&self, id: &TokenId, known: Option<Found>) -> Result<Option<Found>> {
         let key = key::token(id);
         let object = match &known {
             None => self.context.store().get(&key).await?,
-            Some((etag, _)) => match self.context.store().get_if_changed(&key, etag).await? {
-                Fetched::Unchanged => return Ok(known),
-                Fetched::Changed(object) => Some(object),
-                Fetched::Absent => None,
-            },
+            Some(Found { etag, .. }) => {
+                match self.context.store().get_if_changed(&key, etag).await? {
+                    Fetched::Unchanged => return Ok(known),
+                    Fetched::Changed(object) => Some(object),
+                    Fetched::Absent => None,
+                }
+            }
         };
         let Some(object) = object else {
             return Ok(None);
         };
-        Ok(Some((object.etag, Arc::new(decode(&key, &object.bytes)?))))
+        Ok(Some(Found {
+            token: Arc::new(decode(&key, &object.bytes)?),
+            stored_bytes: object.bytes.len() as u64,
+            etag: object.etag,
+        }))
     }
 }
 

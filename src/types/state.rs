@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde_json::value::RawValue;
 
@@ -64,8 +65,8 @@ pub(crate) struct SavedState {
     pub(crate) edition: Edition,
     /// The fold has all matches up to this position, and no later one.
     pub(crate) position: u64,
-    /// Valid JSON.
-    data: String,
+    /// Valid JSON, which clones share.
+    data: Arc<str>,
 }
 
 impl SavedState {
@@ -81,7 +82,7 @@ impl SavedState {
         Ok(Self {
             edition,
             position,
-            data: data.get().to_owned(),
+            data: data.get().into(),
         })
     }
 

@@ -122,6 +122,11 @@ async fn collect(mut body: Body, limits: BodyLimits) -> Result<Bytes, BodyError>
         if received_bytes == data.len() {
             first = data;
         } else {
+            // A buffer that grows by steps needs up to three times as much.
+            let rest = http_body::Body::size_hint(&body).lower();
+            let rest = usize::try_from(rest).unwrap_or(usize::MAX);
+            let length = received_bytes.saturating_add(rest).min(bytes_max);
+            joined.reserve(length - joined.len());
             joined.extend_from_slice(&std::mem::take(&mut first));
             joined.extend_from_slice(&data);
         }

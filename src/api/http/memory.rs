@@ -1,6 +1,8 @@
 //! Counts request bodies against the memory budget, from their arrival until the response.
+//!
+//! A body never waits for memory while it holds some. Otherwise large bodies could all stop halfway.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -14,6 +16,7 @@ use futures::future::BoxFuture;
 use http::header;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::api::http::next::Next;
 use crate::runtime::memory::{Budget, Held, OutOfMemory, Share};
@@ -21,11 +24,79 @@ use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 
 /// Longest time for which a body waits for memory.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait of a body that may keep others of its connection from arriving.
+const BLOCKING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Memory that a body of unknown length takes first. If it is longer, it needs that of the largest body.
+const SHORT_BODY_BYTES: usize = 64 * 1024;
+
+/// The room for waiting bodies in the window of an HTTP/2 connection, as an extension of its requests. If their unread data
+/// filled the window, the bodies that hold the memory could not arrive.
+#[derive(Clone)]
+pub(crate) struct Window {
+    room: Arc<Semaphore>,
+    request_bytes: u32,
+}
+
+impl Window {
+    /// The room in a window of this size, of which each request can fill a part.
+    pub(crate) fn new(connection_bytes: u32, request_bytes: u32) -> Self {
+        let room = connection_bytes.saturating_sub(request_bytes);
+        Self {
+            room: Arc::new(Semaphore::new(room as usize)),
+            request_bytes,
+        }
+    }
+}
+
+/// Waits for the memory of a body. Without room in its window, the body soon gives up.
+async fn wait(share: Share, window: Option<Window>, bytes: usize) -> Result<Held, OutOfMemory> {
+    let mut memory = pin!(share.take_within(bytes, TIMEOUT));
+    let Some(window) = window else {
+        return memory.await;
+    };
+    let unread = u32::try_from(bytes)
+        .unwrap_or(u32::MAX)
+        .min(window.request_bytes);
+    let room = tokio::time::timeout(BLOCKING_TIMEOUT, window.room.acquire_many(unread));
+    let _room = tokio::select! {
+        biased;
+        held = &mut memory => return held,
+        room = room => room.map_err(|_elapsed| OutOfMemory)?,
+    };
+    memory.await
+}
+
+/// The memory of a body, as an extension of its request. `None` inside means that the body does not count any more.
+#[derive(Clone)]
+pub(crate) struct BodyMemory(Arc<Mutex<Option<Held>>>);
+
+impl BodyMemory {
+    /// Ends the counting. A handler calls this if it has dropped the body, and waits for other memory.
+    pub(crate) fn release(&self) {
+        *self.0.lock() = None;
+    }
+
+    fn is_released(&self) -> bool {
+        self.0.lock().is_none()
+    }
+
+    fn add(&self, more: Held) {
+        if let Some(held) = &mut *self.0.lock() {
+            held.add(more);
+        }
+    }
+
+    fn shrink(&self, bytes: usize) {
+        if let Some(held) = &mut *self.0.lock() {
+            held.shrink(bytes);
+        }
+    }
+}
 
 /// Counts the body of a request. The server passes the share of the connection as an extension of the request.
 pub(crate) fn hold_body(
     budget: &Budget,
-    request: Request,
+    mut request: Request,
     next: impl Next,
 ) -> impl Future<Output = Response> {
     if http_body::Body::is_end_stream(request.body()) {
@@ -36,7 +107,9 @@ pub(crate) fn hold_body(
         .get::<Share>()
         .cloned()
         .unwrap_or_else(|| budget.share());
-    let held = Arc::new(Mutex::new(share.try_take(0)));
+    let memory = BodyMemory(Arc::new(Mutex::new(share.try_take(0))));
+    request.extensions_mut().insert(memory.clone());
+    let window = request.extensions().get::<Window>().cloned();
     let announced = request
         .headers()
         .get(header::CONTENT_LENGTH)
@@ -44,22 +117,22 @@ pub(crate) fn hold_body(
     let announced = announced
         .and_then(|length| length.parse().ok())
         .unwrap_or(0);
-    // Handlers refuse larger bodies.
-    let announced = DURABLE_APPEND_BYTES_MAX.min(announced);
     let request = request.map(|body| {
         Body::new(HeldBody {
             body,
             share,
-            held: held.clone(),
+            window,
+            memory: memory.clone(),
             waiting: None,
             announced,
-            ahead: 0,
+            received: 0,
+            covered: 0,
         })
     });
     next.run(request)
         .map(move |response| {
             // Append sessions go on, and count their inputs themselves.
-            *held.lock() = None;
+            memory.release();
             response
         })
         .right_future()
@@ -71,19 +144,30 @@ type Waiting = (Frame<Bytes>, BoxFuture<'static, Result<Held, OutOfMemory>>);
 struct HeldBody {
     body: Body,
     share: Share,
-    /// Memory of the frames so far. `None` after the response.
-    held: Arc<Mutex<Option<Held>>>,
+    window: Option<Window>,
+    memory: BodyMemory,
     waiting: Option<Waiting>,
-    /// Announced size, until memory is taken for it.
+    /// Length in the header, or 0.
     announced: usize,
-    /// Bytes that have memory, but have not arrived.
-    ahead: usize,
+    received: usize,
+    /// Length up to which the body needs no further memory.
+    covered: usize,
 }
 
 impl HeldBody {
-    fn add(&self, more: Held) {
-        if let Some(held) = &mut *self.held.lock() {
-            held.add(more);
+    /// The length for which the body takes memory.
+    fn expected(&self) -> usize {
+        if http_body::Body::is_end_stream(&self.body) {
+            return self.received;
+        }
+        // Handlers refuse larger bodies.
+        let largest = DURABLE_APPEND_BYTES_MAX.max(self.received);
+        if self.received <= self.announced {
+            self.announced.min(largest)
+        } else if self.received <= SHORT_BODY_BYTES {
+            SHORT_BODY_BYTES
+        } else {
+            largest
         }
     }
 }
@@ -99,23 +183,26 @@ impl http_body::Body for HeldBody {
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             let Some(Ok(frame)) = frame else {
+                self.memory.shrink(self.received);
                 return Poll::Ready(frame);
             };
             let bytes = frame.data_ref().map_or(0, Bytes::len);
-            // The first frame takes memory for the others, too. Otherwise large bodies could all stop halfway.
-            let needed = std::mem::take(&mut self.announced).max(bytes.saturating_sub(self.ahead));
-            self.ahead = (self.ahead + needed).saturating_sub(bytes);
-            match self.share.try_take(needed) {
-                Some(held) => {
-                    self.add(held);
-                    return Poll::Ready(Some(Ok(frame)));
-                }
-                None => {
-                    let share = self.share.clone();
-                    let memory = Box::pin(async move { share.take_within(needed, TIMEOUT).await });
-                    self.waiting = Some((frame, memory));
-                }
+            self.received = self.received.saturating_add(bytes);
+            // The frame that exceeds the largest body only leads to its refusal.
+            let is_covered =
+                self.received <= self.covered || self.covered >= DURABLE_APPEND_BYTES_MAX;
+            if is_covered || self.memory.is_released() {
+                return Poll::Ready(Some(Ok(frame)));
             }
+            let needed = self.expected();
+            self.covered = needed;
+            self.memory.shrink(0);
+            if let Some(held) = self.share.try_take(needed) {
+                self.memory.add(held);
+                return Poll::Ready(Some(Ok(frame)));
+            }
+            let memory = wait(self.share.clone(), self.window.clone(), needed).boxed();
+            self.waiting = Some((frame, memory));
         }
         let Some((_, memory)) = &mut self.waiting else {
             return Poll::Pending;
@@ -124,7 +211,7 @@ impl http_body::Body for HeldBody {
         let frame = self.waiting.take().map(|(frame, _)| frame);
         Poll::Ready(match held {
             Ok(held) => {
-                self.add(held);
+                self.memory.add(held);
                 frame.map(Ok)
             }
             Err(error) => Some(Err(axum::Error::new(error))),
@@ -137,5 +224,27 @@ impl http_body::Body for HeldBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_as_many_bodies_keep_waiting_as_leave_room_in_their_window() {
+        let budget = Budget::new(100);
+        let others = budget.share().take(100).await;
+        let window = Window::new(8, 2);
+        let bodies = (0..5).map(|_| wait(budget.share(), Some(window.clone()), 10));
+        let release = async {
+            tokio::time::sleep(2 * BLOCKING_TIMEOUT).await;
+            drop(others);
+        };
+        let (outcomes, ()) = tokio::join!(join_all(bodies), release);
+        let served: Vec<_> = outcomes.iter().map(Result::is_ok).collect();
+        assert_eq!(served, [true, true, true, false, false]);
     }
 }

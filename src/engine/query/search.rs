@@ -35,6 +35,8 @@ const TERMS_AT_ONCE: usize = 8;
 const STEPS_MAX: u32 = 32;
 /// Time after which a search that has made progress begins no further step.
 const TIME_MAX: Duration = Duration::from_secs(1);
+/// Size of the matches with which a search still waits for memory.
+const WAITING_BYTES_MAX: u64 = 16 * 1024;
 /// Records that the first step reads where there is no segment, unless the index is tiny. Each further step reads twice as many.
 const SCAN_FIRST: u64 = 1_024;
 
@@ -396,12 +398,15 @@ impl Search<'_> {
         let shared = &**self.shared;
         let manifest = &self.version.doc;
         let within = first.start..last.end;
-        let loaded = RunLoader {
+        let mut loader = RunLoader {
             missing: self.missing,
             ..RunLoader::new(shared, manifest, self.direction)
+        };
+        // The budget does not count the matches so far, so they make a short page rather than wait.
+        if found.bytes > WAITING_BYTES_MAX {
+            loader.memory_wait = Duration::ZERO;
         }
-        .load(&wanted)
-        .await?;
+        let loaded = loader.load(&wanted).await?;
         for run in &loaded.runs {
             if !found.is_full {
                 self.check_run(run, &wanted, &within, found, limit)?;

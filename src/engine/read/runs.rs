@@ -14,7 +14,7 @@ use crate::engine::objects::upload::load_page;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::ChunkReader;
 use crate::engine::read::records::FETCHES_AT_ONCE;
-use crate::runtime::memory::Held;
+use crate::runtime::reserve::Loan;
 use crate::storage;
 use crate::storage::format::chunk::Block;
 use crate::storage::format::index::{Ref, Target};
@@ -80,7 +80,7 @@ impl Run {
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
     pub(crate) runs: Vec<Run>,
-    _memory: Option<Held>,
+    _memory: Option<Loan>,
 }
 
 /// Loads the runs of one version that have wanted positions.
@@ -339,7 +339,7 @@ impl<'a> RunLoader<'a> {
     }
 
     /// Waits for the memory that these chunks are likely to need.
-    async fn hold_memory(&self, refs: &[Ref], wanted: &[Range<u64>]) -> Result<Held> {
+    async fn hold_memory(&self, refs: &[Ref], wanted: &[Range<u64>]) -> Result<Loan> {
         let needed = |chunk_ref: &Ref| {
             chunk_ref.metered_bytes.min(
                 count_within(wanted, chunk_ref.base_seq..chunk_ref.end_seq())
@@ -348,12 +348,7 @@ impl<'a> RunLoader<'a> {
         };
         let bytes = usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX))
             .unwrap_or(usize::MAX);
-        let memory = self.shared.options.memory.share();
-        let longest = self.memory_wait;
-        let held = match memory.try_take(bytes) {
-            Some(held) => Ok(held),
-            None => memory.take_within(bytes, longest).await,
-        };
+        let held = self.shared.hold_load(bytes, self.memory_wait).await;
         held.map_err(|_out_of_memory| {
             Error::Overloaded("the server has no memory left for this search")
         })

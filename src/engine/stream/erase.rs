@@ -293,12 +293,7 @@ async fn upload_erased(
     } = loader;
     let incarnation = header.incarnation;
     let size = usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX);
-    let held = shared
-        .options
-        .memory
-        .share()
-        .take_within(size.saturating_mul(2), memory_wait)
-        .await;
+    let held = shared.hold_load(size.saturating_mul(2), memory_wait).await;
     let _held = held.map_err(|_out_of_memory| {
         Error::Overloaded("the server has no memory left for this erasure")
     })?;

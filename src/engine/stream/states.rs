@@ -18,6 +18,7 @@ use crate::storage::format::state::{self, StateKeys, StoredState};
 use crate::store::{self, Listed, list_all};
 use crate::types::error::describe;
 use crate::types::event::Declined;
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::state::{Edition, Fold, SavedState};
 use crate::types::time::Deadline;
 
@@ -48,7 +49,13 @@ impl States<'_> {
                 return Ok(None);
             };
             let key = StateKeys::new(version).key(edition, fold);
-            let object = self.0.shared().store.get(&key).await?;
+            let shared = self.0.shared();
+            // The size of a state is not known before it has arrived.
+            let memory = shared.hold_load(STATE_BYTES_MAX, LOAD_TIME_MAX).await;
+            let _memory = memory.map_err(|_out_of_memory| {
+                Error::Overloaded("the server has no memory left for this state")
+            })?;
+            let object = shared.store.get(&key).await?;
             Ok(object.map(|object| StoredState::decode(&object.bytes, &key)))
         };
         let (outcome, found) = match in_time(Deadline::after(LOAD_TIME_MAX), get).await {

@@ -13,6 +13,12 @@ pub(crate) async fn check_nothing_lost(
     stream: &Identity,
     current: Option<&Manifest>,
 ) -> Result<()> {
+    let seen = current.map(|current| (current.header.incarnation, current.header.state));
+    let look = Box::pin(look(lifecycle, stream, current));
+    lifecycle.looks.run(stream.hash(), seen, look).await
+}
+
+async fn look(lifecycle: &Lifecycle, stream: &Identity, current: Option<&Manifest>) -> Result<()> {
     let live = current
         .filter(|current| current.header.is_live())
         .map(|live| live.header.incarnation);

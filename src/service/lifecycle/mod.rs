@@ -7,6 +7,7 @@
 //! | `container`, `records` | basins and buckets: load, change, find their streams |
 //! | `catalog` | pages of stream names |
 //! | `absence` | checks that a missing or new stream does not hide lost events |
+//! | `joint` | does work on a stream once for all calls that wait for it |
 //! | `protection` | refuses removals in protected basins and buckets |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
@@ -19,6 +20,7 @@ pub(super) mod absence;
 pub(crate) mod catalog;
 pub(crate) mod container;
 pub(crate) mod create;
+pub(crate) mod joint;
 pub(crate) mod protection;
 pub(crate) mod records;
 
@@ -30,6 +32,7 @@ use crate::engine::{self, Attempt, ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
+use crate::service::lifecycle::joint::JointWork;
 use crate::storage::cas::header::State;
 use crate::storage::format::catalog_marker::CatalogMarker;
 use crate::storage::format::feed_position::deletion;
@@ -38,6 +41,7 @@ use crate::storage::key::{self, CatalogEntry};
 use crate::storage::lost_stream::LostStream;
 use crate::storage::unusable_manifest::UnusableManifest;
 use crate::store;
+use crate::types::config::StreamConfigLayer;
 use crate::types::id::Incarnation;
 
 /// What a catalog entry stands for.
@@ -61,6 +65,12 @@ pub(crate) struct Lifecycle {
     catalog_markers: Cache<CatalogMarker, ()>,
     /// Streams that have not taken the name of a lost one, as far as this process has checked.
     without_lost_predecessor: Cache<Incarnation, ()>,
+    /// Looks for lost manifests, by the incarnation and state of the manifest that the name has.
+    looks: JointWork<Option<(Incarnation, State)>>,
+    /// Creations of streams for their first events, by configuration.
+    pub(super) creations: JointWork<StreamConfigLayer>,
+    /// Preparations of streams for their first events.
+    pub(super) preparations: JointWork<()>,
 }
 
 impl Lifecycle {
@@ -70,6 +80,9 @@ impl Lifecycle {
             containers,
             catalog_markers: Cache::new(CONTAINERS_CACHED_MAX),
             without_lost_predecessor: Cache::new(CONTAINERS_CACHED_MAX),
+            looks: JointWork::default(),
+            creations: JointWork::default(),
+            preparations: JointWork::default(),
         }
     }
 

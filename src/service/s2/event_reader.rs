@@ -13,7 +13,7 @@ use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
-use crate::types::state::{Edition, Fold};
+use crate::types::state::{Edition, Fold, StateName};
 use crate::types::time::Deadline;
 
 /// Time after which a page of a feed is returned although changes are still being collected.
@@ -53,6 +53,14 @@ pub struct EventReader {
     edition: Option<Edition>,
 }
 
+/// A place in a read.
+#[derive(Debug)]
+pub(crate) struct Bookmark {
+    after: Option<u64>,
+    before: Option<u64>,
+    state: Option<StateName>,
+}
+
 impl EventReader {
     pub(super) fn new(
         events: Events,
@@ -79,6 +87,22 @@ impl EventReader {
     /// Lets a read that begins beyond the end return an empty page, whose `head` is below its `after`.
     pub(crate) fn allow_start_beyond_end(&mut self) {
         self.may_begin_beyond_end = true;
+    }
+
+    /// The place at which the read continues.
+    pub(crate) fn bookmark(&self) -> Bookmark {
+        Bookmark {
+            after: self.read.after,
+            before: self.read.before,
+            state: self.read.state.clone(),
+        }
+    }
+
+    /// Returns to an earlier place, so that the pages since are read again.
+    pub(crate) fn return_to(&mut self, bookmark: Bookmark) {
+        self.read.after = bookmark.after;
+        self.read.before = bookmark.before;
+        self.read.state = bookmark.state;
     }
 
     /// Whether the stream is a feed.

@@ -117,37 +117,61 @@ impl Events {
                 },
                 Called::NoStream(record) => record,
             };
-            Box::pin(self.check_never_stored(&record, name)).await?;
-            self.check_creatable(&record, name)?;
-            if let Some(condition) = condition {
-                // Either field names something that a stream without events does not have.
-                if condition.history.is_some() {
-                    return Ok(Err(Declined::OtherHistory));
-                }
-                if let Some(after) = condition.after {
-                    return Ok(Err(Declined::BeyondEnd { after, events: 0 }));
-                }
+            let creatable = self.check_creatable(&record, name);
+            let declined = condition.and_then(decline_without_events);
+            if creatable.is_err() || declined.is_some() {
+                Box::pin(self.check_never_stored(&record, name)).await?;
+            }
+            creatable?;
+            if let Some(why) = declined {
+                return Ok(Err(why));
             }
             let config = StreamConfigLayer {
                 retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
                 ..*config
             };
-            Box::pin(self.0.provision(basin, name, config, None)).await?;
+            Box::pin(self.create(&record, name, config)).await?;
         }
         Err(Error::TransactionConflict(name.to_string()))
     }
 
+    /// Creates a stream that was not found, unless that would hide lost events. Appends that wait meanwhile find it.
+    async fn create(
+        &self,
+        basin: &BasinRecord,
+        name: &StreamName,
+        config: StreamConfigLayer,
+    ) -> Result<()> {
+        let stream = self
+            .0
+            .containers
+            .stream_in::<BasinRecord>(basin.header.incarnation, name);
+        let create = Box::pin(async {
+            if stream.known_live().is_err() {
+                self.check_never_stored(basin, name).await?;
+                self.0.provision(&basin.name, name, config, None).await?;
+            }
+            Ok(())
+        });
+        let creations = &self.0.lifecycle.creations;
+        creations.run(stream.identity.hash(), config, create).await
+    }
+
     /// Prepares a stream for events: it gets an index, and infinite retention unless somebody has chosen another one.
     async fn prepare(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
-        let (stream, version) = self.0.live_stream(basin, name).await?;
-        check_nothing_lost(&self.0.lifecycle, &stream.identity, Some(&version.doc)).await?;
-        if version.doc.header.has_default_retention() {
-            self.0.keep_events(basin, name).await?;
-        }
-        StreamIndex(&stream)
-            .start()
-            .await
-            .map_err(|error| stream_error(name, error))
+        let (stream, _) = self.0.live_stream(basin, name).await?;
+        let failed = |error| stream_error(name, error);
+        let prepare = Box::pin(async {
+            // An earlier run may have done the work.
+            let version = stream.known_live().map_err(failed)?;
+            check_nothing_lost(&self.0.lifecycle, &stream.identity, Some(&version.doc)).await?;
+            if version.doc.header.has_default_retention() {
+                self.0.keep_events(basin, name).await?;
+            }
+            StreamIndex(&stream).start().await.map_err(failed)
+        });
+        let preparations = &self.0.lifecycle.preparations;
+        preparations.run(stream.identity.hash(), (), prepare).await
     }
 
     /// Fails unless a stream that was not found has no events anywhere.
@@ -383,6 +407,15 @@ impl Events {
             .await
             .map_err(|error| stream_error(name, error))
     }
+}
+
+/// Why a condition fails on a stream that does not exist, if it names something that only a stream with events has.
+fn decline_without_events(condition: &Condition) -> Option<Declined> {
+    if condition.history.is_some() {
+        return Some(Declined::OtherHistory);
+    }
+    let after = condition.after?;
+    Some(Declined::BeyondEnd { after, events: 0 })
 }
 
 /// Whether the bounds or the history of a read come from a later version than this one.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::SemaphorePermit;
 
+use crate::runtime::reserve::Loan;
 use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
@@ -13,14 +13,16 @@ use crate::service::subscriptions::payload::{self, Batch, Event};
 use crate::service::subscriptions::signing::sign_standard;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::webhooks::Call;
-use crate::service::subscriptions::{OVERSIZED_BYTES_MAX, queues, wake_stream, wake_streams};
+use crate::service::subscriptions::{Shared, queues, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription};
 use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
 
-/// Size of a batch while the process holds many large ones.
-const SMALL_BATCH_BYTES: u64 = 64 * 1_024;
-/// Size of the JSON above which such a batch needs a share of the memory for oversized ones.
-const SMALL_BODY_BYTES: u64 = 2 * SMALL_BATCH_BYTES;
+/// Sizes of a batch, of which an attempt takes the first that it gets memory for.
+const BATCH_BYTES: [u64; 2] = [BATCH_METERED_BYTES_MAX, 64 * 1_024];
+/// Size of a batch while there is no memory, so that slow receivers delay no others.
+const TINY_BATCH_BYTES: u64 = 4 * 1_024;
+/// Size of the JSON up to which such a batch does not count. Its connection needs as much.
+const TINY_BODY_BYTES: usize = 16 * 1_024;
 
 /// Time for the answer to an empty batch.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -196,45 +198,48 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// The permit for a large batch, if there is one, and the size of the batch.
-    fn reserve(&self) -> (Option<SemaphorePermit<'a>>, u64) {
-        match self.source.subscriptions.shared.large_batches.try_acquire() {
-            Ok(permit) => (Some(permit), BATCH_METERED_BYTES_MAX),
-            Err(_) => (None, SMALL_BATCH_BYTES),
+    /// The memory for the events of a batch and their JSON, if there is any, and the size of the batch.
+    fn reserve(&self) -> (Option<Loan>, u64) {
+        let Shared {
+            memory, reserve, ..
+        } = &*self.source.subscriptions.shared;
+        for bytes_max in BATCH_BYTES {
+            let needed = usize::try_from(2 * bytes_max).unwrap_or(usize::MAX);
+            if let Some(loan) = reserve.try_take(memory, needed) {
+                return (Some(loan), bytes_max);
+            }
         }
+        (None, TINY_BATCH_BYTES)
     }
 
-    /// The next body for which the process has memory, and the permit to hold during its call.
-    async fn fitting_body(&self) -> Result<(Body, Option<SemaphorePermit<'a>>)> {
-        let shared = &self.source.subscriptions.shared;
-        let (large, bytes_max) = self.reserve();
+    /// The next body for which the process has memory, and that memory, which is held during its call.
+    async fn fitting_body(&self) -> Result<(Body, Option<Loan>)> {
+        let Shared {
+            memory, reserve, ..
+        } = &*self.source.subscriptions.shared;
+        let (mut loan, bytes_max) = self.reserve();
         let body = self.body(bytes_max).await?;
-        let bytes = body.json.len() as u64;
-        if large.is_some() || bytes <= SMALL_BODY_BYTES {
-            let permit = if bytes > SMALL_BATCH_BYTES {
-                large
-            } else {
-                None
-            };
-            return Ok((body, permit));
+        let bytes = body.json.len();
+        if let Some(loan) = &mut loan
+            && bytes as u64 <= 2 * bytes_max
+        {
+            loan.shrink(bytes);
+        } else if bytes > TINY_BODY_BYTES {
+            // A single event can be larger than its batch.
+            drop(loan);
+            loan = reserve.try_take(memory, bytes);
         }
-        let permits = u32::try_from(bytes).unwrap_or(OVERSIZED_BYTES_MAX);
-        if let Ok(memory) = shared.oversized_bytes.try_acquire_many(permits) {
-            return Ok((body, Some(memory)));
+        if loan.is_some() || bytes <= TINY_BODY_BYTES {
+            return Ok((body, loan));
         }
         drop(body);
-        let waited = tokio::time::timeout(
-            self.halfway.remaining(),
-            shared.oversized_bytes.acquire_many(permits),
-        )
-        .await;
-        let Ok(Ok(memory)) = waited else {
-            return Err(Error::invalid(
-                "not called: slow receivers hold all memory for large events",
-            ));
-        };
+        let waited = reserve.take_within(memory, bytes, self.halfway.remaining());
+        let loan = waited.await.map_err(|_out_of_memory| {
+            Error::invalid("not called: slow receivers hold all memory for large events")
+        })?;
         self.source.refresh().await?;
-        Ok((self.body(bytes_max).await?, Some(memory)))
+        let body = self.body(bytes_max).await?;
+        Ok((body, Some(loan)))
     }
 
     async fn body(&self, bytes_max: u64) -> Result<Body> {

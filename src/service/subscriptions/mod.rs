@@ -63,6 +63,7 @@ pub use webhooks::{Answer, Call, Webhooks};
 pub(crate) use workers::{Lease, Report};
 
 use crate::engine::Stream;
+use crate::runtime::{memory::Share, reserve::Reserve};
 use crate::service::context::Context;
 use crate::service::durable::{DurableRef, DurableStreams, MissingBucket};
 use crate::service::error::Result as ServiceResult;
@@ -89,10 +90,6 @@ pub(crate) const TIMEOUT_MS_MAX: u64 = 30_000;
 const SCANS_AT_ONCE: usize = 16;
 /// Senders that load their documents and commit attempts at the same time, so that clients still reach the store.
 const LOADS_AT_ONCE: usize = 32;
-/// Large batches that a process holds at the same time. Further ones are small, so that slow receivers delay no others.
-const LARGE_BATCHES_AT_ONCE: usize = 16;
-/// Size of all further batches that cannot be small, because a single event is not.
-const OVERSIZED_BYTES_MAX: u32 = 64 * 1_024 * 1_024;
 
 /// Containers whose entries and names a process remembers.
 const CONTAINERS_MAX: usize = 1_024;
@@ -124,8 +121,10 @@ struct Shared {
     appends: Mutex<broadcast::Receiver<(Incarnation, StreamHash)>>,
     scans: Semaphore,
     loads: Semaphore,
-    large_batches: Semaphore,
-    oversized_bytes: Semaphore,
+    /// Memory for batches. As one consumer, they take at most half of the budget.
+    memory: Share,
+    /// Memory for batches while clients hold the budget.
+    reserve: Reserve,
 }
 
 impl Shared {
@@ -141,8 +140,8 @@ impl Shared {
             appends: Mutex::new(context.engine.followed_appends()),
             scans: Semaphore::new(SCANS_AT_ONCE),
             loads: Semaphore::new(LOADS_AT_ONCE),
-            large_batches: Semaphore::new(LARGE_BATCHES_AT_ONCE),
-            oversized_bytes: Semaphore::new(OVERSIZED_BYTES_MAX as usize),
+            memory: context.engine.options().memory.share(),
+            reserve: Reserve::default(),
         }
     }
 }

@@ -45,8 +45,8 @@ impl Work {
 pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work> {
     Positions(source).check(doc).await?;
     let tail = source.tail()?;
-    // With a delay, the scan loads only the first match, because the others may not be due for a long time.
-    let bytes_max = if doc.settings.delay_ms.is_some() {
+    // In a stream, the scan needs only the first match.
+    let bytes_max = if source.feed.is_none() {
         1
     } else {
         BATCH_METERED_BYTES_MAX

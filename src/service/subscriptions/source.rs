@@ -312,6 +312,8 @@ impl Source {
     }
 
     async fn read_feed(&self, from: u64, bytes_max: u64) -> Result<Page> {
+        let memory = self.subscriptions.context.engine.hold_batch(bytes_max);
+        let _memory = memory.await.map_err(|error| self.failed(error))?;
         let version = self.version()?;
         let read = self
             .stream

@@ -3,10 +3,12 @@
 mod access;
 mod append;
 mod erase;
+mod first_appends;
 mod follow;
 mod limits;
 mod losses;
 mod marks;
+mod memory;
 mod permitted;
 mod random_access;
 mod read;
@@ -18,7 +20,7 @@ mod tolerance;
 use std::sync::Arc;
 
 use leat::api::{ApiOptions, Auth, RootToken};
-use leat::store::memory;
+use leat::store;
 use serde_json::{Value, json};
 
 use crate::faulty::Faulty;
@@ -29,7 +31,7 @@ const EVENTS: &str = "/streams/s/events";
 
 /// Two servers on one store, with a basin in which appends create streams.
 async fn servers() -> (Faulty, [Client; 2]) {
-    let store = Faulty::over(memory());
+    let store = Faulty::over(store::memory());
     let options = ApiOptions {
         auth: Auth::Token(RootToken::new(ROOT).unwrap()),
         ..ApiOptions::default()

@@ -110,7 +110,7 @@ async fn receivers_that_hang_with_large_batches_delay_no_other() {
 async fn copies_of_a_large_event_wait_for_memory_and_small_events_do_not() {
     let leat = Setup::new().await;
     let slow = json!({"url": "slow", "prefix": "large", "types": ["record"]});
-    for name in 0..90 {
+    for name in 0..140 {
         leat.of_basin("PUT", &name.to_string(), slow.clone())
             .await
             .is(201);
@@ -128,13 +128,29 @@ async fn copies_of_a_large_event_wait_for_memory_and_small_events_do_not() {
     wait(3).await;
     assert_eq!(
         leat.calls("slow").await.len(),
-        16 + 67,
-        "the large batches, and 64 MiB"
+        134 + 4,
+        "half of the budget, and the reserve"
     );
     leat.client.append_bodies("small", &["1"]).await;
     assert_eq!(leat.positions("ok").await, json!([[3]]));
     wait(30).await;
-    assert_eq!(leat.calls("slow").await.len(), 7);
+    assert_eq!(leat.calls("slow").await.len(), 2);
+}
+
+#[apply(simulated_test!)]
+async fn a_large_event_is_delivered_while_clients_hold_the_budget() {
+    let leat = Setup::new().await;
+    let slow = json!({"url": "slow", "types": ["record"]});
+    leat.of_basin("PUT", "s", slow).await.is(201);
+    leat.client.append_bodies("a", &["small"]).await;
+    assert_eq!(leat.positions("slow").await, json!([[1]]));
+    leat.client
+        .append_bodies("a", &[&"x".repeat(900_000)])
+        .await;
+    let budget = leat.service.memory();
+    let _clients = budget.share().take(budget.bytes_max() - 10_000).await;
+    wait(15).await;
+    assert_eq!(leat.positions("slow").await, json!([[2]]));
 }
 
 #[apply(simulated_test!)]

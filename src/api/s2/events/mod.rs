@@ -21,6 +21,7 @@ use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::http::foreign_names::Write;
 use crate::api::http::forward::{Transfer, forward};
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::memory::BodyMemory;
 use crate::api::http::{access::Access, audit::Audit, respond::json_bytes, uri::Query};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::append_body::AppendBody;
@@ -126,6 +127,9 @@ pub(crate) async fn query(
     request
         .params
         .select(cpu::run(body.len(), move || input::parse_read(&body)).await?)?;
+    if let Some(memory) = parts.extensions.get::<BodyMemory>() {
+        memory.release();
+    }
     respond(api, request, &parts.headers).await
 }
 
@@ -202,9 +206,8 @@ pub(crate) async fn save_state(
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-    // The body counts against the memory budget for the copy in the state.
-    let json = body.clone();
-    let mut new = cpu::run(json.len(), move || input::parse_state(&json)).await?;
+    // The memory of the body stands for the copy in the state until the response.
+    let mut new = cpu::run(body.len(), move || input::parse_state(&body)).await?;
     permitted.limit_state(&mut new.name, &mut new.query)?;
     let fold = Fold {
         name: &new.name,

@@ -5,15 +5,17 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::api::http::respond::{json, to_json, write_json};
+use crate::api::http::respond::{json, write_json};
 use crate::types::display::duration;
-use crate::types::event::{Appended, EventPage, IndexStatus};
+use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
 use crate::types::event_json::{EventJson, join_lines};
 
 /// Header of the response to an append that an earlier request has stored.
 pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
 /// Header of the response to an append: the history to which its positions belong.
 pub(crate) const HISTORY: HeaderName = HeaderName::from_static("leat-history");
+/// Size of an event besides its content. A page needs twice as much.
+const FIELDS_BYTES: usize = 128;
 
 #[derive(Serialize)]
 struct Page<'a> {
@@ -68,9 +70,32 @@ impl<'a> From<&'a EventPage> for Page<'a> {
     }
 }
 
+/// Size of a page in memory or as JSON, about.
+pub(super) fn page_bytes(page: &EventPage) -> usize {
+    let state_bytes = page.state.as_ref().map_or(0, |state| state.data().len());
+    let event_bytes: usize = page.events.iter().map(approximate_bytes).sum();
+    state_bytes + event_bytes + (page.events.len() + 2) * FIELDS_BYTES
+}
+
+fn approximate_bytes(event: &StoredEvent) -> usize {
+    let metadata = event
+        .metadata
+        .iter()
+        .map(|header| header.name.len() + header.value.len());
+    event.data.len()
+        + event
+            .tags
+            .iter()
+            .map(String::len)
+            .chain(metadata)
+            .sum::<usize>()
+}
+
 /// A page as the body of a response.
 pub(super) fn page_json(page: &EventPage) -> Vec<u8> {
-    to_json(&Page::from(page))
+    let mut json = Vec::with_capacity(page_bytes(page));
+    write_json(&Page::from(page), &mut json);
+    json
 }
 
 /// A page as a server-sent event. Its id has the position and the history in which the read continues.
@@ -81,6 +106,7 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     };
     let mut event = format!("event: batch\n{id}data: ").into_bytes();
     let start = event.len();
+    event.reserve(page_bytes(page));
     write_json(&Page::from(page), &mut event);
     // A line break would end the field.
     join_lines(event.split_at_mut(start).1);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::permitted_events::PermittedEvents;
 use crate::api::s2::error::{Code, Error, Result};
+use crate::api::s2::events::output::page_bytes;
 use crate::api::s2::events::params::Params;
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
@@ -40,6 +41,8 @@ pub(super) struct Pages {
     permitted: PermittedEvents,
     limit: usize,
     memory: Share,
+    /// Memory of the last page, until that is encoded.
+    held: Option<Held>,
     /// Whether the next page needs no wait.
     has_more: bool,
 }
@@ -66,6 +69,7 @@ impl PagesRequest {
             permitted: self.permitted.clone(),
             limit: self.params.limit,
             memory: self.memory.clone(),
+            held: None,
             has_more: true,
         })
     }
@@ -82,10 +86,25 @@ impl Pages {
 
     /// The next page, which is empty at the end of the stream.
     pub(super) async fn next(&mut self) -> Result<EventPage> {
-        // Readers wait here, while they hold nothing. They cannot keep this memory, because the search takes its own.
-        let memory = self.take(PAGE_BYTES).await?;
+        self.held = None;
+        let deadline = Deadline::after(MEMORY_TIMEOUT);
+        // Readers wait here, while they hold nothing. Most pages are small, so each takes its memory only when its size is known.
+        let memory = self.take(PAGE_BYTES, deadline).await?;
         drop(memory);
+        let bookmark = self.reader.bookmark();
         let mut page = Box::pin(self.reader.try_next_page(self.limit)).await??;
+        // The page and its JSON.
+        let bytes = 2 * page_bytes(&page);
+        self.held = self.memory.try_take(bytes);
+        if self.held.is_none() {
+            // A page must not wait outside the budget, so it is read again when there is memory.
+            drop(page);
+            self.reader.return_to(bookmark);
+            self.has_more = true;
+            let held = self.take(bytes, deadline).await?;
+            page = Box::pin(self.reader.try_next_page(self.limit)).await??;
+            self.held = Some(held);
+        }
         self.permitted.limit_page(&mut page);
         self.has_more = page.has_more;
         Ok(page)
@@ -113,7 +132,7 @@ impl Pages {
 
     /// Encodes a page. The result counts against the budget until it is sent.
     pub(super) async fn encode(
-        &self,
+        &mut self,
         page: EventPage,
         encode: fn(&EventPage) -> Vec<u8>,
     ) -> Result<Bytes> {
@@ -123,16 +142,20 @@ impl Pages {
             drop(page);
             encoded
         } else {
-            let state_bytes = page.state.as_ref().map_or(0, |state| state.data().len());
-            let event_bytes: usize = page.events.iter().map(approximate_bytes).sum();
-            cpu::run(state_bytes + event_bytes, move || encode(&page)).await
+            cpu::run(page_bytes(&page), move || encode(&page)).await
         };
-        Ok(self.take(encoded.len()).await?.keep(encoded.into()))
+        // A follower may have put an empty page aside.
+        let mut held = match self.held.take() {
+            Some(held) => held,
+            None => self.take(0, Deadline::after(MEMORY_TIMEOUT)).await?,
+        };
+        held.raise_to(encoded.len());
+        Ok(held.keep(encoded.into()))
     }
 
-    async fn take(&self, bytes: usize) -> Result<Held> {
+    async fn take(&self, bytes: usize, deadline: Deadline) -> Result<Held> {
         self.memory
-            .take_within(bytes, MEMORY_TIMEOUT)
+            .take_within(bytes, deadline.remaining())
             .await
             .map_err(|error| Error::new(Code::RateLimited, error.to_string()))
     }
@@ -141,18 +164,4 @@ impl Pages {
 /// Headers of the record of an event, if it has a type, an id and a stream.
 fn headers_max(event: &StoredEvent) -> usize {
     3 + event.tags.len() + event.metadata.len()
-}
-
-fn approximate_bytes(event: &StoredEvent) -> usize {
-    let metadata = event
-        .metadata
-        .iter()
-        .map(|header| header.name.len() + header.value.len());
-    event.data.len()
-        + event
-            .tags
-            .iter()
-            .map(String::len)
-            .chain(metadata)
-            .sum::<usize>()
 }

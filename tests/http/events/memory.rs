@@ -1,0 +1,193 @@
+//! Bodies, searches, pages, states and tokens within the smallest memory budget.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use leat::api::{ApiOptions, Auth, RootToken, router};
+use leat::engine;
+use leat::memory::{Budget, Held};
+use leat::service::{Options, Service};
+use leat::store::{Operation, memory};
+use leat::types::time::Clock;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{EVENTS, ROOT, add, page, positions, post};
+use crate::faulty::{Fault, Faulty};
+use crate::support::client::Client;
+
+const MIB: usize = 1024 * 1024;
+
+struct Small {
+    client: Client,
+    store: Faulty,
+    budget: Budget,
+}
+
+impl Small {
+    async fn new() -> Self {
+        let store = Faulty::over(memory());
+        let options = Options {
+            engine: engine::Options::default().with_memory(32 * MIB),
+            ..Options::default()
+        };
+        let service = Service::new(Arc::new(store.clone()), Clock::system(), options);
+        let budget = service.memory().clone();
+        let options = ApiOptions {
+            auth: Auth::Token(RootToken::new(ROOT).unwrap()),
+            ..ApiOptions::default()
+        };
+        let client = Client::of_router(router(service, options), "test-basin").with_token(ROOT);
+        client
+            .create_basin(json!({"create_stream_on_append": true}))
+            .await;
+        Self {
+            client,
+            store,
+            budget,
+        }
+    }
+
+    /// Takes all of the budget but this much, as other clients would.
+    async fn leave(&self, bytes: usize) -> Held {
+        let share = self.budget.share();
+        share.take(self.budget.bytes_max() - bytes).await
+    }
+
+    async fn add_large_event(&self) {
+        let event = json!({"type": "a", "tags": ["x"], "data": "x".repeat(900_000)});
+        post(&self.client, json!({"events": [event]})).await.is(200);
+    }
+
+    async fn save_large_state(&self) -> Value {
+        let first = page(&self.client, "limit=1").await;
+        let data = json!("x".repeat(900_000));
+        let state = json!({"name": "n", "query": [{"tags": ["x"]}], "position": 0, "edition": first["edition"], "data": data});
+        let save = self.client.put("/streams/s/state").json(&state);
+        save.send().await.is(204);
+        data
+    }
+}
+
+#[apply(simulated_test!)]
+async fn bodies_that_arrive_in_parts_do_not_wait_for_each_other() {
+    let Small { client, .. } = Small::new().await;
+    let body = json!({"events": [{"type": "a", "data": "x".repeat(1_000_000)}]}).to_string();
+    for announces_length in [true, false] {
+        let upload = async |_| {
+            let parts: Vec<_> = body
+                .as_bytes()
+                .chunks(60_000)
+                .map(Bytes::copy_from_slice)
+                .collect();
+            let parts = stream::iter(parts).then(|part| async move {
+                sleep(Duration::from_millis(10)).await;
+                Ok::<_, Infallible>(part)
+            });
+            let mut call = client
+                .post(EVENTS)
+                .header("content-type", "application/json");
+            if announces_length {
+                call = call.header("content-length", &body.len().to_string());
+            }
+            call.body(reqwest::Body::wrap_stream(parts))
+                .send()
+                .await
+                .is(200);
+        };
+        join_all((0..24).map(upload)).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_condition_is_searched_while_bodies_hold_the_budget() {
+    let server = Small::new().await;
+    server.add_large_event().await;
+    let _others = server.leave(1_000).await;
+    let append = json!({"events": [{"type": "b"}], "condition": {"fail_if_events_match": [{"tags": ["x"]}]}});
+    post(&server.client, append).await.is(412);
+}
+
+#[apply(simulated_test!)]
+async fn the_bodies_of_queries_leave_their_memory_to_the_pages() {
+    let Small { client, .. } = Small::new().await;
+    add(&client, "a", &["x"]).await;
+    let body = format!(r#"{{"query":[{{"tags":["x"]}}]{}}}"#, " ".repeat(2_000_000));
+    let query = async |_| {
+        let call = client.post(&format!("{EVENTS}/query?after=0&wait=30"));
+        let call = call.header("content-type", "application/json");
+        call.body(body.clone()).send().await.is(200);
+    };
+    join_all((0..12).map(query)).await;
+}
+
+#[apply(simulated_test!)]
+async fn a_page_without_memory_is_read_again_from_the_same_place() {
+    let server = Small::new().await;
+    server.add_large_event().await;
+    server.add_large_event().await;
+    let data = server.save_large_state().await;
+    let others = server.leave(MIB + MIB / 2).await;
+    let reads =
+        join_all(["", "backwards=true", "tag=x&state=n"].map(|query| page(&server.client, query)));
+    let release = async {
+        sleep(Duration::from_secs(1)).await;
+        drop(others);
+    };
+    let (pages, ()) = tokio::join!(reads, release);
+    assert_eq!(positions(&pages[0]), [0]);
+    assert_eq!(positions(&pages[1]), [1]);
+    assert!(pages[2]["state"]["data"] == data);
+}
+
+#[apply(simulated_test!)]
+async fn no_more_states_are_loaded_at_a_time_than_fit_into_the_memory() {
+    let server = Small::new().await;
+    add(&server.client, "a", &["x"]).await;
+    let data = server.save_large_state().await;
+    let before = server.store.count(Operation::Get, "index/");
+    let delay = Fault::Delay(Duration::from_millis(100));
+    server
+        .store
+        .inject(Operation::Get, "index/", usize::MAX, delay);
+    let reads = join_all((0..40).map(|_| page(&server.client, "tag=x&state=n")));
+    let loading = async {
+        sleep(Duration::from_millis(50)).await;
+        server.store.count(Operation::Get, "index/") - before
+    };
+    let (pages, loading) = tokio::join!(reads, loading);
+    assert!(
+        (16..=20).contains(&loading),
+        "the budget and the reserve have 20 MiB, got {loading}"
+    );
+    assert!(pages.iter().all(|page| page["state"]["data"] == data));
+}
+
+#[apply(simulated_test!)]
+async fn many_small_tokens_stay_in_memory_and_only_a_few_large_ones() {
+    let Small { client, store, .. } = Small::new().await;
+    add(&client, "a", &[]).await;
+    let mut reloads = Vec::new();
+    for tags in [1, 100] {
+        let item = |number: usize| json!({"tags": [format!("{number:0200}")]});
+        let query: Vec<_> = (0..tags).map(item).collect();
+        let scope =
+            json!({"basins": {"prefix": ""}, "streams": {"prefix": ""}, "read_events": query});
+        let mut users = Vec::new();
+        for number in 0..50 {
+            let token = json!({"id": format!("{tags}-{number}"), "scope": scope});
+            let issued = client.post("/access-tokens").json(&token).send().await;
+            users.push(client.with_token(issued.is(201).json()["access_token"].as_str().unwrap()));
+        }
+        let before = store.count(Operation::Get, "tokens/");
+        for user in users.iter().chain(&users) {
+            page(user, "").await;
+        }
+        reloads.push(store.count(Operation::Get, "tokens/") - before - users.len());
+    }
+    assert!(reloads[0] == 0 && reloads[1] >= 35, "{reloads:?}");
+}
