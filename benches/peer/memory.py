@@ -16,8 +16,9 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from everything import everything
 from protobuf import field
-from servers import HEADERS, Deployment, LoadError, Product, Store
+from servers import HEADERS, TOKEN, Deployment, LoadError, Product, Store
 
 PATH = "/v1/streams/bulk/records"
 EVENTS = "/v1/streams/bulk/events"
@@ -25,8 +26,8 @@ RECORD, RECORDS = b"y" * 8_000, 125
 BATCH = json.dumps({"records": [{"body": RECORD.decode()}] * RECORDS}).encode()
 CLIENTS = 8
 BATCHES_A_SECOND = 100
-# What the allocator may keep beyond the limit.
-OVERHEAD_MIB = 64 + 8 * (os.cpu_count() or 1)
+# What the program, its reserves and the allocator should need at most beyond the limit.
+OVERHEAD_MIB = 64
 
 
 def request(port: int, query: str, headers: dict[str, str], body: bytes | None = None, path: str = PATH) -> int:
@@ -77,7 +78,7 @@ def followed(port: int, batches: int) -> str:
         waits = list(clients.map(append, range(1, batches)))
         follower.result()
     read_session(port, batches, frames)
-    return f"{statistics.median(waits) * 1_000:.1f}"
+    return f"acknowledgement in {statistics.median(waits) * 1_000:.1f} ms"
 
 
 def metadata(port: int, batches: int) -> str:
@@ -113,18 +114,22 @@ LOADS: dict[str, Callable[[int, int], str]] = {
     "followed": followed,
     "metadata": metadata,
     "tags": tags,
+    "everything": everything,
 }
 
 
 async def measure(arguments: argparse.Namespace, store: Store, load: str) -> bool:
     """Prints a row of the table, and returns whether the server has stayed near its limit."""
     with Deployment(Product("Leat", arguments.leat.resolve(), is_leat=True), store) as deployment:
+        deployment.environment |= {name: value for name, value in os.environ.items() if name.startswith("MIMALLOC_")}
+        if load == "everything":
+            deployment.environment |= {"LEAT_ROOT_TOKEN": TOKEN, "LEAT_WEBHOOK_HOSTS": "127.0.0.1"}
         server = await deployment.start(f"--memory-mib={arguments.memory_mib}")
         idle = server.peak_mib()
-        wait = await asyncio.to_thread(LOADS[load], server.port, arguments.megabytes)
+        note = await asyncio.to_thread(LOADS[load], server.port, arguments.megabytes)
         peak = server.peak_mib()
-        print(f"| `{load}` | {store} | {idle:.0f} | {peak:.0f} | {server.cpu_seconds():.1f} | {wait} |", flush=True)
-        return bool(peak - idle <= arguments.memory_mib + OVERHEAD_MIB)
+        print(f"| `{load}` | {store} | {idle:.0f} | {peak:.0f} | {server.cpu_seconds():.1f} | {note} |", flush=True)
+        return bool(peak <= arguments.memory_mib + OVERHEAD_MIB)
 
 
 def main() -> None:
@@ -135,10 +140,10 @@ def main() -> None:
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
     parser.add_argument("--stores", nargs="+", choices=["folder", "S3"], default=["folder"])
     arguments = parser.parse_args()
-    print("| Load | Store | Idle MiB | Peak MiB | CPU s | Acknowledgement, p50 ms |\n|---|---|--:|--:|--:|--:|")
+    print("| Load | Store | Idle MiB | Peak MiB | CPU s | Note |\n|---|---|--:|--:|--:|---|")
     results = [asyncio.run(measure(arguments, store, load)) for store in arguments.stores for load in arguments.loads]
     if not all(results):
-        sys.exit(f"the server has grown by more than its limit and {OVERHEAD_MIB} MiB")
+        sys.exit(f"the server has needed more than its limit and {OVERHEAD_MIB} MiB")
 
 
 if __name__ == "__main__":

@@ -18,7 +18,8 @@ from s3 import encode_head, read_message
 SIMULATOR = Path(__file__).with_name("s3.py")
 NO_SWEEPS = "--sweep-interval-ms=0"
 BASIN = "bench-basin"
-HEADERS = {"s2-basin": BASIN, "authorization": "Bearer bench", "content-type": "application/json"}
+TOKEN = "token-of-the-benchmarks"
+HEADERS = {"s2-basin": BASIN, "authorization": f"Bearer {TOKEN}", "content-type": "application/json"}
 
 Store = Literal["S3", "folder"]
 
