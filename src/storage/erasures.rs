@@ -7,7 +7,7 @@ use crate::storage::format::salvage::Salvaged;
 use crate::storage::frame::Damaged;
 use crate::storage::{Error, key};
 use crate::store::{self, ETag, ListQuery, Pages, Store, list_all};
-use crate::types::limits::LIST_PAGE_NAMES_MAX;
+use crate::types::{id::ObjectId, limits::LIST_PAGE_NAMES_MAX};
 
 /// Records that are loaded at the same time.
 const LOADS_AT_ONCE: usize = 32;
@@ -29,8 +29,14 @@ pub(crate) struct Listing {
 }
 
 impl StoredErasure {
-    /// An erasure that is not stored yet.
-    pub(crate) fn new(key: String, doc: Erasure) -> Self {
+    /// An erasure that is not stored yet, with a new key.
+    pub(crate) fn new(doc: Erasure) -> Self {
+        let key = format!("{}{}", doc.key_prefix(), ObjectId::fresh());
+        Self::with_key(key, doc)
+    }
+
+    /// An erasure that is not stored yet, with the key that it had in another store.
+    pub(crate) fn with_key(key: String, doc: Erasure) -> Self {
         Self {
             key,
             doc,

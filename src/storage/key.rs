@@ -442,13 +442,23 @@ pub(crate) const ERASURES: &str = "meta/erasures/";
 
 /// Prefix of the erasures in a basin or bucket, or in one of its streams. It consists of names, which a restore keeps.
 pub(crate) fn erasures(container: &ContainerName, stream: Option<&StreamName>) -> String {
-    let stream = stream.map(|name| format!("{:016x}-", short_hash(&[name.as_str().as_bytes()])));
+    let stream = stream.map(erased_name);
     format!(
         "{ERASURES}{}-{}/{}",
         container.kind(),
         container.as_str(),
         stream.unwrap_or_default()
     )
+}
+
+/// Whether the key of an erasure can belong to a stream of this name, in any basin or bucket.
+pub(crate) fn may_be_erasure_of(key: &str, stream: &StreamName) -> bool {
+    key.rsplit_once('/')
+        .is_some_and(|(_, last)| last.starts_with(&erased_name(stream)))
+}
+
+fn erased_name(stream: &StreamName) -> String {
+    format!("{:016x}-", short_hash(&[stream.as_str().as_bytes()]))
 }
 
 /// Time at which a due marker is due; `None` if the key is not that of a due marker.

@@ -378,6 +378,7 @@ impl<'a> Terms<'a> {
     ) -> Option<Self> {
         let mut terms = Self::default();
         let mut is_reference = false;
+        let mut is_lost_event = false;
         for (index, (name, value)) in headers.enumerate() {
             // The feed's own headers count by their places, because a writer may use the same names.
             match (name, source, index) {
@@ -387,13 +388,15 @@ impl<'a> Terms<'a> {
                 (b"id", ..) => terms.id = terms.id.or(Some(value)),
                 (b"leat-lost", ..) => terms.is_lost |= value == b"true",
                 (b"leat-type", Source::Feed, 0) => {
-                    terms.is_lost = value == b"lost";
+                    is_lost_event = value == b"lost";
                     is_reference = value == b"reference";
                 }
                 (b"leat-stream", Source::Feed, 1) => terms.stream = Some(value),
+                (b"leat-erased", ..) => is_lost_event = false,
                 _ => {}
             }
         }
+        terms.is_lost |= is_lost_event;
         terms.is_bare_reference = is_reference
             && terms.event_type.is_none()
             && terms.tags.is_empty()

@@ -832,7 +832,7 @@
   test: *erasure
   edits:
     - file: src/tools/backup/table.rs
-      old: 'self.erased.contains(key)'
+      old: 'self.erased.contains(row)'
       new: 'false'
 
 - name: state-of-another-name

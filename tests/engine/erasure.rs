@@ -1,7 +1,10 @@
 //! Erasures beside interruptions, damage, encryption, backups and restores.
 
+mod beside_backups;
 mod beside_repairs;
 mod beside_restores;
+mod beside_revivals;
+mod in_other_histories;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,6 +100,39 @@ async fn erase(process: &Process, request: &Erase) -> Result<Erased, Error> {
         .erase(&(&basin()).into(), &name("s"), request)
         .boxed()
         .await
+}
+
+async fn delete(process: &Process) {
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("deleted");
+}
+
+async fn delete_and_erase(process: &Process) -> Result<Erased, Error> {
+    process.clock.advance_ms(10);
+    process
+        .service
+        .erasures()
+        .delete_and_erase(&basin(), &name("s"))
+        .boxed()
+        .await
+}
+
+async fn append_later(process: &Process, record: Record) {
+    process.clock.advance_ms(10);
+    process
+        .append_input("s", batch(vec![record]))
+        .await
+        .expect("appended");
+    process.clock.advance_ms(10);
+}
+
+async fn lose_manifest(cluster: &Cluster, stream: &str) {
+    let key = manifest_key(&cluster.process(), stream).await;
+    cluster.store.delete(&key).await.expect("deleted");
 }
 
 async fn clean_up(cluster: &Cluster) {

@@ -43,7 +43,7 @@ async fn fill(process: &Process, numbers: std::ops::Range<u64>) {
     process.service.wait_until_idle().await;
 }
 
-async fn read(
+pub(crate) async fn read(
     process: &Process,
     stream: &str,
     read: impl Into<EventRead>,

@@ -123,6 +123,9 @@ impl<'a> Eraser<'a> {
         if version.doc.header.incarnation != self.part.incarnation() {
             return Err(Error::NoStream);
         }
+        if self.rule.is_outdated_in(&version.doc) {
+            return Err(Error::Overloaded("the stream was repaired meanwhile"));
+        }
         let held = version.doc.first_held()..version.doc.log.next_seq_num;
         self.found.retain(|position| held.contains(position));
         match self.found.first() {

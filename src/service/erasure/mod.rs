@@ -26,7 +26,7 @@ use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::M
 use crate::storage::{self, key, key::CatalogEntry};
 use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
 use crate::types::error::Invalid;
-use crate::types::id::{Incarnation, ObjectId};
+use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::query::Query;
 use crate::types::time::Deadline;
@@ -92,9 +92,9 @@ impl<'a> Erasures<'a> {
         let has_searched_stream = own.next >= own.end;
         erasure.parts = vec![own];
         if has_searched_stream {
-            self.stages(Mode::Count)
-                .advance(&mut erasure, deadline)
-                .await?;
+            let stages = self.stages(Mode::Count);
+            Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
+            stages.advance(&mut erasure, deadline).await?;
         }
         Ok(Preview {
             erased: erasure.progress(),
@@ -134,15 +134,16 @@ impl<'a> Erasures<'a> {
                 let erased = self.erase_deleted(&container, name, None).await;
                 return erased.map_err(interrupted);
             }
-            Err(Error::StreamNotFound(_)) => None,
-            Err(error) if error.is_protected() => Some(error),
+            // A stream that is found afterwards need not be a new one: it may have lost its pointer to the express store.
+            Err(Error::StreamNotFound(_)) => Error::TransactionConflict(name.to_string()),
+            Err(error) if error.is_protected() => error,
             Err(error) => return Err(error),
         };
-        self.erase_deleted(&container, name, refusal).await
+        self.erase_deleted(&container, name, Some(refusal)).await
     }
 
-    /// Erases the copies of the records of a deleted stream. `refusal` is the error of a protection
-    /// that has refused the deletion. It counts only if the stream is still live.
+    /// Erases the copies of the records of a deleted stream. `refusal` is the error of a request
+    /// that has not deleted anything. It counts only if the stream is live.
     async fn erase_deleted(
         self,
         container: &ContainerName,
@@ -283,8 +284,7 @@ impl<'a> Erasures<'a> {
 
         self.add_fingerprints(&mut erasure).await?;
         Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
-        let stored_key = format!("{}{}", erasure.key_prefix(), ObjectId::fresh());
-        let mut stored = StoredErasure::new(stored_key, erasure);
+        let mut stored = StoredErasure::new(erasure);
 
         // The due marker and the stored erasure come before any change of a stream (I-38).
         let step = Stopwatch::start(self.context.engine.clock());

@@ -11,7 +11,7 @@ use crate::service::feed::Feeds;
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::storage::cas::header::State;
 use crate::storage::erasures::StoredErasure;
-use crate::storage::feed_role::{former_feeds, parked_name};
+use crate::storage::feed_role::{FeedRole, former_feeds, parked_name};
 use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
 use crate::storage::format::{
     erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest,
@@ -45,22 +45,27 @@ impl Stages<'_> {
         if erasure.origin.has_copies {
             return Ok(());
         }
-        if let Some(name) = self.feed_name(&erasure.container()).await? {
-            let feed = Identity {
-                name,
-                ..erasure.own().identity()
-            };
-            match self.add_copies(erasure, &feed).await {
-                // The feed is damaged. The erasure must still be stored, so that the repair of the
-                // feed finishes it.
-                Err(Error::Storage { .. }) => {}
-                added => added?,
-            }
-        }
+        let Some(name) = self.feed_name(&erasure.container()).await? else {
+            return Ok(());
+        };
+        let identity = Identity {
+            name,
+            ..erasure.own().identity()
+        };
+        let feed = match self.load_copies(&identity).await {
+            // The feed is damaged. The erasure must still be stored, so that the repair of the
+            // feed finishes it.
+            Err(Error::Storage { .. }) => None,
+            feed => feed?,
+        };
+        let Some(feed) = feed else {
+            return Ok(());
+        };
+        let mut part = whole_part(erasure, &identity, &feed.doc);
+        part.current = self.current_stream(erasure, &feed.doc).await?;
         // The feed must not be searched before `Stage::Feeds`, so its part gets an empty range.
-        for part in erasure.parts.iter_mut().skip(1) {
-            part.end = part.start;
-        }
+        part.end = part.start;
+        erasure.parts.push(part);
         Ok(())
     }
 
@@ -76,7 +81,7 @@ impl Stages<'_> {
         stored: &mut StoredErasure,
         deadline: Deadline,
     ) -> Result<()> {
-        let mut advanced = Box::pin(self.follow_repair(&mut stored.doc)).await;
+        let mut advanced = Box::pin(self.follow_repairs(&mut stored.doc)).await;
         if advanced.is_ok() {
             advanced = Box::pin(self.advance(&mut stored.doc, deadline)).await;
         }
@@ -86,21 +91,38 @@ impl Stages<'_> {
     }
 
     /// Finds out again which records are older than the request, if a repair has changed what the
-    /// positions of the origin mean. The origin is the stream that the request has named.
-    async fn follow_repair(self, erasure: &mut Erasure) -> Result<()> {
+    /// stored positions mean.
+    async fn follow_repairs(self, erasure: &mut Erasure) -> Result<()> {
         if matches!(erasure.stage(), Stage::Waiting | Stage::Clean) {
             return Ok(());
         }
+        self.follow_origin(erasure).await?;
+        for (index, known) in erasure.parts.clone().iter().enumerate().skip(1) {
+            if known.next >= known.end {
+                continue;
+            }
+            let identity = known.identity();
+            if let Some(version) = load(self.context, &identity).await?
+                && known.must_follow(&version.doc)
+            {
+                let part = self.renewed_part(erasure, known, &identity, &version.doc);
+                let part = part.await?;
+                erasure.replace_part(index, part);
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows a repair of the origin, which is the stream that the request has named.
+    async fn follow_origin(self, erasure: &mut Erasure) -> Result<()> {
         let origin = erasure.own().identity();
         let current = load(self.context, &origin).await?;
         let Some(repaired) = current.filter(|current| erasure.must_follow(&current.doc)) else {
             return Ok(());
         };
-        let stream = self.context.engine.stream(&origin);
-        let tail = stream
-            .first_arrived_after(&repaired.doc, erasure.started_ms)
-            .await
-            .map_err(|error| stream_error(&origin.name, error))?;
+        let tail = self
+            .first_arrived_after(&origin, &repaired.doc, erasure.started_ms)
+            .await?;
         erasure.follow(&repaired.doc, tail);
         Ok(())
     }
@@ -231,62 +253,133 @@ impl Stages<'_> {
         }
     }
 
+    /// The current version of a stream, if its records are copies.
+    async fn load_copies(self, identity: &Identity) -> Result<Option<Arc<ManifestVersion>>> {
+        let version = load_unless_lost(self.context, identity).await?;
+        Ok(version.filter(|version| Form::of(&version.doc).has_copies()))
+    }
+
     /// Adds the part for a stream that may have copies, or renews it.
     async fn add_copies(self, erasure: &mut Erasure, identity: &Identity) -> Result<()> {
-        let copies = load_unless_lost(self.context, identity).await?;
-        let Some(copies) = copies.filter(|version| Form::of(&version.doc).has_copies()) else {
+        let Some(copies) = self.load_copies(identity).await? else {
             return Ok(());
         };
-        let mut part = Part::new(identity, &copies.doc);
-        part.current = self.current_stream(erasure).await?;
-
-        let mut parts_with_copies = erasure.parts.iter_mut().skip(1);
-        if let Some(known) =
-            parts_with_copies.find(|known| known.incarnation() == part.incarnation())
-        {
-            part.earlier_end = known.earlier_end;
-            part.erased = known.erased;
-            // A later stream with the name of the origin may have copies before `earlier_end`. The
-            // part remembers that stream, so that its copies stay after its deletion.
-            if let Some(later) = known.current.take()
-                && !later.is_origin
-            {
-                part.current = Some(later);
-            }
-            *known = part;
+        let copies = &copies.doc;
+        let current = self.current_stream(erasure, copies).await?;
+        let mut parts_with_copies = erasure.parts.iter().enumerate().skip(1);
+        let known =
+            parts_with_copies.find(|(_, known)| known.incarnation() == copies.header.incarnation);
+        let Some((index, known)) = known else {
+            let mut part = self.first_part(erasure, identity, copies).await?;
+            part.current = current;
+            erasure.parts.push(part);
             return Ok(());
-        }
-
-        part.earlier_end = if erasure.finished_ms.is_none() {
-            part.end
-        } else if part.incarnation() == erasure.own().incarnation() {
-            // The origin was a feed, which a repair has made a former feed.
-            erasure.origin.tail
-        } else {
-            // A feed that began after the erasure has no copies of earlier streams.
-            0
         };
-        erasure.parts.push(part);
+        let mut part = self.renewed_part(erasure, known, identity, copies).await?;
+        // A later stream with the name of the origin may have copies before `earlier_end`. The
+        // part remembers that stream, so that its copies stay after its deletion.
+        part.current = part.current.filter(|known| !known.is_origin).or(current);
+        erasure.replace_part(index, part);
         Ok(())
     }
 
-    /// The stream that has the name of the origin now, if any.
-    async fn current_stream(self, erasure: &Erasure) -> Result<Option<Current>> {
+    /// The part for a stream with copies whose end the erasure has not noted at its request.
+    async fn first_part(
+        self,
+        erasure: &Erasure,
+        identity: &Identity,
+        copies: &Manifest,
+    ) -> Result<Part> {
+        // The origin was a feed, which a repair has made a former feed.
+        let is_origin = copies.header.incarnation == erasure.own().incarnation();
+        let may_have_older_and_newer = match erasure.finished_ms {
+            // The feed was damaged at the request, or has begun since.
+            None => copies.is_feed(),
+            // A repair may have brought the stream back from a journal.
+            Some(_) => !copies.header.is_without_losses(),
+        };
+        if is_origin || may_have_older_and_newer {
+            return self.part_until(identity, copies, erasure.started_ms).await;
+        }
+        if erasure.finished_ms.is_none() {
+            return Ok(whole_part(erasure, identity, copies));
+        }
+        // A stream that began after the erasure has no copies of earlier streams.
+        let mut part = Part::new(identity, copies);
+        part.earlier_end = 0;
+        part.earlier_until_ms = Some(0);
+        Ok(part)
+    }
+
+    /// A known part, for all records of the current version of its incarnation.
+    async fn renewed_part(
+        self,
+        erasure: &Erasure,
+        known: &Part,
+        identity: &Identity,
+        version: &Manifest,
+    ) -> Result<Part> {
+        let until_ms = erasure.earlier_until_ms(known);
+        let mut part = Part::new(identity, version);
+        if known.has_positions_of(&version.header) {
+            part.earlier_end = known.earlier_end;
+            part.earlier_until_ms = Some(until_ms);
+        } else {
+            part = self.part_until(identity, version, until_ms).await?;
+        }
+        part.erased = known.erased;
+        part.current.clone_from(&known.current);
+        Ok(part)
+    }
+
+    /// A part in which the copies of earlier streams are those that have arrived until some time.
+    async fn part_until(
+        self,
+        identity: &Identity,
+        version: &Manifest,
+        until_ms: u64,
+    ) -> Result<Part> {
+        let mut part = Part::new(identity, version);
+        part.earlier_end = self
+            .first_arrived_after(identity, version, until_ms)
+            .await?;
+        part.earlier_until_ms = Some(until_ms);
+        Ok(part)
+    }
+
+    async fn first_arrived_after(
+        self,
+        identity: &Identity,
+        version: &Manifest,
+        at_ms: u64,
+    ) -> Result<u64> {
+        let stream = self.context.engine.stream(identity);
+        let found = stream.first_arrived_after(version, at_ms).await;
+        found.map_err(|error| stream_error(&identity.name, error))
+    }
+
+    /// The stream that has the name of the origin now, if the erasure can recognise its events among these copies.
+    async fn current_stream(self, erasure: &Erasure, copies: &Manifest) -> Result<Option<Current>> {
         let origin = erasure.own();
         let Some(current) = load(self.context, &origin.identity()).await? else {
             return Ok(None);
         };
-        if current.doc.header.state == State::Tombstone {
+        let current = &current.doc;
+        if current.header.state == State::Tombstone {
             return Ok(None);
         }
         // After a repair that the erasure has not followed yet, it cannot tell the older records of
         // the origin from the newer ones.
-        if erasure.must_follow(&current.doc) {
+        if erasure.must_follow(current) {
+            return Ok(None);
+        }
+        let is_origin = current.header.incarnation == origin.incarnation();
+        if is_origin && erasure.repaired.is_some() && may_show_former_positions(copies, current) {
             return Ok(None);
         }
         Ok(Some(Current {
-            shown_as: shown_as(&current.doc),
-            is_origin: current.doc.header.incarnation == origin.incarnation(),
+            shown_as: shown_as(current),
+            is_origin,
         }))
     }
 
@@ -324,6 +417,24 @@ impl Stages<'_> {
         erasure.parts = parts;
         Ok(())
     }
+}
+
+/// The part for a stream in which every copy so far can come from an earlier stream with the name of the origin.
+fn whole_part(erasure: &Erasure, identity: &Identity, copies: &Manifest) -> Part {
+    let mut part = Part::new(identity, copies);
+    // A repair can add the chunk of a collector that has lost its race just before the request.
+    part.earlier_until_ms = Some(copies.log.last_arrival_ms.max(erasure.started_ms));
+    part
+}
+
+/// Whether copies can have the incarnation under which a repaired stream is shown, with its positions from before the repair.
+fn may_show_former_positions(copies: &Manifest, repaired: &Manifest) -> bool {
+    let Some(member) = repaired.header.membership() else {
+        return true;
+    };
+    // Each feed begins with the real incarnation, and shows a stream under a new one if its positions change.
+    let is_its_feed = copies.header.feed_role().map(FeedRole::feed) == Some(&member.feed);
+    member.shown_as == repaired.header.incarnation && !is_its_feed
 }
 
 async fn load(context: &Context, stream: &Identity) -> Result<Option<Arc<ManifestVersion>>> {

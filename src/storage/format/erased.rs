@@ -77,6 +77,10 @@ impl Form {
                     .body,
                 )
             }
+            (_, Some(event)) if event.kind == EventKind::Lost => {
+                // It has one more header of the feed, which says where its stream continues.
+                (kept_headers(record, OWN_HEADERS + 1)?, Bytes::new())
+            }
             (_, Some(event)) if has_content(&event, record) => {
                 (kept_headers(record, OWN_HEADERS)?, Bytes::new())
             }
@@ -89,6 +93,21 @@ impl Form {
             ..*record
         })
         .filter(|erased| erased != record)
+    }
+
+    /// Whether a record is a placeholder or an event `lost`, so that its erasure changes the event index.
+    pub(crate) fn matches_every_query(self, record: &SequencedRecord) -> bool {
+        is_placeholder(record) || self.is_lost_event(record)
+    }
+
+    /// Whether a record is a placeholder without content or an event `lost`, before or after its erasure.
+    pub(crate) fn stands_for_lost_record(self, record: &SequencedRecord) -> bool {
+        is_empty_placeholder(record) || self.is_lost_event(record)
+    }
+
+    fn is_lost_event(self, record: &SequencedRecord) -> bool {
+        self.event_of(record)
+            .is_some_and(|event| event.kind == EventKind::Lost)
     }
 
     /// A hash of what an erasure leaves of a record of this stream. Its copies have the same.
@@ -138,17 +157,19 @@ impl Fingerprints {
                 self.command.get_or_insert(record.seq_num);
             }
             // A client can append the mark of a placeholder beside other headers, which must leave copies and backups, too.
-            let leading = if form.event_of(record).is_some() {
-                OWN_HEADERS
-            } else {
-                0
+            let leading = match form.event_of(record) {
+                Some(event) if event.kind == EventKind::Lost => OWN_HEADERS + 1,
+                Some(_) => OWN_HEADERS,
+                None => 0,
             };
             let is_mark = |header: &Header| {
                 [LOST, WAS_LOST, ERASED]
                     .iter()
                     .any(|name| header.name == name)
             };
-            if stands_for_lost_record(record) && record.headers.iter().skip(leading).all(is_mark) {
+            if form.stands_for_lost_record(record)
+                && record.headers.iter().skip(leading).all(is_mark)
+            {
                 self.placeholders.push(record.seq_num);
             }
             self.by_position
@@ -171,7 +192,7 @@ fn kept_headers(record: &SequencedRecord, leading: usize) -> Option<Vec<Header>>
         ..*record
     };
     let unmarked = erased.headers.len();
-    if stands_for_lost_record(record) {
+    if is_empty_placeholder(record) {
         erased.headers.push(mark(WAS_LOST));
     }
     erased.headers.push(mark(ERASED));
@@ -197,7 +218,7 @@ fn is_command(record: &SequencedRecord) -> bool {
 }
 
 /// Whether a record stands for a lost one.
-pub(crate) fn is_placeholder(record: &SequencedRecord) -> bool {
+fn is_placeholder(record: &SequencedRecord) -> bool {
     has_mark(&record.headers, LOST)
 }
 
@@ -207,7 +228,7 @@ pub(crate) fn is_accepted_loss(headers: &[Header]) -> bool {
 }
 
 /// Whether a record is a placeholder without content, before or after its erasure.
-pub(crate) fn stands_for_lost_record(record: &SequencedRecord) -> bool {
+fn is_empty_placeholder(record: &SequencedRecord) -> bool {
     record.body.is_empty() && (is_placeholder(record) || is_accepted_loss(&record.headers))
 }
 

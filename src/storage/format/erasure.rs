@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::cas::header::State;
+use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::format::erased::Form;
 use crate::storage::format::identity::{Identity, IdentityProto};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, INDEXED_WRITER};
@@ -171,6 +172,12 @@ pub(crate) struct Part {
     /// The stream that had that name when the stage began.
     #[prost(message, optional, tag = "8")]
     pub(crate) current: Option<Current>,
+    /// What the positions in a stream with copies mean. Releases up to 0.1.4 drop this field and the next.
+    #[prost(fixed64, optional, tag = "9")]
+    history: Option<u64>,
+    /// The copies before `earlier_end` have arrived until this time. It finds that position in another history.
+    #[prost(uint64, optional, tag = "10")]
+    pub(crate) earlier_until_ms: Option<u64>,
 }
 
 /// The stream that has the name of the origin.
@@ -200,6 +207,18 @@ pub(crate) fn shown_as(stream: &Manifest) -> String {
         .to_string()
 }
 
+/// Arrival time of the oldest record that a version holds.
+pub(crate) fn first_arrival_ms(version: &Manifest) -> Option<u64> {
+    let in_chunk = version
+        .levels
+        .iter()
+        .rev()
+        .flatten()
+        .next()
+        .map(|object| object.first_arrival_ms);
+    in_chunk.or_else(|| version.tail.0.first().map(|commit| commit.arrival_ms))
+}
+
 impl Part {
     /// The work on all records that a version holds.
     pub(crate) fn new(identity: &Identity, version: &Manifest) -> Self {
@@ -216,6 +235,27 @@ impl Part {
             erased: 0,
             earlier_end: end,
             current: None,
+            history: Some(version.header.history().0),
+            earlier_until_ms: Some(version.log.last_arrival_ms),
+        }
+    }
+
+    pub(crate) fn known_history(&self) -> Option<History> {
+        self.history.map(History)
+    }
+
+    /// Whether a version is that of its stream after a repair which the part has not followed yet.
+    pub(crate) fn must_follow(&self, version: &Manifest) -> bool {
+        version.header.is_live()
+            && version.header.incarnation == self.incarnation()
+            && !self.has_positions_of(&version.header)
+    }
+
+    /// Whether its positions mean the same in a version of its incarnation.
+    pub(crate) fn has_positions_of(&self, version: &DocumentHeader) -> bool {
+        match self.known_history() {
+            Some(history) => history == version.history(),
+            None => version.is_without_losses(),
         }
     }
 
@@ -253,6 +293,12 @@ impl Erasure {
         self.parts
             .first()
             .expect("it was checked when it was decoded")
+    }
+
+    pub(crate) fn replace_part(&mut self, index: usize, part: Part) {
+        if let Some(known) = self.parts.get_mut(index) {
+            *known = part;
+        }
     }
 
     pub(crate) fn container(&self) -> ContainerName {
@@ -312,6 +358,17 @@ impl Erasure {
             .then(|| self.extent())
     }
 
+    /// The history of the origin in which the erasure knows the positions, unless an earlier release has dropped it.
+    pub(crate) fn known_history(&self) -> Option<History> {
+        let repaired = self.repaired.map(|repaired| repaired.history);
+        repaired.or(self.origin.history).map(History)
+    }
+
+    /// The time until which the copies of earlier streams have arrived in the stream of a part.
+    pub(crate) fn earlier_until_ms(&self, part: &Part) -> u64 {
+        part.earlier_until_ms.unwrap_or(self.started_ms)
+    }
+
     /// Whether a version is that of the origin after a repair which the erasure has not followed yet.
     pub(crate) fn must_follow(&self, version: &Manifest) -> bool {
         if version.header.incarnation != self.own().incarnation()
@@ -319,12 +376,8 @@ impl Erasure {
         {
             return false;
         }
-        match self
-            .repaired
-            .map(|repaired| repaired.history)
-            .or(self.origin.history)
-        {
-            Some(known) => History(known) != version.header.history(),
+        match self.known_history() {
+            Some(known) => known != version.header.history(),
             // Only a repair brings back a stream that was deleted at the time of the request.
             None => self.origin.tail == u64::MAX && version.header.is_live(),
         }
@@ -341,6 +394,37 @@ impl Erasure {
             own.end = tail;
         }
         self.restart();
+    }
+
+    /// This erasure for another incarnation of its name, which a repair brings back. `None` if it selects nothing there.
+    ///
+    /// The new erasure knows no position in that incarnation, so it first [follows](Self::follow) the repair.
+    pub(crate) fn for_revived(&self, revived: &Manifest) -> Option<Self> {
+        let identity = revived.identity.as_ref()?;
+        let may_select = self.positions.is_empty()
+            && self.own().identity() == *identity
+            && self.origin.has_copies == Form::of(revived).has_copies()
+            && first_arrival_ms(revived)? <= self.started_ms;
+        if !may_select {
+            return None;
+        }
+        let own = Part::new(identity, revived);
+        let mut erasure = self.clone();
+        erasure.parts.retain(|part| {
+            ![own.incarnation(), self.own().incarnation()].contains(&part.incarnation())
+        });
+        erasure.parts.insert(0, own);
+        // Without a history, the tail of the origin would count for this incarnation.
+        erasure.origin.history.get_or_insert_default();
+        erasure.repaired = None;
+        erasure.is_cleaning = false;
+        erasure.restart();
+        Some(erasure)
+    }
+
+    /// Whether both come from one request, and work in the same incarnation.
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+        self.started_ms == other.started_ms && self.key_prefix() == other.key_prefix()
     }
 
     /// Whether it selects nothing but placeholders, and so has no content to remove.

@@ -8,13 +8,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
-use crate::storage::format::erased::{Form, is_placeholder, stands_for_lost_record};
-use crate::storage::format::erasure::{Erasure, Extent, Origin, Part};
+use crate::storage::format::erased::Form;
+use crate::storage::format::erasure::{Erasure, Extent, Origin, Part, first_arrival_ms};
 use crate::storage::format::{index::Ref, manifest::Manifest};
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::event::History;
-use crate::types::feed::FeedEvent;
+use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::StreamName;
 use crate::types::query::{Query, QueryItem, Source, Terms};
@@ -34,8 +35,21 @@ pub(crate) struct Rule {
     extent: Extent,
     /// In a saved stream, the records that have arrived until this time are older than the request, too.
     until_ms: Option<u64>,
+    /// In a saved stream with copies, this time takes the place of `earlier_end` if that belongs to another history.
+    earlier_until_ms: Option<u64>,
     /// `None` if the stream has the records themselves.
     copies: Option<Part>,
+    /// The history of the stream in which the positions of the rule count, if that is known.
+    history: Option<History>,
+    /// Whether a repair after the request may have given the listed positions to other records.
+    may_be_renumbered: bool,
+}
+
+/// What the position of a record, or of the original of a copy, means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Numbering {
+    OfRequest,
+    Unknown,
 }
 
 /// How the records that a rule may select are found.
@@ -56,20 +70,40 @@ impl Rule {
             placeholders: erasure.placeholders.iter().copied().collect(),
             extent: erasure.extent(),
             until_ms: None,
+            earlier_until_ms: None,
+            history: copies
+                .as_ref()
+                .map_or(erasure.known_history(), Part::known_history),
+            may_be_renumbered: erasure.repaired.is_some(),
             copies,
         }
     }
 
-    /// The rule for a stream that was saved in this history before the erasure had finished, if it may have any of the records.
-    pub(crate) fn for_saved(erasure: &Erasure, saved: &Manifest, history: History) -> Option<Self> {
+    /// Whether a repair has changed what the positions of the rule mean in a version of its incarnation.
+    pub(crate) fn is_outdated_in(&self, version: &Manifest) -> bool {
+        self.history
+            .is_some_and(|history| history != version.header.history())
+    }
+
+    /// The rule for a stream that was saved with this header before the erasure had finished, if it may have any of the records.
+    pub(crate) fn for_saved(
+        erasure: &Erasure,
+        saved: &Manifest,
+        header: &DocumentHeader,
+    ) -> Option<Self> {
         if erasure.only_accepts_losses() {
             return None;
         }
         let identity = saved.identity.as_ref()?;
         let origin = &erasure.origin;
         let rule = Self::new(erasure, None);
+        let history = header.history();
         if let Some(extent) = erasure.extent_in(history) {
-            return Some(Self { extent, ..rule });
+            return Some(Self {
+                extent,
+                may_be_renumbered: origin.history.map(History) != Some(history),
+                ..rule
+            });
         }
         let rule = Self {
             until_ms: Some(erasure.started_ms),
@@ -93,6 +127,7 @@ impl Rule {
             let has_older_records = first_arrival_ms(saved)? <= erasure.started_ms;
             return has_older_records.then_some(Self {
                 extent: Extent::EMPTY,
+                may_be_renumbered: false,
                 ..rule
             });
         }
@@ -104,9 +139,19 @@ impl Rule {
             .parts
             .iter()
             .find(|known| known.incarnation() == part.incarnation());
-        part.earlier_end = known.map_or(0, |known| known.earlier_end);
+        part.earlier_end = 0;
         part.current = erasure.parts.iter().find_map(|known| known.current.clone());
+        let mut earlier_until_ms = None;
+        if let Some(known) = known {
+            part.current.clone_from(&known.current);
+            if known.has_positions_of(header) {
+                part.earlier_end = known.earlier_end;
+            } else {
+                earlier_until_ms = Some(erasure.earlier_until_ms(known));
+            }
+        }
         Some(Self {
+            earlier_until_ms,
             copies: Some(part),
             ..rule
         })
@@ -154,39 +199,55 @@ impl Rule {
 
     fn selects_arrived(&self, form: Form, record: &SequencedRecord, arrival_ms: u64) -> bool {
         let event = form.event_of(record);
-        let is_older = self.until_ms.is_some_and(|until_ms| arrival_ms <= until_ms)
-            || self.is_older_by_position(record, event.as_ref());
-        is_older && self.is_wanted(form, record, event.as_ref())
+        let has_arrived = |until_ms: Option<u64>| until_ms.is_some_and(|ms| arrival_ms <= ms);
+        let earlier_end = self.copies.as_ref().map_or(0, |part| part.earlier_end);
+        let is_early_copy = record.seq_num < earlier_end || has_arrived(self.earlier_until_ms);
+        let is_older = has_arrived(self.until_ms)
+            || self
+                .is_older_by_position(record, event.as_ref())
+                .unwrap_or(is_early_copy);
+        // The originals of the earlier copies still had the positions of the request.
+        let numbering = if self.may_be_renumbered && !is_early_copy {
+            Numbering::Unknown
+        } else {
+            Numbering::OfRequest
+        };
+        is_older && self.is_wanted(form, record, event.as_ref(), numbering)
     }
 
-    /// Whether positions show that a record, or the original of a copy, is older than the request.
-    fn is_older_by_position(&self, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
+    /// Whether a record, or the original of a copy, is older than the request. `None` if its position does not show that.
+    fn is_older_by_position(
+        &self,
+        record: &SequencedRecord,
+        event: Option<&FeedEvent>,
+    ) -> Option<bool> {
         let Some(part) = &self.copies else {
-            return self.extent.contains(record.seq_num, record.timestamp);
+            return Some(self.extent.contains(record.seq_num, record.timestamp));
         };
-        if let Some(event) = event
-            && !self.origin.has_copies
+        let event = event.filter(|_| !self.origin.has_copies)?;
+        let is_within = |extent: Extent| extent.contains(event.seq_num, event.timestamp);
+        let shown_as = event.incarnation.to_string();
+        if let Some(current) = &part.current
+            && current.shown_as == shown_as
         {
-            let shown_as = event.incarnation.to_string();
-            if let Some(current) = part
-                .current
-                .as_ref()
-                .filter(|current| current.shown_as == shown_as)
-            {
-                return current.is_origin && self.extent.contains(event.seq_num, event.timestamp);
-            }
-            if shown_as == self.origin.shown_as {
-                return self
-                    .origin
-                    .extent()
-                    .contains(event.seq_num, event.timestamp);
-            }
+            return Some(current.is_origin && is_within(self.extent));
         }
-        record.seq_num < part.earlier_end
+        (shown_as == self.origin.shown_as).then(|| is_within(self.origin.extent()))
     }
 
     /// Whether the query or the positions name a record, or the original of a copy.
-    fn is_wanted(&self, form: Form, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
+    fn is_wanted(
+        &self,
+        form: Form,
+        record: &SequencedRecord,
+        event: Option<&FeedEvent>,
+        numbering: Numbering,
+    ) -> bool {
+        // An event `lost` is no copy. Like a placeholder, it is erased only by its own position.
+        let is_lost_event = event.is_some_and(|event| event.kind == EventKind::Lost);
+        if is_lost_event && (self.query.is_some() || !self.origin.has_copies) {
+            return false;
+        }
         // The position that the record or its original has in a stream with the name of the origin.
         // A copy of a copy does not tell that.
         let position = match (&self.copies, event) {
@@ -208,28 +269,21 @@ impl Rule {
         let Some(fingerprint) = self.positions.get(&position) else {
             return false;
         };
-        if self.placeholders.contains(&position) && !stands_for_lost_record(record) {
+        if self.placeholders.contains(&position) && !form.stands_for_lost_record(record) {
             return false;
         }
+        let is_same_position = numbering == Numbering::OfRequest;
         let needs_no_fingerprint = match (&self.copies, event) {
-            // A copy that was too large has lost its terms.
-            (Some(_), Some(event)) => event.incarnation.to_string() == self.origin.shown_as,
-            _ => *fingerprint == 0,
+            (Some(_), Some(event)) => {
+                // A copy that was too large has lost its terms.
+                let may_lack_terms = event.kind == EventKind::Reference;
+                event.incarnation.to_string() == self.origin.shown_as
+                    && (is_same_position || may_lack_terms)
+            }
+            _ => is_same_position && *fingerprint == 0,
         };
         needs_no_fingerprint || has_fingerprint()
     }
-}
-
-/// Arrival time of the oldest record that a version holds.
-fn first_arrival_ms(version: &Manifest) -> Option<u64> {
-    let in_chunk = version
-        .levels
-        .iter()
-        .rev()
-        .flatten()
-        .next()
-        .map(|object| object.first_arrival_ms);
-    in_chunk.or_else(|| version.tail.0.first().map(|commit| commit.arrival_ms))
 }
 
 /// Whether a record matches by its own terms. In a read, a placeholder matches every query; here it matches none.
@@ -296,7 +350,7 @@ impl ChunkEraser {
             let timestamp = stamped.timestamp;
             let mut record = stamped.at(seq_num);
             if let Some(left) = self.erase(&record, arrival_ms) {
-                had_placeholder |= is_placeholder(&record);
+                had_placeholder |= self.form.matches_every_query(&record);
                 record = left;
                 erased += 1;
             }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::storage::erasures::{Listing, StoredErasure};
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::erasure::{Erasure, Stage};
-use crate::storage::format::{erasure_rule::Rule, manifest::Manifest};
+use crate::storage::format::{erased::Form, erasure_rule::Rule, manifest::Manifest};
 use crate::storage::key;
 use crate::store::{Store, list_all};
 use crate::tools::backup::{Result, archive::Archive, table::load_row};
@@ -134,18 +134,16 @@ impl Erasures {
             .map(|(_, erasure)| erasure)
     }
 
-    /// Keys of the rows that may have erased content in the generation. Until an erasure is cleaned up, the remains of a
-    /// repeated append that was refused can have that content.
-    pub(super) fn row_keys(&self) -> impl Iterator<Item = String> {
-        self.all
+    /// The names in which something was erased whose content the generation may have. Until an erasure is cleaned up, the
+    /// remains of a repeated append that was refused can have that content.
+    fn unclean_names(&self) -> BTreeSet<String> {
+        let unclean = self
+            .all
             .iter()
-            .filter(|(key, _)| !self.clean.contains(*key))
-            .flat_map(|(_, erasure)| {
-                erasure
-                    .parts
-                    .iter()
-                    .map(|part| Subject::Stream(erasure.container(), part.identity().name).key())
-            })
+            .filter(|(key, _)| !self.clean.contains(*key));
+        unclean
+            .map(|(_, erasure)| erasure.own().identity().name.to_string())
+            .collect()
     }
 
     /// Whether copies were erased in a feed, but not the records from which a restore builds it again.
@@ -159,7 +157,6 @@ impl Erasures {
         // The history depends on the version, which only the row has.
         let mut header = saved.header.clone();
         header.version = row.version;
-        let history = header.history();
         let is_later = |key: &str, erasure: &Erasure| {
             !self.finished.contains(key)
                 || may_be_older && Some(saved.log.last_arrival_ms) <= erasure.finished_ms
@@ -167,7 +164,7 @@ impl Erasures {
         self.all
             .iter()
             .filter(|(key, erasure)| is_later(key, erasure))
-            .filter_map(|(_, erasure)| Rule::for_saved(erasure, saved, history))
+            .filter_map(|(_, erasure)| Rule::for_saved(erasure, saved, &header))
             .collect()
     }
 
@@ -190,12 +187,46 @@ impl Erasures {
             if self.stored.contains(key) {
                 continue;
             }
-            let mut restored = StoredErasure::new(key.clone(), erasure.clone());
+            let mut restored = StoredErasure::with_key(key.clone(), erasure.clone());
             restored.doc.finished_ms.get_or_insert(erasure.started_ms);
             restored.doc.set_stage(Stage::Clean);
             restored.save(store).await?;
         }
         Ok(())
+    }
+}
+
+/// Tells a run which rows of its parent may have erased content (I-41).
+#[derive(Debug, Default)]
+pub(super) struct ErasedRows {
+    /// For the row key of each basin or bucket that the run has reached, the names with recent erasures.
+    names: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl ErasedRows {
+    /// Notes the erasures of the basin or bucket with this row key.
+    pub(super) fn note(&mut self, container_key: &str, erasures: &Erasures) {
+        let names = erasures.unclean_names();
+        self.names.insert(container_key.to_owned(), names);
+    }
+
+    /// Whether a row may have erased content. An erasure does not know all streams with copies, because some have ended before it.
+    pub(super) fn contains(&self, row: &Row) -> bool {
+        let Ok(Subject::Stream(container, name)) = Subject::parse(&row.key) else {
+            return false;
+        };
+        // A section can begin or end elsewhere than that of the parent, whose packs then have rows of other basins and buckets.
+        let Some(names) = self.names.get(&Subject::Container(container).key()) else {
+            return true;
+        };
+        if names.is_empty() {
+            return false;
+        }
+        let has_copies = || {
+            let saved = row.manifest().ok();
+            saved.is_none_or(|saved| Form::of(&saved).has_copies())
+        };
+        names.contains(name.as_str()) || has_copies()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads and writes the rows of a generation, section by section.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::{ops::Bound, time::Duration};
 
 use futures::future::try_join_all;
@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use crate::storage::format::backup::{Generation, PackRef, Row, Section};
 use crate::storage::{self, cas::document::Versioned};
 use crate::store::ETag;
-use crate::tools::backup::{Result, archive::Archive};
+use crate::tools::backup::{Result, archive::Archive, erasures::ErasedRows};
 use crate::types::{error::describe, time::Deadline};
 
 /// Packs of one section.
@@ -28,8 +28,8 @@ pub(super) async fn load_section(archive: &Archive, section: &Section) -> Result
     Ok(load_with_replaced(archive, section).await?.0)
 }
 
-/// Loads the rows of a section, and the keys of the rows of which its packs still contain an earlier state.
-async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Rows, Vec<String>)> {
+/// Loads the rows of a section, and the replaced or removed rows that its packs still contain.
+async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Rows, Vec<Row>)> {
     let packs = try_join_all(section.packs.iter().map(|pack| archive.load_pack(pack))).await?;
     let mut rows = Rows::new();
     let mut replaced = Vec::new();
@@ -40,7 +40,7 @@ async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Row
         } else {
             rows.insert(row.key.clone(), row)
         };
-        replaced.extend(earlier.map(|earlier| earlier.key));
+        replaced.extend(earlier);
     }
     Ok((rows, replaced))
 }
@@ -72,8 +72,8 @@ pub(super) struct TableReader {
     /// Index of the section in memory.
     loaded: Option<usize>,
     rows: Rows,
-    /// Keys of the rows of which the packs of that section still contain an earlier state.
-    replaced: Vec<String>,
+    /// The replaced or removed rows that the packs of that section still contain.
+    replaced: Vec<Row>,
     /// Whether a section could not be read.
     pub(super) has_damage: bool,
 }
@@ -143,8 +143,8 @@ pub(super) struct TableWriter {
     pub(super) generation: Generation,
     /// Size of the packs that this writer has stored.
     pub(super) written_bytes: u64,
-    /// Keys of the rows whose earlier states may have erased records. No pack with such a state is used again (I-41).
-    pub(super) erased: BTreeSet<String>,
+    /// No pack is used again in which such a row is replaced or removed (I-41).
+    pub(super) erased: ErasedRows,
     etag: ETag,
     parent: TableReader,
     /// Rows after the last section, and their size.
@@ -162,7 +162,7 @@ impl TableWriter {
         Self {
             generation: stored.doc,
             written_bytes: 0,
-            erased: BTreeSet::new(),
+            erased: ErasedRows::default(),
             etag: stored.etag,
             parent,
             rows: Vec::new(),
@@ -268,9 +268,9 @@ impl TableWriter {
         let changes = changes(old, &rows);
         let has_erased = changes
             .iter()
-            .map(|row| &row.key)
+            .filter_map(|row| self.parent.rows.get(&row.key))
             .chain(&self.parent.replaced)
-            .any(|key| self.erased.contains(key));
+            .any(|row| self.erased.contains(row));
         let stored: u64 = packs
             .iter()
             .map(|pack| pack.row_bytes)

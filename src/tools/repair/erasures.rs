@@ -2,8 +2,9 @@
 
 use crate::service::{self, Service, erasure::Mode};
 use crate::storage::format::erasure::{Erasure, Stage};
-use crate::storage::format::{identity::Identity, salvage::Salvaged};
+use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::Salvaged};
 use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};
+use crate::store::list_all;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::{error::describe, id::Incarnation, time::Deadline};
 
@@ -38,23 +39,91 @@ pub(super) async fn warn_of_new_name(work: &mut Work<'_>, renamed: &Identity) ->
     Ok(())
 }
 
-/// Tells the operator if a deleted stream returns whose name has an erasure that began in another incarnation, because an erasure
-/// applies only to its own incarnation.
+/// Tells the operator if a deleted stream returns that had come from a backup. Nobody knows any more which erasures of its name
+/// have come after that restore.
 pub(super) async fn warn_of_revival(
     work: &mut Work<'_>,
     revived: &Identity,
     incarnation: Incarnation,
 ) -> Result<()> {
-    let erasures = StoredErasure::list(work.store(), key::ERASURES.to_owned())
-        .await?
-        .erasures;
-    let mut origins = erasures.iter().map(|stored| stored.doc.own());
-    if origins.any(|origin| origin.identity() == *revived && origin.incarnation() != incarnation) {
+    if !key::is_restored(incarnation) {
+        return Ok(());
+    }
+    let erasures = erasures_of(work, revived).await?;
+    if erasures
+        .iter()
+        .any(|erasure| erasure.own().incarnation() != incarnation)
+    {
         work.loses(
             "the effect of erasures in other streams of this name: send their requests again",
         );
     }
     Ok(())
+}
+
+/// Makes the erasures of a name reach a stream that gets a new manifest. This comes before the commit of that manifest.
+///
+/// An erasure may have begun in another incarnation, or in none: without chunks, a lost stream looks like an interrupted
+/// creation. Such an erasure is stored again for this incarnation. `since_ms` is the time at which the incarnation has begun.
+pub(super) async fn extend_to(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    rebuilt: &Manifest,
+    since_ms: u64,
+) -> Result<()> {
+    let incarnation = rebuilt.header.incarnation;
+    let mut known = erasures_of(work, identity).await?;
+    let has_listed_positions = |erasure: &Erasure| {
+        erasure.own().incarnation() == incarnation
+            && !erasure.positions.is_empty()
+            && erasure.finished_ms.is_none()
+    };
+    if known.iter().any(has_listed_positions) {
+        work.loses("what an unfinished erasure by `positions` means, if the numbers differ: check its records, and erase them again");
+    }
+    let mut added = Vec::new();
+    for erasure in known.clone() {
+        // A restore has applied the erasures that were older than it, or has undone them on purpose.
+        let is_before_restore = key::is_restored(incarnation) && erasure.started_ms < since_ms;
+        if erasure.own().incarnation() != incarnation
+            && !is_before_restore
+            && let Some(new) = erasure.for_revived(rebuilt)
+            && !known.iter().any(|other| other.is_same_as(&new))
+        {
+            known.push(new.clone());
+            added.push(new);
+        }
+    }
+    if added.is_empty() {
+        return Ok(());
+    }
+    work.does("apply the erasures of its name to its records");
+    if !work.may_commit()? {
+        return Ok(());
+    }
+    for erasure in added {
+        let mut stored = StoredErasure::new(erasure);
+        stored.schedule(work.store(), work.now_ms()).await?;
+        stored.save(work.store()).await?;
+    }
+    Ok(())
+}
+
+/// The erasures that were requested for the name of a stream.
+async fn erasures_of(work: &Work<'_>, stream: &Identity) -> Result<Vec<Erasure>> {
+    let mut erasures = Vec::new();
+    for listed in list_all(work.store(), key::ERASURES.to_owned()).await? {
+        if !key::may_be_erasure_of(&listed.key, &stream.name) {
+            continue;
+        }
+        match StoredErasure::load(work.store(), &listed.key).await {
+            // That record has a step of its own.
+            Err(error) if error.is_damaged() => {}
+            stored => erasures.extend(stored?.map(|stored| stored.doc)),
+        }
+    }
+    erasures.retain(|erasure| erasure.own().identity() == *stream);
+    Ok(erasures)
 }
 
 /// Repeats every erasure whose bytes may still be in the store (I-38). If one fails, or the repair is interrupted, the sweeper

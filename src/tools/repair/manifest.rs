@@ -22,7 +22,7 @@ use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
 use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};
 use crate::storage::{self, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
-use crate::tools::repair::erasures::warn_of_new_name;
+use crate::tools::repair::erasures::{self, warn_of_new_name};
 use crate::tools::repair::journal::{Journals, Pending};
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{
@@ -396,6 +396,7 @@ async fn rebuild(
         records(&(next.first_held()..next.log.next_seq_num))
     ));
     work.loses_from(next.log.next_seq_num);
+    erasures::extend_to(work, identity, &next, since_ms).await?;
     if work.may_commit()? {
         found.replace(next, work.now_ms()).await?;
     }

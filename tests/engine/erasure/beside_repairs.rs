@@ -11,15 +11,6 @@ use super::*;
 /// The start of `$former-feed-`, as the keys of a catalog encode it.
 const FORMER_FEEDS_IN_KEYS: &str = "4hj6";
 
-async fn append_later(process: &Process, record: Record) {
-    process.clock.advance_ms(10);
-    process
-        .append_input("s", batch(vec![record]))
-        .await
-        .expect("appended");
-    process.clock.advance_ms(10);
-}
-
 async fn has_pending_erasure(process: &Process) -> bool {
     process
         .service_list("due/")
@@ -57,7 +48,7 @@ async fn a_deleted_stream_that_a_repair_brings_back_is_erased_but_its_newer_reco
 }
 
 #[apply(simulated_test!)]
-async fn a_repair_says_that_it_brings_back_another_stream_than_that_of_an_erasure() {
+async fn a_repair_erases_an_earlier_stream_of_the_name_that_it_brings_back() {
     let cluster = small();
     let process = keeping(&cluster).await;
     fill(&process, &[1_100]).await;
@@ -82,10 +73,10 @@ async fn a_repair_says_that_it_brings_back_another_stream_than_that_of_an_erasur
         .await
         .expect("written");
     let plan = repair(&cluster).await;
-    assert!(
-        plan.contains("the effect of erasures in other streams of this name"),
-        "{plan}"
-    );
+    assert!(plan.contains("apply the erasures of its name"), "{plan}");
+    assert_eq!(cluster.process().bodies("s").await, [""]);
+    clean_up(&cluster).await;
+    assert!(secrets(&process).await.is_empty());
 }
 
 #[apply(simulated_test!)]

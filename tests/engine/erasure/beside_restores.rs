@@ -9,25 +9,6 @@ fn one_stream() -> Selection {
     Selection::Stream((&basin()).into(), name("s"))
 }
 
-async fn delete(process: &Process) {
-    process
-        .service
-        .delete_stream(&basin(), &name("s"))
-        .boxed()
-        .await
-        .expect("deleted");
-}
-
-async fn delete_and_erase(process: &Process) -> Result<Erased, Error> {
-    process.clock.advance_ms(10);
-    process
-        .service
-        .erasures()
-        .delete_and_erase(&basin(), &name("s"))
-        .boxed()
-        .await
-}
-
 /// The secrets that the restore of a generation brings into a new store.
 async fn secrets_of(process: &Process, generation: &Saved) -> Vec<usize> {
     secrets(&process.copy(Some(generation)).await.0).await
