@@ -835,6 +835,36 @@
       old: 'self.erased.contains(row)'
       new: 'false'
 
+- name: removed-feed-in-shared-pack
+  invariant: I-41
+  description: A generation uses a pack with erased copies if their feed was removed before the erasure.
+  test: &erasure-and-tools simulation::seeds_pass_with::erasure_and_tools
+  edits:
+    - file: src/tools/backup/erasures.rs
+      old: 'names.contains(name.as_str()) || has_copies()'
+      new: 'names.contains(name.as_str())'
+    - file: src/tools/backup/erasures.rs
+      old: 'unclean.map(|(_, erasure)| erasure.own().identity().name.to_string()).collect()'
+      new: 'unclean.flat_map(|(_, erasure)| &erasure.parts).map(|part| part.identity().name.to_string()).collect()'
+
+- name: erasure-keeps-position-in-repaired-feed
+  invariant: I-38
+  description: An erasure keeps the end that it has noted in a feed, although a repair has numbered the events anew.
+  test: *erasure-and-tools
+  edits:
+    - file: src/service/erasure/stages.rs
+      old: 'known.has_positions_of(&version.header)'
+      new: 'true'
+
+- name: erasure-misses-revived-stream
+  invariant: I-38
+  description: An erasure does not reach a stream of its name that a repair brings back from a journal.
+  test: *erasure-and-tools
+  edits:
+    - file: src/tools/repair/erasures.rs
+      old: 'added.is_empty()'
+      new: 'true'
+
 - name: state-of-another-name
   invariant: I-43
   description: The key of a state does not depend on its name.

@@ -1,11 +1,14 @@
 //! Erases records, and looks for their bytes in the end. The ledger checks what reads return meanwhile.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 use leat::service::{Error, Service};
 use leat::store::{Store, memory};
 use leat::types::error::describe;
+use leat::types::feed::{EventKind, FeedEvent};
 use leat::types::time::{Clock, rfc3339_ms};
 use leat::{Erase, Query};
 
@@ -13,9 +16,11 @@ use super::client::Client;
 use super::damage::is_in_backup;
 use super::feed::FeedJob;
 use super::history::{Call, Request, Response};
-use super::ledger::{Erasure, Marks, Progress, Wanted};
-use super::plan::{AGE_ERROR_MS_MAX, Role};
+use super::ledger::{Erasure, Marks, Progress, Sighting, Wanted};
+use super::plan::{AGE_ERROR_MS_MAX, Incident, Plan, Role};
+use super::site::Site;
 use super::{bucket, one_in, pick, s2};
+use crate::cluster::target;
 use crate::erasure::secrets_in;
 
 /// Repeats a request until the erasure is complete, or leaves it to the sweeper. Then it reads.
@@ -92,13 +97,7 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
         }
     };
     let mut ledger = client.ledger.lock();
-    // After a repair or a restore, the clocks of two processes decide what is older than the request.
-    ledger.erasures[index].bound_ms = now_ms
-        + if client.plan.has_damage() {
-            AGE_ERROR_MS_MAX
-        } else {
-            0
-        };
+    ledger.erasures[index].bound_ms = now_ms + misplaced_ms_max(&client.plan);
     ledger.erasures[index].progress = progress;
     if progress == Progress::Complete {
         ledger.complete(index, &client.history.lock(), now_ms);
@@ -106,8 +105,64 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
     progress
 }
 
+/// After a repair or a restore, the clocks of two processes decide what is older than a request. They may be wrong by this time.
+fn misplaced_ms_max(plan: &Plan) -> u64 {
+    let has_wrong_clocks = plan.skew_ms != 0 || plan.incidents.contains(&Incident::ClockStep);
+    if plan.has_damage() && has_wrong_clocks {
+        AGE_ERROR_MS_MAX
+    } else {
+        0
+    }
+}
+
+/// The erased records, if no erasure waits for its cleanup.
+pub(super) fn cleaned(site: &Site) -> Marks {
+    if pending_cleanup(&site.world.network.store).is_some() {
+        return Marks::new();
+    }
+    site.ledger.lock().erased()
+}
+
+/// The due marker of any erasure.
+fn pending_cleanup(store: &Arc<dyn Store>) -> Option<String> {
+    let markers = bucket::keys(store, "due/");
+    markers.into_iter().find(|key| key.contains("erasure"))
+}
+
+/// Shows the ledger all records and copies in the basin, so that it finds those which no erasure has selected. After damage, no
+/// other call reads them all, and none reads former feeds.
+async fn read_all_streams(client: &Client) {
+    let manifests = bucket::stored_manifests(&client.network.store);
+    let names: BTreeSet<_> = manifests
+        .filter(|manifest| manifest.header.is_live() && manifest.cipher.is_none())
+        .filter_map(|manifest| Some(manifest.identity?.name.to_string()))
+        .collect();
+    for name in names {
+        let began_ms = client.host.now_ms();
+        let records = s2::records(&client.service, &target(&name), 0).await;
+        for record in records.iter().flatten() {
+            let (source, position) = match FeedEvent::parse(record) {
+                Some(event) if event.kind != EventKind::Record => continue,
+                Some(event) => (event.stream.to_string(), event.seq_num),
+                None => (name.clone(), record.seq_num),
+            };
+            if let Ok(stream) = source[1..].parse() {
+                client.see(&Sighting {
+                    stream,
+                    position,
+                    record,
+                    began_ms,
+                });
+            }
+        }
+    }
+}
+
 /// After the cleanups, checks that no restore has erased content, and that no object of the store or the pruned backup has.
-pub(super) async fn check_bytes(client: Client, store: std::sync::Arc<dyn Store>, erased: Marks) {
+pub(super) async fn check_bytes(client: Client, store: Arc<dyn Store>, erased: Marks) {
+    if !client.is_intact() {
+        read_all_streams(&client).await;
+    }
     let saved = Backup::new(store)
         .save(&client.service, None, Copies::Changes)
         .await
@@ -118,10 +173,7 @@ pub(super) async fn check_bytes(client: Client, store: std::sync::Arc<dyn Store>
         "an erasure is taken for a loss: {saved}"
     );
     let store = &client.network.store;
-    let unfinished = bucket::keys(store, "due/")
-        .into_iter()
-        .find(|key| key.contains("erasure"));
-    assert_eq!(unfinished, None, "a cleanup has not ended");
+    assert_eq!(pending_cleanup(store), None, "a cleanup has not ended");
     let backup = Backup::new(store.clone());
     let mut generations = backup.list().await.expect("in memory").generations;
     generations.retain(|generation| generation.finished_at.is_some());

@@ -6,9 +6,10 @@ use leat::types::feed::FeedConfig;
 use super::events::{EventHarm, EventJob};
 use super::plan::Action::{self, *};
 use super::plan::Incident::*;
-use super::plan::{FirstPause, Kind, Plan, RETENTIONS};
+use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
 use super::subscriptions::SubscriptionJob;
 use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset};
+use crate::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
 
@@ -173,6 +174,61 @@ pub(super) fn erasure() -> Plan {
         plan.opening = vec![Erase, Sweep];
     }
     with_erasure(plan)
+}
+
+/// Erasures of names that are deleted and used again, beside lost manifests and their repairs, or between backups.
+pub(super) fn erasure_and_tools() -> Plan {
+    let mut plan = Plan::mixed();
+    plan.streams = vec![KEPT];
+    plan.creates_on_use = true;
+    plan.cipher = None;
+    plan.actions = [
+        vec![Append; 10],
+        vec![Read, ReadFeed, Delete, Delete, DeleteAndErase],
+        subset(&[TrimOrSnapshot, ReplaceFeed]),
+    ]
+    .concat();
+    plan.feed = Some(FeedConfig {
+        // A repair numbers the events of a lost feed anew if the first ones have expired.
+        retention_policy: Some(pick(&[RETENTIONS[0], RETENTIONS[0], RETENTIONS[2]])),
+        ..FeedConfig::default()
+    });
+    plan.has_small_manifests = true;
+    plan.calls = 15..35;
+    plan.gap_ms_max = pick(&[150, 600]);
+    plan.bursts = 2..3;
+    plan.first_pause = FirstPause::UntilRemoval;
+    // Until a repair, every sweep has work. So further long pauses would take long to simulate.
+    plan.pauses_ms = &[SECOND, HOUR];
+    let mut plan = with_erasure(plan);
+    if one_in(5) {
+        // Unchanged rows make it worthwhile for generations to share a pack.
+        plan.idle_streams = 20;
+        plan.streams = vec![KEPT; 1 + plan.idle_streams];
+        plan.actions.push(ReplaceFeed);
+        plan.record_sizes = &[20, 100];
+        plan.calls = 5..15;
+        plan.opening = vec![EraseBetweenBackups];
+        return plan;
+    }
+    // Index pages would keep the numbers of the records.
+    plan.has_many_refs = !one_in(4);
+    plan.record_sizes = pick(&[&[20][..], &[20, 1_200]]);
+    if one_in(2) {
+        plan.roles[0] = Role::Server;
+        plan.journal = Some(eager());
+    }
+    if one_in(2) {
+        plan.faults.clear();
+    }
+    plan.requests_per_fault = 300;
+    plan.incidents = subset(&plan.incidents);
+    plan.incidents.extend([LoseManifest; 4]);
+    plan.incidents.push(Repair);
+    plan.incidents.extend(subset(&[HarmStore, Backup, Restore]));
+    plan.calls_per_incident = 6;
+    plan.begins_with_appends = true;
+    plan
 }
 
 /// Subscriptions of all types. In a quarter of the seeds, only receivers and workers fail.

@@ -216,7 +216,13 @@ impl Ledger {
             .erasures
             .iter()
             .filter(|erasure| erasure.may_reach(stream, sent_ms));
-        let may_be_erased = erasures.any(|erasure| erasure.selects(&tags, Some(position)));
+        // A repair may have given an erased record another position.
+        let ack = id.and_then(|mark| self.sent[&mark].ack);
+        let former = ack.filter(|_| !self.is_intact()).map(|ack| ack.position);
+        let may_be_erased = erasures.any(|erasure| {
+            erasure.selects(&tags, Some(position))
+                || former.is_some() && erasure.selects(&tags, former)
+        });
         if header_values(record, "leat-erased").next().is_some() {
             assert!(may_be_erased, "nobody has erased {record:?} of s{stream}");
             assert!(

@@ -131,6 +131,7 @@ subsets! {
     damage: 0..60,
     events: 0..60,
     erasure: 0..60,
+    erasure_and_tools: 0..30,
     subscriptions: 0..8,
 }
 

@@ -126,6 +126,10 @@ pub(super) enum Incident {
     Restore,
     /// An object of the store vanishes or flips a bit.
     HarmStore,
+    /// A manifest vanishes. An erasure and a repair may follow at once.
+    LoseManifest,
+    /// Between two backups, a stream is erased whose copies may have left the store.
+    EraseBetweenBackups,
     HarmBackup,
     /// The operator cannot reach the express store or the backup for a while, and may not know it.
     Unmount,
@@ -138,6 +142,8 @@ pub(super) enum FirstPause {
     Usual,
     /// The shortest retention passes without a sweep.
     WithoutSweeps,
+    /// The shortest retention passes, and sweeps remove what has expired.
+    UntilRemoval,
     /// It ends a moment before the lifetime of a stream does.
     UntilExpiry,
 }

@@ -2,7 +2,7 @@
 
 use tokio::task::JoinHandle;
 
-use super::damage::{Command, Operations};
+use super::damage::{Command, Operations, chains};
 use super::events::{self, EventHarm, EventJob};
 use super::feed::{self, FeedJob, Feeds, LAG_MS_MAX};
 use super::history::{Batch, Clause, History, Refusal, Request, Response};
@@ -135,6 +135,7 @@ impl Scenario {
             FirstPause::Usual => self.site.pause(pause_ms),
             // Short enough for the copies that a longer retention needs.
             FirstPause::WithoutSweeps => self.site.advance(fastrand::u64(32 * HOUR..40 * HOUR)),
+            FirstPause::UntilRemoval => self.site.pause(4 * DAY),
             FirstPause::UntilExpiry => {
                 self.site.advance(MINUTE);
                 let expiry_ms = bucket::next_expiry_ms(&store).unwrap_or(0);
@@ -243,6 +244,8 @@ impl Scenario {
             Incident::Repair => operations.command(site, process, Command::Repair),
             Incident::Restore => operations.restore(site, process),
             Incident::HarmStore => operations.harm_store(site),
+            Incident::LoseManifest => chains::lose_manifest(operations, site),
+            Incident::EraseBetweenBackups => chains::erase_between_backups(operations, site),
             Incident::HarmBackup => operations.harm_backup(site),
             Incident::Unmount => operations.unmount(site),
             // A command would take a chunk that is away for a lost one.

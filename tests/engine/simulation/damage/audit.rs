@@ -13,9 +13,10 @@ use leat::types::id::Incarnation;
 use leat::types::time::{Clock, rfc3339_ms};
 
 use super::BACKUP;
+use crate::erasure::secrets_in;
 use crate::faulty::Faulty;
 use crate::simulated_time;
-use crate::simulation::bucket::{get, keys, read_only};
+use crate::simulation::bucket::{get, keys, now, put, read_only};
 use crate::simulation::history::{COMMAND, mark, marks_in};
 use crate::simulation::ledger::Marks;
 use crate::simulation::network::Network;
@@ -141,6 +142,17 @@ impl Audit {
             .iter()
             .map(|(name, restorable)| (name.clone(), restorable.records.clone()))
             .collect()
+    }
+
+    /// The records whose bytes are in any object of a generation, also in rows that it has replaced.
+    pub(super) fn contents(&mut self, name: &str) -> Marks {
+        self.generations();
+        let copy = memory();
+        for key in self.generations.get(name).iter().flat_map(|it| &it.objects) {
+            put(&copy, key, get(&self.store, key));
+        }
+        let marks = now(secrets_in(&*copy)).into_keys();
+        marks.filter_map(|mark| mark.try_into().ok()).collect()
     }
 
     /// Forgets the results that depend on an object which has changed.

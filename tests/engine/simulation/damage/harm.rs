@@ -69,6 +69,12 @@ impl Harm {
         })
     }
 
+    /// The loss of any manifest in the main store.
+    pub(super) fn lost_manifest(store: &Arc<dyn Store>) -> Option<Self> {
+        let manifests = keys(store, "manifest/");
+        (!manifests.is_empty()).then(|| Self::Removed(vec![pick(&manifests)]))
+    }
+
     pub(super) fn keys(&self) -> &[String] {
         match self {
             Self::FlippedBit(key) => std::slice::from_ref(key),

@@ -3,11 +3,13 @@
 //! | file | content |
 //! |---|---|
 //! | `operations` | starts harms and commands, and checks what they leave |
+//! | `chains` | steps that random calls seldom take in a row |
 //! | `operator` | the commands |
 //! | `harm` | objects that vanish or flip a bit |
 //! | `audit` | what the store and the backup really have |
 
 mod audit;
+pub(super) mod chains;
 mod harm;
 mod operations;
 mod operator;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::FutureExt;
 use leat::backup::Copies;
+use leat::types::time::rfc3339_ms;
 use send_wrapper::SendWrapper;
 use tokio::task::JoinHandle;
 
@@ -15,10 +16,11 @@ use crate::mount::Mount;
 use crate::simulation::history::Request;
 use crate::simulation::ledger::{Marks, Soundness};
 use crate::simulation::network::LATE_MS_MAX;
-use crate::simulation::plan::Action;
+use crate::simulation::plan::{Action, SKEW_MS_MAX};
 use crate::simulation::site::Site;
 use crate::simulation::workload::Job;
-use crate::simulation::{DAY, HOUR, MINUTE, SECOND, one_in, pick};
+use crate::simulation::world::START_MS;
+use crate::simulation::{DAY, HOUR, MINUTE, SECOND, erasure, one_in, pick};
 
 /// A command whose end has not been checked yet.
 struct Running {
@@ -27,6 +29,9 @@ struct Running {
     /// Number of the harms before its start, and what the backup had then.
     harms: usize,
     saved: Marks,
+    /// The records whose erasures were cleaned up before its start.
+    cleaned: Marks,
+    began_ms: u64,
 }
 
 pub(in crate::simulation) struct Operations {
@@ -176,6 +181,8 @@ impl Operations {
             report,
             harms: self.harmed.len(),
             saved,
+            cleaned: erasure::cleaned(site),
+            began_ms: site.world.now_ms,
         });
     }
 
@@ -236,14 +243,22 @@ impl Operations {
     }
 
     pub(in crate::simulation) fn harm_store(&mut self, site: &mut Site) {
-        let store = site.world.network.store.clone();
-        let Some(harm) = Harm::choose(&store, false, &self.harmed) else {
+        let Some(harm) = Harm::choose(&site.world.network.store, false, &self.harmed) else {
             return;
         };
+        self.inflict(site, &harm);
+        if one_in(3) && harm.removes("manifest/") {
+            self.restore(site, site.any_process());
+        }
+    }
+
+    /// Harms the store, and checks that a verification finds the loss.
+    pub(super) fn inflict(&mut self, site: &mut Site, harm: &Harm) {
+        let store = site.world.network.store.clone();
         site.suffer(Soundness::Damaged);
         let before = self.check_store(site);
         let leaves_no_trace = harm.shortens_journal(&store);
-        self.apply(site, &harm);
+        self.apply(site, harm);
         if matches!(harm, Harm::Removed(_)) {
             site.ledger.lock().distrust_all();
         }
@@ -271,11 +286,8 @@ impl Operations {
                 "a verification misses the loss of {lost:?}"
             );
         }
-        if let Harm::Removed(keys) = &harm {
+        if let Harm::Removed(keys) = harm {
             self.removed.extend_from_slice(keys);
-        }
-        if one_in(3) && harm.removes("manifest/") {
-            self.restore(site, site.any_process());
         }
     }
 
@@ -356,6 +368,17 @@ impl Operations {
         streams
     }
 
+    /// Checks that a new generation uses no object with records whose erasure was cleaned up before it began.
+    fn check_lacks_erased(&mut self, site: &Site, running: &Running, generation: &str) {
+        let began_ms = rfc3339_ms(generation).expect("a time");
+        let is_continued = began_ms + SKEW_MS_MAX < START_MS + running.began_ms;
+        let is_exact = site.ledger.lock().is_intact() && !site.has_late_work;
+        if is_exact && !is_continued && !running.cleaned.is_empty() {
+            let left = &self.audit.contents(generation) & &running.cleaned;
+            assert_eq!(left, Marks::new(), "a new generation has erased bytes");
+        }
+    }
+
     /// Checks that a command has done what it reports.
     fn check_report(&mut self, site: &mut Site, running: &Running, report: &Report) {
         let now_ms = site.world.now_ms;
@@ -372,6 +395,9 @@ impl Operations {
         {
             self.restart_all(site);
             site.ledger.lock().distrust_all();
+        }
+        if let (Command::Backup { .. }, Some(generation)) = (&running.command, &report.generation) {
+            self.check_lacks_erased(site, running, generation);
         }
         if running.harms != self.harmed.len() || !site.plan.has_damage() {
             return;
