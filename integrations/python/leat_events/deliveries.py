@@ -3,15 +3,17 @@
 import json
 import re
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple, Protocol
 
 from .api import Json
 from .errors import LeatError
 from .events import Cursor, StoredEvent, check_choice
 from .routes import ERASED_CHOICES, LOST_CHOICES, Routes
+from .runtime import Runtime
 from .subscriptions import check_name
 
 Body = bytes | bytearray | memoryview | str
@@ -111,7 +113,7 @@ class Reception:
             raise LeatError(
                 f"{fact}. {remedy}", answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone"
             )
-        await self._routes.api.runtime.result(self._on_expired(gap), "on_expired")
+        await complete(self._routes.api.runtime, self._on_expired(gap), "on_expired")
 
     async def _resolve(self, reference: Json) -> Json:
         """Reads an event that was too large to be sent."""
@@ -132,6 +134,20 @@ class Reception:
         fact = f"The delivery refers to an event that {self._routes.name!r} does not have at position {position}"
         cause = "The subscription follows another stream, or this one was deleted or restored"
         raise LeatError(f"{fact}. {cause}", answer={"position": position}, code="other_history")
+
+
+async def complete(runtime: Runtime, returned: object, what: str) -> object:
+    """Does the work that a function of the user has returned. `what` names that function in an error."""
+    # A coroutine function may return a further coroutine.
+    while isinstance(returned, Awaitable):
+        returned = await runtime.result(returned, what)
+    if isinstance(returned, GeneratorType | AsyncGeneratorType):
+        raise TypeError(f"{what} has returned a generator, whose code has not run. Use a function without yield")
+    # As from `[send(item) for item in items]`.
+    for item in returned if isinstance(returned, list | tuple) else []:
+        if isinstance(item, Awaitable):
+            await complete(runtime, item, what)
+    return returned
 
 
 def parse_envelope(body: bytes) -> Json:

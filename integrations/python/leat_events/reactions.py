@@ -2,14 +2,14 @@
 
 import inspect
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Literal, NamedTuple, TypedDict
 
 from .api import Json
 from .calls import BusyError, Call, CallOrder, Sending
-from .deliveries import Incoming, OnExpired, Reception, message_body
+from .deliveries import Incoming, OnExpired, Reception, complete, message_body
 from .errors import LeatError, UnknownOutcomeError
 from .events import StoredEvent
 from .routes import Routes, log
@@ -191,9 +191,7 @@ class Reactor:
             call.raise_if_ended()
             begun.append(event.position)
             result = self._reactions[delivery.subscription](event, context)
-            # A coroutine function may return a further coroutine.
-            while isinstance(result, Awaitable):
-                result = await self.runtime.result(result, f"The reaction to {delivery.subscription!r}")
+            await complete(self.runtime, result, f"The reaction to {delivery.subscription!r}")
 
     def _check_reaction(self, reaction: Reaction, what: str) -> None:
         if not callable(reaction):
@@ -203,7 +201,8 @@ class Reactor:
         if inspect.iscoroutinefunction(reaction) and not self.runtime.is_async:
             raise TypeError(f"{what} is asynchronous, and EventStream cannot await it. Use AsyncEventStream")
         try:
-            inspect.signature(reaction).bind(None, None)
+            # A decorator may supply further arguments.
+            inspect.signature(reaction, follow_wrapped=False).bind(None, None)
         except TypeError:
             raise TypeError(f"{what} must take two arguments, the event and its context") from None
         except ValueError:

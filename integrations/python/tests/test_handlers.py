@@ -6,6 +6,7 @@ import json
 import logging
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import wraps
 from queue import SimpleQueue
 from threading import Event as Flag
 from threading import Thread
@@ -204,6 +205,36 @@ class Handlers(TestCase):
             self.assertEqual((status, self.tried), (500, []))
             self.assertIn("cannot await", text)
             self.assertRaisesRegex(TypeError, "Use AsyncEventStream", self.stream.sqs_handler, {"mails": react})
+
+    def test_work_that_a_function_returns_is_done_or_an_error(self):
+        def generator(*_):
+            yield
+
+        async def async_generator(*_):
+            yield
+
+        async def note(event):
+            self.tried.append(event.position)
+
+        gap = {"position": 0, "type": None, "tags": [], "expired": 1}
+        body = json.dumps({"subscription_id": "mails", "basin": "unit-tests", "events": [gap]})
+        for function in [generator, async_generator]:
+            wrapped = self.stream.wsgi_handler({"mails": lambda *_, function=function: function()})
+            self.assertRaisesRegex(RuntimeError, "500.*a generator", self.store.deliver, "mails", wrapped)
+            self.assertRaisesRegex(TypeError, "a generator", self.store.deliver, "mails", function)
+            expiring = self.stream.sqs_handler(self.logged(), on_expired=function)
+            self.assertRaisesRegex(TypeError, "a generator", expiring, {"Records": [{"body": body}]})
+        handler = self.stream.lambda_handler({"mails": lambda event, _: [note(event)]})
+        outcome = call_lambda(handler, self.headers, self.body)[0], self.tried
+        self.assertEqual(outcome, (200, [0, 1, 2]) if self.client is AsyncEventStream else (500, []))
+
+    def test_a_decorator_may_supply_arguments_of_a_reaction(self):
+        def react(event, _, log):
+            log.append(event.position)
+
+        decorated = wraps(react)(lambda *arguments: react(*arguments, self.tried))
+        self.store.deliver("mails", self.stream.wsgi_handler({"mails": decorated}))
+        self.assertEqual(self.tried, [0, 1, 2])
 
     def test_a_load_balancer_gets_the_form_of_headers_that_it_has_sent(self):
         lists = {name: [value] for name, value in self.headers.items()}

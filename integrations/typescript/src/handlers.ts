@@ -106,7 +106,8 @@ export function sqsHandler(
     const canReport = reports && ids.length === messages.length && messages.length < event.Records.length;
     const mustThrow = errors.length > 0 && !canReport;
     for (const error of errors.slice(mustThrow ? 1 : 0)) console.error("A message of SQS has failed:", error);
-    if (mustThrow) throw errors[0];
+    // A wrapper that passes `undefined` to a callback would report a success.
+    if (mustThrow) throw errors[0] || new Error(`A reaction has thrown ${JSON.stringify(errors[0])}.`);
     return reports ? { batchItemFailures: ids.map((itemIdentifier) => ({ itemIdentifier })) } : undefined;
   };
 }

@@ -5,7 +5,7 @@ import { isTemporary } from "./connection.js";
 import type { HandlerOptions, HandlerReactions, SqsRecord, WebhookRequest } from "./deliveries.js";
 import { LeatError, UnknownOutcomeError } from "./errors.js";
 import { timeoutMsOf } from "./incoming.js";
-import { withHidden } from "./receiver.js";
+import { complete, withHidden } from "./receiver.js";
 import type { Envelope, Receiver } from "./receiver.js";
 import { signedAtMsOf } from "./signatures.js";
 
@@ -125,7 +125,7 @@ export class Reactor {
       call.throwIfEnded();
       onBegin?.(event.position);
       const context = withHidden({ subscription, isResent }, { history, signal: call.signal });
-      await this.#reactions[subscription]!(event, context);
+      await complete(this.#reactions[subscription]!(event, context), `The reaction to ${JSON.stringify(subscription)}`);
     }
   }
 }
@@ -160,7 +160,11 @@ function logFailure(subscription: string, error: unknown): void {
 }
 
 function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
+  try {
+    return String(error instanceof Error ? error.message : error);
+  } catch {
+    return "The reaction has thrown an object that has no text.";
+  }
 }
 
 /** Whether the client could not use Leat, so that the event is not at fault. */

@@ -112,6 +112,19 @@ export function withHidden<Shown extends object, Hidden extends object>(shown: S
   return shown as Shown & Hidden;
 }
 
+/** Waits for the work that a function of the user has returned. `what` names that function in an error. */
+export async function complete(returned: unknown, what: string): Promise<void> {
+  const result = await returned;
+  if (Object.prototype.toString.call(result).endsWith("Generator]")) {
+    throw new TypeError(`${what} has returned a generator, whose code has not run. Use a function without yield.`);
+  }
+  if (!Array.isArray(result)) return;
+  // As from `items.map(async …)`. After a failure, none of them may outlast the call.
+  const promises = result.filter((item) => item instanceof Promise);
+  await Promise.allSettled(promises);
+  await Promise.all(promises);
+}
+
 export function checkHandlerOptions(method: string, options: HandlerOptions, further: string[] = []): void {
   checkOptions(method, options, ["erased", "lost", "onExpired", ...further]);
   for (const kind of ["erased", "lost"] as const) {
@@ -130,7 +143,7 @@ export function subscriptionsOf(method: string, options: ReceiveOptions): string
 }
 
 async function reportExpired(subscription: string, position: number, count: number, { onExpired }: HandlerOptions): Promise<void> {
-  if (onExpired) return void (await onExpired({ subscription, position, count }));
+  if (onExpired) return complete(onExpired({ subscription, position, count }), "onExpired");
   const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
   throw new LeatError("events_gone", `${fact} To go on without them, give the receiver the option onExpired.`, { position, oldest: position + 1 });
 }

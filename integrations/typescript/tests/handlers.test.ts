@@ -267,3 +267,28 @@ test("a function whose time runs out keeps the messages that are done", async (c
   const { batchItemFailures } = await handler(records({}, {}, {}), remaining(10_000));
   assert.deepEqual([tried, batchItemFailures.map(({ itemIdentifier }) => itemIdentifier)], [[0], ["m1", "m2"]]);
 });
+
+test("work that a reaction returns is awaited, or is an error", async (context) => {
+  const { store, stream, call, tried, logged } = await setUp(context);
+  const gap = { position: 0, type: null, tags: [], expired: 1 };
+  const body = JSON.stringify({ subscription_id: "mails", basin: "unit-tests", events: [gap] });
+  for (const generator of [function* () {}, async function* () {}]) {
+    for (const mails of [generator, async () => generator()]) {
+      await assert.rejects(store.deliver(stream.fetchHandler({ mails })), /500: .*"mails" has returned a generator/);
+      await assert.rejects(stream.receiveSqs(body, { subscription: "mails", onExpired: mails }), /a generator/);
+    }
+  }
+  const late = () => new Promise((resolve) => setTimeout(() => resolve(tried.push(-1))));
+  const { status } = await stream.fetchHandler(logged(() => [Promise.reject(new Error("bug")), late()]))(post(call));
+  assert.deepEqual([status, tried], [500, [0, -1]]);
+});
+
+test("whatever a reaction throws is a failure with a text", async (context) => {
+  const { stream, call } = await setUp(context);
+  for (const thrown of [undefined, null, "", Object.create(null), Object.assign(new Error(), { message: 7 })]) {
+    const reactions = { mails: () => Promise.reject(thrown) };
+    const { statusCode, body } = await stream.lambdaHandler(reactions)(lambdaEvent(call));
+    assert.deepEqual([statusCode, typeof body], [500, "string"]);
+    await assert.rejects(stream.sqsHandler(reactions)(records({})), (error) => Boolean(error));
+  }
+});

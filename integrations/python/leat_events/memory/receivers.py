@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from ..api import Json
 from ..bridges import run_awaiting, run_blocking
 from ..calls import Call
-from ..deliveries import header_in, incoming_of
+from ..deliveries import complete, header_in, incoming_of
 from ..handlers import SqsHandler, Webhook
 from ..reactions import Answer, Reactor
 from ..runtime import Runtime
@@ -20,14 +20,14 @@ class Recipient(NamedTuple):
 
     async def call_webhook(self, headers: dict[str, str], body: bytes) -> object:
         if not isinstance(self.handler, Webhook):
-            return await self.runtime.result(self.handler(headers, body), "The handler")
+            return await complete(self.runtime, self.handler(headers, body), "The handler")
         request = incoming_of(headers, body)
         reactor = self.handler.reactor
         return await self._run(reactor, reactor.answer(request, Call(request.timeout)))
 
     async def send_message(self, message: Json) -> object:
         if not isinstance(self.handler, SqsHandler):
-            return await self.runtime.result(self.handler(message), "The handler")
+            return await complete(self.runtime, self.handler(message), "The handler")
         return await self._run(self.handler.reactor, self.handler.handle({"Records": [message]}, None))
 
     async def _run(self, reactor: Reactor, work: Coroutine[Any, Any, object]) -> object:
