@@ -141,8 +141,8 @@ class Reactor:
             return answer(503, str(error))
         except Exception as error:  # noqa: BLE001 (it is logged and answered)
             log.error("The reaction to the subscription %r has failed", subscription, exc_info=error)
-            # Unlike a 503, this lets Leat halve a batch that takes too long.
-            if call.has_ended:
+            # A 504 lets Leat halve a batch that takes too long. That cannot help if an outage stops its first event.
+            if call.has_ended and (len(begun) > 1 or not is_outage(cause_of(error))):
                 return answer(504, text_of(error))
             return answer_to_failure(error, begun[-1] if begun else None)
         return answer(200, "")
@@ -231,18 +231,23 @@ def answer_to_failure(error: Exception, position: int | None) -> Answer:
     if isinstance(cause, UnavailableError) and cause.retry_after is not None:
         return answer(503, text, {"retry-after": str(math.ceil(cause.retry_after))})
     # After a 503, Leat neither halves the batch nor parks an event.
-    return answer(503 if isinstance(cause, UnavailableError) or is_outage_of_leat(cause) else 500, text)
+    return answer(503 if is_outage(cause) else 500, text)
 
 
 def cause_of(error: Exception) -> Exception:
-    """A task group wraps the error that has ended it."""
-    while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
-    return error
+    """A task group wraps the errors of its tasks. The one that blames the event least decides."""
+    if not isinstance(error, ExceptionGroup):
+        return error
+    causes = map(cause_of, error.exceptions)
+    return min(causes, key=lambda cause: (not is_outage(cause), isinstance(cause, BadEventError)))
 
 
 def text_of(error: Exception) -> str:
     return str(error) or type(error).__name__
+
+
+def is_outage(error: Exception) -> bool:
+    return isinstance(error, UnavailableError) or is_outage_of_leat(error)
 
 
 def is_outage_of_leat(error: Exception) -> bool:

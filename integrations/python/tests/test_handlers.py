@@ -150,6 +150,9 @@ class Handlers(TestCase):
             (UnavailableError("down", retry_after=float("nan")), 503, {}),
             (UnavailableError("down", retry_after=1.5), 503, {"retry-after": "2"}),
             (ExceptionGroup("tasks", [UnavailableError("down")]), 503, {}),
+            (ExceptionGroup("tasks", [ValueError(), UnavailableError(), UnavailableError()]), 503, {}),
+            (ExceptionGroup("tasks", [BadEventError(), ValueError()]), 500, {}),
+            (ExceptionGroup("tasks", [BadEventError(), BadEventError()]), 422, {"leat-refused": "1"}),
             (BadEventError("never"), 422, {"leat-refused": "1"}),
         ]
         for method, send in PLATFORMS.items():
@@ -276,6 +279,19 @@ class Handlers(TestCase):
         self.assertEqual(outcome_of("30000", timeEpoch=1_000 * time.time() - 31_000), (504, []))
         self.assertEqual(outcome_of("30000", requestTimeEpoch=1), (504, [0, 1]))
         self.assertIsNone(ReactionContext("mails").seconds_left)
+
+    def test_an_outage_that_outlasts_a_function_parks_nothing_but_a_batch_that_is_too_long_is_halved(self):
+        pass_time = self.stop_clock()
+
+        def status_if_hanging(hanging):
+            def react(event, _):
+                if event.position == hanging:
+                    pass_time(2.9)
+                    raise UnavailableError("no answer")
+
+            return call_lambda(self.stream.lambda_handler(self.logged(react)), self.headers, self.body, remaining(3))[0]
+
+        self.assertEqual([status_if_hanging(0), status_if_hanging(1)], [503, 504])
 
     def stalled_call(self):
         """Returns the function that lets its first reaction go on, and returns its status."""

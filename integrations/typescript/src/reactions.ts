@@ -71,17 +71,17 @@ export class Reactor {
     }
     // With such a batch, Leat asks whether the receiver is there at all.
     if (envelope.events.length === 0) return answer(200, "");
-    let position: number | undefined;
+    const begun: number[] = [];
     try {
       const order = this.#receiver.orderOf(envelope.subscription_id);
       const sending = { signedAtMs: signedAtMsOf(request), timeoutMs: timeoutMsOf(request) };
-      const obstacle = await order.run(call, sending, () => this.#react(envelope, call, (at) => (position = at)));
+      const obstacle = await order.run(call, sending, () => this.#react(envelope, call, begun));
       return obstacle ? answer(503, obstacle) : answer(200, "");
     } catch (error) {
       logFailure(envelope.subscription_id, error);
-      // Unlike a 503, this lets Leat halve a batch that takes too long.
-      if (call.hasEnded) return answer(504, messageOf(error));
-      return answerToFailure(error, position);
+      // A 504 lets Leat halve a batch that takes too long. That cannot help if an outage has stopped its first event.
+      if (call.hasEnded && (begun.length > 1 || !isOutage(error))) return answer(504, messageOf(error));
+      return answerToFailure(error, begun.at(-1));
     }
   }
 
@@ -118,12 +118,13 @@ export class Reactor {
     return unfinished;
   }
 
-  async #react(envelope: Envelope, call: Call, onBegin?: (position: number) => void): Promise<void> {
+  /** `begun` gets the position of each event before its reaction. */
+  async #react(envelope: Envelope, call: Call, begun: number[] = []): Promise<void> {
     call.throwIfEnded();
     const { subscription, events, isResent, history } = await this.#receiver.resolve(envelope, this.#options);
     for (const event of events) {
       call.throwIfEnded();
-      onBegin?.(event.position);
+      begun.push(event.position);
       const context = withHidden({ subscription, isResent }, { history, signal: call.signal });
       await complete(this.#reactions[subscription]!(event, context), `The reaction to ${JSON.stringify(subscription)}`);
     }
@@ -152,7 +153,7 @@ function answerToFailure(error: unknown, position: number | undefined): Answer {
     return answer(503, text, { "retry-after": String(Math.ceil(error.retryAfterMs / 1_000)) });
   }
   // After a 503, Leat neither halves the batch nor parks an event.
-  return answer(error instanceof UnavailableError || isOutageOfLeat(error) ? 503 : 500, text);
+  return answer(isOutage(error) ? 503 : 500, text);
 }
 
 function logFailure(subscription: string, error: unknown): void {
@@ -165,6 +166,10 @@ function messageOf(error: unknown): string {
   } catch {
     return "The reaction has thrown an object that has no text.";
   }
+}
+
+function isOutage(error: unknown): boolean {
+  return error instanceof UnavailableError || isOutageOfLeat(error);
 }
 
 /** Whether the client could not use Leat, so that the event is not at fault. */

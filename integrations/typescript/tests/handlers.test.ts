@@ -292,3 +292,19 @@ test("whatever a reaction throws is a failure with a text", async (context) => {
     await assert.rejects(stream.sqsHandler(reactions)(records({})), (error) => Boolean(error));
   }
 });
+
+test("an outage that outlasts a function parks nothing, but a batch that is too long is halved", async (context) => {
+  const { stream, call } = await setUp(context);
+  const pass = stopClock(context);
+  const statusIfHanging = async (hanging: number) => {
+    const handler = stream.lambdaHandler({
+      mails({ position }) {
+        if (position < hanging) return;
+        pass(2_900);
+        throw new UnavailableError("no answer");
+      },
+    });
+    return (await handler(lambdaEvent(call), remaining(3_000))).statusCode;
+  };
+  assert.deepEqual([await statusIfHanging(0), await statusIfHanging(1)], [503, 504]);
+});
