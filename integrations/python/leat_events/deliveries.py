@@ -176,8 +176,7 @@ def incoming_of(request: Headers, body: Body | None) -> Incoming:
             "receive needs headers and a body, or the Lambda event of an HTTP request. For SQS, call receive_sqs"
         )
     # A load balancer sends only one of these two fields.
-    repeated = request.get("multiValueHeaders") or {}
-    headers = request.get("headers") or {name: ",".join(values) for name, values in repeated.items()}
+    headers = request.get("headers") or request.get("multiValueHeaders") or {}
     content = bytes_of(request.get("body") or "")
     return incoming_of(headers, b64decode(content) if request.get("isBase64Encoded") else content)
 
@@ -187,7 +186,7 @@ def header_in(headers: Headers, wanted: str) -> str | None:
     names = wanted, f"http_{wanted.replace('-', '_')}"
     for name, value in headers.items():
         if text_of(name).lower() in names:
-            return text_of(value)
+            return ",".join(map(text_of, value)) if isinstance(value, list | tuple) else text_of(value)
     return None
 
 

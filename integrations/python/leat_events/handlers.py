@@ -12,13 +12,15 @@ from typing import Any, Unpack
 
 from .bridges import run_awaiting, run_blocking
 from .calls import Call
-from .deliveries import Incoming, incoming_of
+from .deliveries import Incoming, incoming_of, timeout_in
 from .reactions import BODY_BYTES_MAX, Answer, HandlerOptions, Reactions, Reactor, Receiver
 from .routes import log
 from .signatures import SIGNATURE_AGE_SECONDS_MAX, is_recent, needing_cryptography
 
 # A function keeps this much of its time for the answer, or a tenth if that is less.
 LAMBDA_RESERVE_SECONDS = 0.5
+# A Lambda event has one of these. Those of some emulators, and the first version of VPC Lattice, lack the first.
+LAMBDA_FIELDS = {"requestContext", "httpMethod", "raw_path"}
 
 AsgiMessage = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[AsgiMessage]]
@@ -83,12 +85,12 @@ class WsgiHandler(Webhook):
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., object]) -> Iterable[bytes]:
         if not isinstance(environ, Mapping) or "wsgi.input" not in environ or not callable(start_response):
             raise wrong_arguments("wsgi_handler", "the environment of a request and start_response")
+        call = Call(timeout_in(environ), partial(is_closed, environ))
         length = str(environ.get("CONTENT_LENGTH", ""))
         # Without a length, a read would wait for more, unless the server ends the input.
         unnamed = math.inf if environ.get("wsgi.input_terminated") else 0
         body = read_body(environ["wsgi.input"].read, int(length) if length.isdecimal() else unnamed)
-        request = incoming_of(environ, body)
-        answer = self._answer(request, Call(request.timeout, partial(is_closed, environ)))
+        answer = self._answer(incoming_of(environ, body), call)
         start_response(f"{answer.status} {HTTPStatus(answer.status).phrase}", headers_of(answer))
         return [answer.body]
 
@@ -116,9 +118,9 @@ class DjangoHandler(Webhook):
     def _call_of(self, request: Any) -> tuple[Incoming, Call]:
         if not hasattr(request, "META"):
             raise wrong_arguments("django_handler", "a request of Django")
+        call = Call(timeout_in(request.headers), partial(is_closed, request.META))
         # Django limits `body` to less than a batch can have.
-        incoming = incoming_of(request.headers, read_body(request.read, math.inf))
-        return incoming, Call(incoming.timeout, partial(is_closed, request.META))
+        return incoming_of(request.headers, read_body(request.read, math.inf)), call
 
     def _response_of(self, answer: Answer) -> Any:
         from django.http import HttpResponse
@@ -130,10 +132,10 @@ class LambdaHandler(Webhook):
     """A Lambda function behind a URL, gateway or load balancer."""
 
     def __call__(self, event: Mapping[str, Any], context: object = None) -> dict[str, Any]:
-        if not isinstance(event, Mapping) or not isinstance(event.get("requestContext"), Mapping):
+        if not isinstance(event, Mapping) or LAMBDA_FIELDS.isdisjoint(event):
             raise wrong_arguments("lambda_handler", "the Lambda event of a function URL, gateway or load balancer")
         request = incoming_of(event, None)
-        seconds = min(request.timeout - age_of(event["requestContext"]), seconds_of(context))
+        seconds = min(request.timeout - age_of(event.get("requestContext") or {}), seconds_of(context))
         status, headers, body = self._answer(request, Call(seconds))
         result = {"statusCode": status, "headers": headers, "body": body.decode(), "isBase64Encoded": False}
         if event.get("headers"):
@@ -272,6 +274,6 @@ def seconds_of(context: object) -> float:
 
 def age_of(request_context: Mapping[str, Any]) -> float:
     """The seconds since the gateway has got the request, which include a cold start."""
-    arrived_at: float = (request_context.get("timeEpoch") or request_context.get("requestTimeEpoch") or 0) / 1_000
-    # A time that is older than any valid signature comes from a sample event.
+    arrived_at = float(request_context.get("timeEpoch") or request_context.get("requestTimeEpoch") or 0) / 1_000
+    # A time that no valid signature has comes from a sample event, or has another unit.
     return time.time() - arrived_at if is_recent(arrived_at, SIGNATURE_AGE_SECONDS_MAX) else 0

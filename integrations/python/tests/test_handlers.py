@@ -245,6 +245,26 @@ class Handlers(TestCase):
         result = self.stream.lambda_handler(self.failing(BadEventError()))(event, None)
         self.assertEqual((result["multiValueHeaders"]["leat-refused"], result["isBase64Encoded"]), (["1"], False))
 
+    def test_both_versions_of_the_events_of_vpc_lattice_work(self):
+        lists = {name: [value] for name, value in self.headers.items()}
+        handler = self.stream.lambda_handler(self.logged())
+        for fields in [
+            {"raw_path": "/", "headers": self.headers},
+            {"requestContext": {"timeEpoch": str(time.time_ns() // 1_000)}, "headers": lists},
+        ]:
+            status = handler(fields | {"body": self.body.decode()})["statusCode"]
+            self.assertEqual((status, self.take_tried()), (200, [0, 1, 2]))
+
+    def test_the_time_limit_includes_a_slow_body(self):
+        pass_time = self.stop_clock()
+        handler = self.stream.wsgi_handler(self.logged())
+
+        def slowly(environ, start_response):
+            source = SimpleNamespace(read=lambda _: pass_time(31) or self.body)
+            return handler(environ | {"wsgi.input": source}, start_response)
+
+        self.assertEqual((call_wsgi(slowly, self.headers, self.body)[0], self.tried), (504, []))
+
     def test_a_bad_event_is_parked_alone_and_an_outage_parks_nothing(self):
         down = self.stream.asgi_handler(self.failing(UnavailableError("down")))
         self.assertRaisesRegex(RuntimeError, "503.*down", self.store.deliver, "mails", down)

@@ -92,7 +92,7 @@ export type NodeResponse = {
 export type NodeHandler = (request: WebhookRequest, response: NodeResponse) => Promise<void>;
 
 /** The event of a function URL, gateway or load balancer. */
-export type LambdaEvent = WebhookRequest & { requestContext: object };
+export type LambdaEvent = WebhookRequest & { requestContext?: object; httpMethod?: string; raw_path?: string };
 
 export type LambdaContext = object & { getRemainingTimeInMillis?: () => number };
 
@@ -107,12 +107,13 @@ export type LambdaAnswer = {
 
 export type LambdaHandler = (event: LambdaEvent, context?: LambdaContext) => Promise<LambdaAnswer>;
 
-/** A call takes the first signature that fits, and Next.js checks the last. So that for `Request` is both. */
+/** A call takes the first signature that fits. Next.js and generic wrappers see only the last, so it must fit all. */
 export type WebhookHandler = {
   (request: Request): Promise<Response>;
   (request: WebhookRequest, response: NodeResponse): Promise<void>;
   (event: WebhookRequest, context?: object): Promise<LambdaAnswer>;
-  (request: Request): Promise<Response>;
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- No other type is both a Response and Lambda's answer.
+  (request: any, second?: any): Promise<any>;
 };
 
 /** One of the `Records` of a Lambda event. Those of a FIFO queue have a group. */

@@ -13,6 +13,8 @@ import { isRecent } from "./signatures.js";
 
 /** A function keeps this much of its time for the answer, or a tenth if that is less. */
 const LAMBDA_RESERVE_MS = 500;
+/** A Lambda event has one of these. Those of Netlify, and the first version of VPC Lattice, lack the first. */
+const LAMBDA_FIELDS = ["requestContext", "httpMethod", "raw_path"];
 const NEEDS = {
   fetchHandler: "a Request of fetch",
   nodeHandler: "the request and the response of node:http",
@@ -39,7 +41,7 @@ export class WebhookHandlers {
     signal?.addEventListener("abort", end);
     const { status, headers, text } = await this.#answer(request, call);
     signal?.removeEventListener("abort", end);
-    return new Response(text, { status, headers });
+    return refuseAsJson(new Response(text, { status, headers }), status);
   };
 
   readonly node: NodeHandler = async (request, response) => {
@@ -66,12 +68,15 @@ export class WebhookHandlers {
   readonly any = (async (request: WebhookRequest, second?: object) => {
     if (isNodeResponse(second)) return this.node(request, second);
     if (isLambdaEvent(request)) return this.#answerEvent(request, second);
-    if (isPlainRequest(request)) return refuseAsJson(await this.#answerEvent(request, second));
+    if (isPlainRequest(request)) {
+      const answer = await this.#answerEvent(request, second);
+      return refuseAsJson(answer, answer.statusCode);
+    }
     if (isFetchRequest(request)) return this.fetch(request);
     throw wrongArguments("webhookHandler");
   }) as WebhookHandler;
 
-  async #answerEvent(event: Partial<LambdaEvent>, context: LambdaContext | undefined): Promise<LambdaAnswer> {
+  async #answerEvent(event: LambdaEvent, context: LambdaContext | undefined): Promise<LambdaAnswer> {
     const limitMs = Math.min(timeoutMsOf(event) - ageMsOf(event), limitMsOf(context));
     const { status, headers, text } = await this.#answer(event, new Call(limitMs));
     const answer = { statusCode: status, headers, body: text, isBase64Encoded: false };
@@ -123,23 +128,19 @@ function limitMsOf(context: LambdaContext | undefined): number {
 }
 
 /** The time since the gateway has got the request, which includes a cold start. */
-function ageMsOf({ requestContext }: Partial<LambdaEvent>): number {
+function ageMsOf({ requestContext }: LambdaEvent): number {
   const { timeEpoch, requestTimeEpoch } = (requestContext ?? {}) as Record<string, number | undefined>;
   const arrivalMs = timeEpoch ?? requestTimeEpoch ?? 0;
   // A time that is older than any valid signature comes from a sample event.
   return isRecent(arrivalMs) ? Math.max(Date.now() - arrivalMs, 0) : 0;
 }
 
-/**
- * Makes a failure throw when it is turned into JSON.
- *
- * Only its caller can send the answer to `{ headers, body }`. A framework would send it as JSON with the status 200.
- */
-function refuseAsJson(answer: LambdaAnswer): LambdaAnswer {
-  if (answer.statusCode === 200) return answer;
+/** Makes a failure throw when a framework that does not know its form would send it as JSON, with the status 200. */
+function refuseAsJson<Result extends object>(answer: Result, status: number): Result {
+  if (status === 200) return answer;
   const toJSON = () => {
-    const remedy = "Send its statusCode, headers and body, or use the handler for your platform.";
-    throw new TypeError(`The answer of webhookHandler is a failure, and must not be sent as JSON. ${remedy}`);
+    const remedy = "Send its status, headers and body, or use the handler for your platform.";
+    throw new TypeError(`The answer of the handler is a failure, and must not be sent as JSON. ${remedy}`);
   };
   return Object.defineProperty(answer, "toJSON", { value: toJSON });
 }
@@ -167,7 +168,7 @@ function isNodeResponse(value: unknown): value is NodeResponse {
 
 /** A framework can have a field `requestContext` too, but Lambda's event is plain data. */
 function isLambdaEvent(value: unknown): value is LambdaEvent {
-  return isPlainRequest(value) && isObject((value as Partial<LambdaEvent>).requestContext);
+  return isObject(value) && isPlainRequest(value) && LAMBDA_FIELDS.some((field) => value[field]);
 }
 
 /** Whether this is plain data with headers, and not the context in which a framework wraps its request. */

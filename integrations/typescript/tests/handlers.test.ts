@@ -308,3 +308,24 @@ test("an outage that outlasts a function parks nothing, but a batch that is too 
   };
   assert.deepEqual([await statusIfHanging(0), await statusIfHanging(1)], [503, 504]);
 });
+
+test("a generic wrapper around webhookHandler takes a Lambda event or a Request", async (context) => {
+  const { stream, call, logged } = await setUp(context);
+  const wrap = <Given extends unknown[], Result>(inner: (...given: Given) => Promise<Result>) => inner;
+  const handler = wrap(stream.webhookHandler(logged()));
+  const answer: { statusCode: number } = await handler(lambdaEvent(call), remaining(9_000));
+  const response: Response = await handler(post(call));
+  assert.deepEqual([answer.statusCode, response.status], [200, 200]);
+});
+
+test("only the answer to a Lambda event can carry a failure as JSON", async (context) => {
+  const { stream, call } = await setUp(context);
+  const reactions = { mails: () => Promise.reject(new UnavailableError("down")) };
+  for (const handler of [stream.lambdaHandler(reactions), stream.webhookHandler(reactions)]) {
+    for (const fields of [{ httpMethod: "POST" }, { raw_path: "/" }, { requestContext: { timeEpoch: "1" } }]) {
+      assert.equal(JSON.parse(JSON.stringify(await handler({ ...call, ...fields }))).statusCode, 503);
+    }
+  }
+  const response = await stream.fetchHandler(reactions)(post(call));
+  assert.throws(() => JSON.stringify(response), /must not be sent as JSON/);
+});
