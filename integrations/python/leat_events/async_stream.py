@@ -43,7 +43,7 @@ from .reads import Batches, Following, Reader, check_tags
 from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of
 from .runtime import Runtime
 from .signatures import Signatures
-from .subscriptions import Settings, Subscription
+from .subscriptions import Settings, Subscription, first_position
 from .turns import Turns
 
 if TYPE_CHECKING:
@@ -220,7 +220,7 @@ class AsyncEventStream(Handlers):
         queue: str | None = None,
         query: AnyQuery = (),
         delay: timedelta | float | None = None,
-        start: int | None = None,
+        start: Cursor | int | None = None,
         group_by_tag: str | None = None,
         park_after: int | None = None,
         batch_events: int | None = None,
@@ -234,7 +234,8 @@ class AsyncEventStream(Handlers):
             queue=queue,
             query=normal_query(query),
             delay_ms=None if delay is None else milliseconds(delay, "delay") or None,
-            position=None if start is None else check_whole_number(start, "start"),
+            position=first_position(start),
+            history=start.history if isinstance(start, Cursor) else None,
             group_by_tag=group_by_tag,
             park_after=None if park_after is None else check_whole_number(park_after, "park_after"),
             batch_events=None if batch_events is None else check_whole_number(batch_events, "batch_events"),

@@ -89,13 +89,13 @@ def unknown_outcome(error: BaseException) -> UnknownOutcomeError | None:
 
 
 @contextmanager
-def needing_field(field: str, feature: str) -> Iterator[None]:
+def needing_field(field: str, feature: str, release: str = "0.1.4") -> Iterator[None]:
     """Replaces the error of a release that does not know a field."""
     try:
         yield
     except LeatError as error:
         if error.status == 400 and f"unknown field `{field}`" in str(error):
-            message = f"This release of Leat cannot {feature}. Upgrade it to 0.1.4 or later"
+            message = f"This release of Leat cannot {feature}. Upgrade it to {release} or later"
             raise LeatError(message, 400, code="not_supported") from error
         raise
 

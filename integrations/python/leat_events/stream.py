@@ -184,7 +184,7 @@ class EventStream(Handlers):
         queue: str | None = None,
         query: AnyQuery = (),
         delay: timedelta | float | None = None,
-        start: int | None = None,
+        start: Cursor | int | None = None,
         group_by_tag: str | None = None,
         park_after: int | None = None,
         batch_events: int | None = None,
@@ -194,7 +194,7 @@ class EventStream(Handlers):
     ) -> None:
         """Lets Leat send the events that match to a webhook or a queue of SQS, each `delay` after its arrival or later.
 
-        A new subscription begins at the position `start`, by default at the end of the stream. An existing one keeps
+        A new subscription begins after the cursor or at the position `start`, or else at the end. An existing one keeps
         its position, and gets the new settings. If its query or `group_by_tag` differs, the call fails with
         `other_subscription`. If it is paused, as after a restore, it stays so, and the call logs a warning.
         """

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from .api import Json, Request, compact
 from .errors import LeatError, needing_field
-from .events import Query, QueryItem, normal_query
+from .events import Cursor, Query, QueryItem, check_whole_number, normal_query
 from .routes import Routes, log
 
 NAME = r"[A-Za-z0-9_:-][A-Za-z0-9_.:-]{0,127}"
@@ -25,6 +25,7 @@ class Settings:
     query: list[QueryItem]
     delay_ms: int | None
     position: int | None
+    history: str | None
     group_by_tag: str | None
     park_after: int | None
     batch_events: int | None
@@ -84,7 +85,10 @@ class Subscription:
         body |= {"format": "events", "stream": self._stream}
         if {} in wanted.query:
             del body["query"]
-        with needing_field("format", "send events to a subscription"):
+        with (
+            needing_field("format", "send events to a subscription"),
+            needing_field("history", "begin a subscription at a cursor", "0.1.5"),
+        ):
             await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
     async def _change(self, found: Json, wanted: Settings) -> None:
@@ -100,6 +104,12 @@ class Subscription:
         # Even an empty change costs a write, and ends the pause after a failed call.
         if changes := changes_to(found, wanted):
             await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
+
+
+def first_position(start: Cursor | int | None) -> int | None:
+    if isinstance(start, Cursor):
+        return 0 if start.position is None else check_whole_number(start.position, "The position of start") + 1
+    return None if start is None else check_whole_number(start, "start")
 
 
 def fixed_difference(found: Json, wanted: Settings) -> str | None:

@@ -157,6 +157,17 @@ class Subscriptions(ClientCase):
         self.stream.subscribe("mails", url=self.url, start=1, batch_events=2)
         self.assertEqual([positions(self.received()) for _ in range(2)], [[1, 2], [3]])
 
+    def test_a_subscription_begins_after_a_cursor_but_not_after_one_of_another_history(self):
+        empty = self.stream.read().cursor
+        self.stream.append([PAYMENT])
+        cursor = self.stream.read().cursor
+        self.stream.append([PAYMENT])
+        foreign = cursor._replace(history="0123456789abcdef")
+        self.assert_fails("other_history", self.stream.subscribe, "mails", url=self.url, start=foreign)
+        self.stream.subscribe("mails", url=self.url, start=cursor)
+        self.stream.subscribe("jobs", queue="jobs", start=empty)
+        self.assertEqual([positions(self.received(name)) for name in ["mails", "jobs"]], [[1], [0]])
+
     def test_subscribing_again_sends_only_what_has_changed(self):
         query = [{"types": ["a", "b"]}, {"tags": ["c"]}]
         same = [{"tags": ["c"], "types": []}, {"types": ["b", "a"]}]

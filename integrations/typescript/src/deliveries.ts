@@ -1,6 +1,6 @@
 // The types of subscriptions, reactions and handlers.
 
-import type { AnyEvent, Query, ReadEvent } from "./types.js";
+import type { AnyEvent, Cursor, Query, ReadEvent } from "./types.js";
 
 /** Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with `groupByTag`. */
 export type Target = { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
@@ -10,8 +10,8 @@ export type SubscribeOptions<Type extends string = string> = Target & {
   query?: Query<Type>;
   /** An event is sent no earlier than this long after its append. */
   delayMs?: number;
-  /** Where a new subscription begins. A number is the position of its first event. Default: `end`. */
-  from?: "start" | "end" | number;
+  /** Where a new subscription begins: after the cursor of a read, or at a position. Default: `end`. */
+  from?: "start" | "end" | Cursor | number;
   /** Leat sets an event aside after it has failed alone this many times. By default, it blocks all later ones. */
   parkAfter?: number;
   /** The most events in one call. */

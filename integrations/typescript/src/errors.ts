@@ -67,7 +67,8 @@ export function checkOptions(method: string, options: object, known: readonly st
 }
 
 /** Replaces the error of a release that does not know a field. */
-export function explainOldRelease(error: unknown, field: string, feature: string): unknown {
+export function explainOldRelease(error: unknown, field: string, feature: string, release = "0.1.4"): unknown {
   if (!(error instanceof LeatError && error.status === 400 && error.message.includes(`unknown field \`${field}\``))) return error;
-  return new LeatError("not_supported", `This release of Leat cannot ${feature}. Upgrade it to 0.1.4 or later.`, { status: 400, cause: error });
+  const message = `This release of Leat cannot ${feature}. Upgrade it to ${release} or later.`;
+  return new LeatError("not_supported", message, { status: 400, cause: error });
 }

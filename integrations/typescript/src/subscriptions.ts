@@ -57,11 +57,12 @@ export class Subscriptions {
   }
 
   async #create(name: string, options: SubscribeOptions): Promise<void> {
-    const { query, groupByTag, from = "end", signal } = options;
-    const position = from === "start" ? 0 : from === "end" ? undefined : from;
-    const body = JSON.stringify({ format: "events", stream: this.#stream, query, group_by_tag: groupByTag, position, ...settingsOf(options) });
+    const { query, groupByTag, signal } = options;
+    const fixed = { format: "events", stream: this.#stream, query, group_by_tag: groupByTag };
+    const body = JSON.stringify({ ...fixed, ...startOf(options), ...settingsOf(options) });
     await this.#connection.call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal }).catch((error: unknown) => {
-      throw explainOldRelease(error, "format", "send events to a subscription");
+      const explained = explainOldRelease(error, "history", "begin a subscription at a cursor", "0.1.5");
+      throw explainOldRelease(explained, "format", "send events to a subscription");
     });
   }
 
@@ -101,6 +102,22 @@ export class Subscriptions {
   }
 }
 
+/** The first position of a new subscription, and the history to which it belongs. */
+function startOf({ from = "end" }: SubscribeOptions): { position?: number; history?: string } {
+  if (from === "end") return {};
+  if (from === "start") return { position: 0 };
+  if (isPosition(from)) return { position: from };
+  const { position, history } = from ?? {};
+  if ((position === null || isPosition(position)) && (history === null || typeof history === "string")) {
+    return { position: (position ?? -1) + 1, history: history ?? undefined };
+  }
+  throw new TypeError(`from must be "start", "end", a cursor or a position, but is ${JSON.stringify(from)}.`);
+}
+
+function isPosition(value: unknown): value is number {
+  return Number.isSafeInteger(value) && Number(value) >= 0;
+}
+
 /** The fields that Leat can change later. */
 function settingsOf({ url, queue, delayMs, parkAfter, batchEvents, batchBytes, timeoutMs, headers }: SubscribeOptions): Record<string, unknown> {
   const limits = { park_after: parkAfter, batch_events: batchEvents, batch_bytes: batchBytes, timeout_ms: timeoutMs };
@@ -126,13 +143,10 @@ function fixedDifference(found: Shown, { url, query = [], groupByTag }: Subscrib
 
 function checkSubscribeOptions(options: SubscribeOptions): void {
   checkOptions("subscribe", options, OPTIONS);
-  const { url, queue, query = [], from = "end" } = options;
+  const { url, queue, query = [] } = options;
   if ((url === undefined) === (queue === undefined)) throw new TypeError("subscribe needs either a url or a queue.");
   checkArray(query, "query");
-  const isPosition = Number.isSafeInteger(from) && Number(from) >= 0;
-  if (from !== "start" && from !== "end" && !isPosition) {
-    throw new TypeError(`from must be "start", "end" or a position, but is ${JSON.stringify(from)}.`);
-  }
+  startOf(options);
   // JSON turns NaN into null, which would remove the setting.
   for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) checkWholeNumber(name, options[name], 0);
 }

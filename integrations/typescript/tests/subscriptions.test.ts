@@ -55,6 +55,23 @@ test("a reaction gets its matches as a read does, from the end, the start or a p
   assert.deepEqual(b.events, (await stream.read()).events);
 });
 
+test("a subscription begins after a cursor, but not after one of another history", async (context) => {
+  const { stream, url, deliverUntil } = await setUpReceiver(context);
+  const empty = (await stream.read()).cursor;
+  await stream.append(added(0));
+  const { cursor } = await stream.read();
+  await stream.append(added(1));
+  const foreign = (await (await setUp()).stream.read()).cursor;
+  await assert.rejects(stream.subscribe("a", { url, from: foreign }), { code: "other_history" });
+  await assert.rejects(stream.subscribe("a", { url, from: { position: 0 } as never }), /from must be/);
+  const [a, b] = [collector(), collector()];
+  await stream.subscribe("a", { url, from: empty });
+  await stream.subscribe("b", { url, from: cursor });
+  const handler = stream.webhookHandler({ a: a.react, b: b.react });
+  await deliverUntil(handler, () => [a, b].every(({ numbers }) => numbers().includes(1)));
+  assert.deepEqual([a.numbers(), b.numbers()], [[0, 1], [1]]);
+});
+
 test("a delay holds events back, and subscribing again changes it and the URL, but not the position", async (context) => {
   const { stream, url, deliverUntil } = await setUpReceiver(context);
   const [a, b, c] = [collector(), collector(), collector()];

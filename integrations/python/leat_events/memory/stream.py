@@ -62,7 +62,7 @@ class MemoryStream:
         condition = body["condition"] or {}
         items = condition.get("fail_if_events_match", [])
         check_query(items)
-        self._check_cursor(condition.get("after"), condition.get("history"))
+        self.check_cursor(condition.get("after"), condition.get("history"))
         later = self.events[count_up_to(condition.get("after")) :]
         if earlier := next((event for event in later if event.id == events[0].id), None):
             self._check_repeat(events, earlier)
@@ -82,7 +82,7 @@ class MemoryStream:
         # A page that only asks for a number of events is empty beyond the end.
         is_slice = "limit" in parameters and "history" not in parameters
         if not is_slice:
-            self._check_cursor(after, parameters.get("history"))
+            self.check_cursor(after, parameters.get("history"))
         state = self._states.get(compact([parameters.get("state"), query]))
         start = count_up_to(state["position"] if state else after)
         end = len(self.events) if before is None else min(before, len(self.events))
@@ -149,7 +149,7 @@ class MemoryStream:
             raise invalid("this query matches every event: to erase all of them, set `confirm_all`")
         return self.matching(erasure["query"], range(len(self.events)))
 
-    def _check_cursor(self, after: int | None, history: str | None) -> None:
+    def check_cursor(self, after: int | None, history: str | None) -> None:
         if history not in (None, self.history):
             raise RefusalError(409, "other_history", "the stream has another `history`: read the events again")
         if count_up_to(after) > len(self.events):

@@ -38,11 +38,12 @@ class MemorySubscription:
     def __init__(self, basin: str, name: str, stream: MemoryStream, body: Json) -> None:
         self._envelope = {"subscription_id": name, "basin": basin, "feed": stream.history, "history": stream.history}
         self._stream = stream
-        self.settings = {field: value for field, value in body.items() if field != "position"}
+        self.settings = {field: value for field, value in body.items() if field not in ("position", "history")}
         self.position: int = body.get("position", len(stream.events))
         self.parked: list[int] = []
         """The positions of the events that the receiver has refused for good."""
         check_query(body.get("query", []))
+        stream.check_cursor(None, body.get("history"))
         check_count(self.position, 0, len(stream.events), "`position`")
         check_settings(self.settings)
 

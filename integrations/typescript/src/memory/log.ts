@@ -53,7 +53,7 @@ export class Log {
     const items = parseCondition(condition.fail_if_events_match);
     const id = events[0]?.id;
     if (id === undefined && items.some(({ tolerate }) => tolerate)) throw invalid("with `tolerate`, the first event needs an `id`");
-    this.#checkCursor(condition.after, condition.history);
+    this.checkCursor(condition.after, condition.history);
     const from = (condition.after ?? -1) + 1;
 
     const earlier = id === undefined ? undefined : this.matching([], from).find(({ event }) => event.id === id);
@@ -72,7 +72,7 @@ export class Log {
   /** A read waits in real time, as its client does. */
   async read(read: Read, signal: AbortSignal | undefined): Promise<Page> {
     const isSlice = read.limit !== undefined && read.history === undefined && read.waitSecs === undefined;
-    this.#checkCursor(isSlice ? undefined : read.after, read.history);
+    this.checkCursor(isSlice ? undefined : read.after, read.history);
     const deadline = performance.now() + 1_000 * (read.waitSecs ?? 0);
     for (;;) {
       const page = this.#page(read);
@@ -149,7 +149,7 @@ export class Log {
     return { ...common, head: positionOrNull(head), next: positionOrNull(Math.max(head, from - 1)), has_more: head < end - 1 };
   }
 
-  #checkCursor(after: number | undefined, history: string | undefined): void {
+  checkCursor(after: number | undefined, history: string | undefined): void {
     if (history !== undefined && checkedId("history", history) !== this.history) {
       throw new Refusal(409, "other_history", "the stream has another `history`: read the events again");
     }

@@ -24,7 +24,8 @@ const CHANGEABLE = {
   park_after: "number",
   headers: "map",
 } as const;
-const FIXED = { format: "text", stream: "text", query: "list", group_by_tag: "text", position: "number" } as const;
+const FIXED = { format: "text", stream: "text", query: "list", group_by_tag: "text" } as const;
+const START = { position: "number", history: "text" } as const;
 
 type Settings = ReturnType<typeof fieldsOf<typeof CHANGEABLE>>;
 
@@ -43,7 +44,8 @@ export class Subscription {
   readonly #log: Log;
 
   constructor(basin: string, name: string, body: unknown, logOf: (stream: string) => Log) {
-    const { format, stream, query, group_by_tag, position, ...settings } = fieldsOf(body, { ...CHANGEABLE, ...FIXED });
+    const fields = fieldsOf(body, { ...CHANGEABLE, ...FIXED, ...START });
+    const { format, stream, query, group_by_tag, position, history, ...settings } = fields;
     if (settings.url === undefined && settings.queue === undefined) throw malformed("missing field `url` or `queue`");
     if (format !== "events") throw invalid('a subscription in memory needs `"format":"events"`');
     this.name = name;
@@ -51,6 +53,7 @@ export class Subscription {
     this.#basin = basin;
     this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag };
     this.#log = logOf(this.#fixed.stream);
+    this.#log.checkCursor(undefined, history);
     checkRange("`position`", position, 0, this.#log.tail);
     this.position = position ?? this.#log.tail;
   }
