@@ -92,7 +92,7 @@ export type NodeResponse = {
 export type NodeHandler = (request: WebhookRequest, response: NodeResponse) => Promise<void>;
 
 /** The event of a function URL, gateway or load balancer. */
-export type LambdaEvent = WebhookRequest & { requestContext?: object; httpMethod?: string; raw_path?: string };
+export type LambdaEvent = WebhookRequest & ({ requestContext: object } | { httpMethod: string } | { raw_path: string });
 
 export type LambdaContext = object & { getRemainingTimeInMillis?: () => number };
 

@@ -76,7 +76,7 @@ export class WebhookHandlers {
     throw wrongArguments("webhookHandler");
   }) as WebhookHandler;
 
-  async #answerEvent(event: LambdaEvent, context: LambdaContext | undefined): Promise<LambdaAnswer> {
+  async #answerEvent(event: WebhookRequest, context: LambdaContext | undefined): Promise<LambdaAnswer> {
     const limitMs = Math.min(timeoutMsOf(event) - ageMsOf(event), limitMsOf(context));
     const { status, headers, text } = await this.#answer(event, new Call(limitMs));
     const answer = { statusCode: status, headers, body: text, isBase64Encoded: false };
@@ -128,7 +128,7 @@ function limitMsOf(context: LambdaContext | undefined): number {
 }
 
 /** The time since the gateway has got the request, which includes a cold start. */
-function ageMsOf({ requestContext }: LambdaEvent): number {
+function ageMsOf({ requestContext }: WebhookRequest & { requestContext?: object }): number {
   const { timeEpoch, requestTimeEpoch } = (requestContext ?? {}) as Record<string, number | undefined>;
   const arrivalMs = timeEpoch ?? requestTimeEpoch ?? 0;
   // A time that is older than any valid signature comes from a sample event.
