@@ -32,16 +32,18 @@ async def subscribe(shop: AsyncEventStream, receiver: str, pay_within: timedelta
 
 
 def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
-    async def mail_ticket(event: StoredEvent, _: ReactionContext) -> None:
+    async def mail_ticket(event: StoredEvent, context: ReactionContext) -> None:
         sale = PAID.decode(event).data
         registration = await shop.last(REGISTERED.query(f"customer:{sale.customer}"))
         # A customer who was forgotten has no address.
         if registration is None:
             return
         key = f"mailed:{sale.order}"
+        seconds_left = context.seconds_left
+        seconds = MAIL_TIMEOUT_SECONDS if seconds_left is None else min(MAIL_TIMEOUT_SECONDS, seconds_left)
         try:
             # A service that hangs must be reported while Leat still waits, or the event would get the blame.
-            async with asyncio.timeout(MAIL_TIMEOUT_SECONDS):
+            async with asyncio.timeout(seconds):
                 await send_mail(Mail(registration.data.email, f"Your ticket for {sale.show}", key))
         except Exception as error:
             if is_refused_address(error):

@@ -3,10 +3,11 @@
 import asyncio
 import logging
 from datetime import timedelta
+from types import SimpleNamespace
 from unittest import IsolatedAsyncioTestCase
 from unittest.mock import patch
 
-from leat_events import AsyncEventStream, Event, MemoryStore
+from leat_events import AsyncEventStream, Event, MemoryStore, UnavailableError
 
 from commands import RefusalError, forget, order, pay, register, schedule
 from events import PAID, Price, Ticket
@@ -112,6 +113,15 @@ class Shop(IsolatedAsyncioTestCase):
         self.enterContext(patch("reactions.MAIL_TIMEOUT_SECONDS", 0))
         with self.assertLogs("leat_events", logging.ERROR), self.assertRaisesRegex(RuntimeError, "503"):
             await self.store.deliver_async("mails", handler)
+
+    async def test_a_mail_ends_with_its_call(self):
+        shop = await self.open_shop(1)
+        await order(shop, ticket())
+        await pay(shop, "o1")
+        payment = await shop.last([{"types": ["paid"]}])
+        mail_ticket = reactions(shop, lambda _: asyncio.sleep(0.1))["mails"]
+        with self.assertRaises(UnavailableError):
+            await mail_ticket(payment, SimpleNamespace(seconds_left=0))
 
     async def test_50_buyers_at_once_get_exactly_the_20_seats(self):
         shop = await self.open_shop(20)
