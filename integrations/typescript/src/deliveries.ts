@@ -112,7 +112,7 @@ export type WebhookHandler = {
   (request: Request): Promise<Response>;
   (request: WebhookRequest, response: NodeResponse): Promise<void>;
   (event: WebhookRequest, context?: object): Promise<LambdaAnswer>;
-  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- No other type is both a Response and Lambda's answer.
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- No other type fits both kinds of answers.
   (request: any, second?: any): Promise<any>;
 };
 
