@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
+use futures::FutureExt;
 use leat::store::{Operation, memory};
 use leat::{
     AppendError, BasinConfig, Erase, Error, Leat, Model, NewEvent, Query, QueryItem, Stream,
@@ -26,7 +27,6 @@ const PROCESSES: usize = 3;
 const CALLS: usize = 70;
 /// A command is decided again for 30 seconds, and its last append has a time limit of its own.
 const CALL_TIME_MAX: Duration = Duration::from_secs(90);
-const STALL_TIME: Duration = Duration::from_secs(600);
 /// The tags of two accounts and of a stock.
 const ENTITIES: [&str; 3] = ["a", "b", "stock"];
 const STOCK: usize = 2;
@@ -204,13 +204,13 @@ impl Call {
         let started = Instant::now();
         let patience = Duration::from_millis(self.random.u64(0..300));
         let fate = self.random.f64();
+        if fate < 0.03 {
+            tokio::spawn(stall(self.process.stream.clone()));
+        }
         let mut time = Duration::ZERO;
         let mut calling = Box::pin(self.on_models());
         let outcome = if fate < 0.12 {
             let outcome = timeout(patience, &mut calling).await;
-            if outcome.is_err() && fate < 0.03 {
-                sleep(STALL_TIME).await;
-            }
             outcome.unwrap_or(Outcome::Dropped)
         } else {
             let outcome = calling.as_mut().await;
@@ -269,6 +269,21 @@ impl Call {
         let mut progress = self.progress.lock();
         progress.acknowledged_events = progress.acknowledged_events.max(appended.last as usize + 1);
         Ok(Outcome::Stored)
+    }
+}
+
+/// Leaves a command on the stock unpolled while it has or awaits a turn. It stalls behind another command, because a future that
+/// stalls within the engine can hold up all reads of its process.
+async fn stall(stream: Stream) {
+    let model = Code::stock();
+    let refuse = |_: &f64| Ok::<_, AppendError>(Vec::new());
+    let mut first = Box::pin(stream.decide(&model, refuse));
+    let mut second = Box::pin(stream.decide(&model, refuse));
+    let is_first_pending = first.as_mut().now_or_never().is_none();
+    let is_second_waiting = is_first_pending && second.as_mut().now_or_never().is_none();
+    drop(first);
+    if is_second_waiting {
+        std::future::pending::<()>().await;
     }
 }
 
@@ -444,7 +459,7 @@ async fn run(seed: u64) -> Vec<String> {
 
 #[test]
 fn random_commands_give_only_results_of_plain_folds() {
-    let seeds = std::env::var("LEAT_TEST_SEEDS").unwrap_or_else(|_| "1-12".to_owned());
+    let seeds = std::env::var("LEAT_TEST_SEEDS").unwrap_or_else(|_| "1-24".to_owned());
     let (first, last) = seeds
         .split_once('-')
         .unwrap_or((seeds.as_str(), seeds.as_str()));
