@@ -43,6 +43,8 @@ async fn a_repeat_gets_the_earlier_positions() {
         let answer = post(client, body("two")).await.is(200);
         assert_eq!(answer.json(), json!({"first": 0, "last": 1}));
         assert_eq!(answer.headers.contains_key("leat-repeat"), is_repeat);
+        let history = super::page(client, "").await["history"].take();
+        assert_eq!(history, answer.header("leat-history"));
     }
     assert_eq!(
         post(&one, body("three"))

@@ -7,6 +7,7 @@ use leat::store::{Operation, memory};
 use serde_json::json;
 use tokio::time::sleep;
 
+use super::losses::trim;
 use super::{EVENTS, add, page, positions, server, servers};
 use crate::faulty::Fault;
 use crate::support::client::{Call, Client};
@@ -169,4 +170,51 @@ async fn waiting_reads_end_when_the_server_shuts_down() {
         events.next_but_pings().await.unwrap().json()["code"],
         "server_draining"
     );
+}
+
+#[apply(simulated_test!)]
+async fn a_follower_of_a_quiet_stream_gets_a_page_with_each_new_edition() {
+    for change in ["erasure", "drop", "trim", "expiry"] {
+        let (_, [reader, writer]) = servers().await;
+        if change == "expiry" {
+            let config = json!({"retention_policy": {"age": 20}});
+            writer.put("/streams/s").json(&config).send().await.is(201);
+        }
+        add(&writer, "a", &["x"]).await;
+        let mut events = follow(&reader, "tag=x").events().await;
+        let first = events.next().await.unwrap().json();
+        match change {
+            "erasure" => {
+                let erase = writer.post("/streams/s/erase");
+                erase.json(&json!({"positions": [0]})).send().await.is(200);
+            }
+            "drop" => drop(writer.delete("/streams/s/state").send().await.is(204)),
+            "trim" => trim(&writer, "AAAAAAAAAAE=").await,
+            _ => sleep(Duration::from_secs(30)).await,
+        }
+        let edition = page(&writer, "").await["edition"].take();
+        assert_ne!(edition, first["edition"], "{change}");
+        let arrival = async { while events.next().await.unwrap().json()["edition"] != edition {} };
+        let arrived = tokio::time::timeout(Duration::from_secs(25), arrival).await;
+        assert!(arrived.is_ok(), "{change}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_quiet_follower_only_polls_the_manifest() {
+    let (store, [reader, writer]) = servers().await;
+    add(&writer, "a", &["x"]).await;
+    let mut events = follow(&reader, "tag=x").events().await;
+    events.next().await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let earlier = store.log().len();
+    for _ in 0..60 {
+        assert_eq!(events.next().await.unwrap().name, "ping");
+    }
+    let requests = store.log().split_off(earlier);
+    eprintln!("QUIET {}", requests.len());
+    let others = requests
+        .iter()
+        .filter(|(_, key)| !key.starts_with("manifest/"));
+    assert_eq!(others.count(), 0, "{requests:?}");
 }

@@ -166,3 +166,25 @@ async fn a_deleted_stream_counts_as_empty_and_a_missing_feed_does_not() {
         0
     );
 }
+
+#[apply(simulated_test!)]
+async fn positions_of_another_history_are_not_erased() {
+    let client = server().await;
+    add(&client, "old", &[]).await;
+    let former = page(&client, "").await["history"].take();
+    client.delete("/streams/s").send().await.is(202);
+    add(&client, "new", &[]).await;
+    let erase = async |history: serde_json::Value| {
+        let body = json!({"positions": [0], "history": history});
+        client.post("/streams/s/erase").json(&body).send().await
+    };
+    erase(former)
+        .await
+        .refused(422, "invalid", "another `history`");
+    let mut current = page(&client, "").await;
+    assert_eq!(current["events"][0].get("erased"), None);
+    assert_eq!(
+        erase(current["history"].take()).await.is(200).json()["records"],
+        1
+    );
+}

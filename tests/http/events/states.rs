@@ -268,3 +268,56 @@ async fn only_a_reader_of_the_whole_feed_gets_and_saves_its_states() {
     assert_eq!(read(&partial, "&prefix=$").await.get("state"), None);
     put(&partial, "$all", &state).await.is(403);
 }
+
+#[apply(simulated_test!)]
+async fn dropping_ends_the_edition_and_removes_the_states_but_keeps_the_index() {
+    let (store, [client, operator]) = servers().await;
+    let saved = save_three(&client).await;
+    let many = json!({"events": vec![json!({"type": "a"}); 600]});
+    client.post(EVENTS).json(&many).send().await.is(200);
+    client.put("/streams/s/index").send().await.is(200);
+    let keys = async || {
+        let listed = list_all(&store, "index/".to_owned()).await.unwrap();
+        Vec::from_iter(listed.into_iter().map(|listed| listed.key))
+    };
+    let mut kept = keys().await;
+    let removed = kept.extract_if(.., |key| key.contains(saved["edition"].as_str().unwrap()));
+    assert_eq!(removed.count(), 1);
+    let before = page(&client, WITH_STATE).await;
+
+    operator.delete("/streams/s/state").send().await.is(204);
+    let after = page(&client, WITH_STATE).await;
+    assert_eq!(
+        (after.get("state"), positions(&after)),
+        (None, vec![0, 1, 2])
+    );
+    assert_ne!(after["edition"], before["edition"]);
+    assert_eq!(after["history"], before["history"]);
+    assert_eq!(keys().await, kept);
+    put(&client, "s", &saved)
+        .await
+        .refused(409, "other_edition", "not saved");
+    put(&client, "s", &state_of(&after, &json!(3)))
+        .await
+        .is(204);
+}
+
+#[apply(simulated_test!)]
+async fn dropping_needs_the_permission_to_reconfigure_and_takes_no_name() {
+    let root = server().await;
+    save_three(&root).await;
+    let named = root.delete("/streams/s/state?name=count-1").send().await;
+    named.refused(400, "bad_query", "`name`");
+    let missing = root.delete("/streams/missing/state").send().await;
+    missing.refused(404, "stream_not_found", "");
+    root.append_bodies("plain", &["without an index"]).await;
+    root.delete("/streams/plain/state").send().await.is(204);
+    for (ops, status) in [
+        (&["read", "append"][..], 403),
+        (&["reconfigure-stream"], 204),
+    ] {
+        assert_eq!(page(&root, WITH_STATE).await["state"]["data"], 3);
+        let client = token(&root, &unique("t"), "", ops).await;
+        client.delete("/streams/s/state").send().await.is(status);
+    }
+}

@@ -8,9 +8,11 @@ mod erasure;
 mod events;
 mod failures;
 mod format;
+mod histories;
 mod lifecycle;
 mod queries;
 mod receivers;
+mod refusals;
 mod restores;
 mod streams;
 mod wakes;
@@ -75,6 +77,9 @@ impl Webhooks for Receivers {
         let done = self
             .post(call.url, &call.signature, call.body.clone())
             .await?;
+        if let Some(answer) = refusal(&call) {
+            return Ok(answer);
+        }
         let is_bad = String::from_utf8_lossy(&call.body).contains("poison");
         let mut numbers = call.url.split(' ').map(|number| number.parse::<u16>().ok());
         let (status, body) = match (call.url, numbers.next().flatten()) {
@@ -103,6 +108,21 @@ impl Webhooks for Receivers {
     }
 }
 
+/// The URL `refuses` names the first bad event in `leat-refused`. It can also go on with a fixed status and value.
+fn refusal(call: &Call<'_>) -> Option<subscriptions::Answer> {
+    let mut words = call.url.strip_prefix("refuses")?.split_whitespace();
+    let status = words.next().map_or(422, |status| status.parse().unwrap());
+    let refused = words.next().map(str::to_owned).or_else(|| {
+        let batch: Value = serde_json::from_slice(&call.body).unwrap();
+        let mut events = batch["events"].as_array()?.iter();
+        let bad = events.find(|event| event.to_string().contains("poison"))?;
+        Some(bad["position"].to_string())
+    })?;
+    let mut answer = subscriptions::Answer::new(status, "no such order".into());
+    answer.refused = Some(refused);
+    Some(answer)
+}
+
 /// A server with a basin and its feed.
 struct Setup {
     client: Client,
@@ -119,7 +139,18 @@ async fn wait(seconds: u64) {
 
 impl Setup {
     async fn new() -> Self {
-        let faults = Faulty::over(Timed::by(&Clock::system()));
+        let this = Self::on(Faulty::over(Timed::by(&Clock::system())));
+        this.client
+            .create_basin(json!({"create_stream_on_append": true}))
+            .await;
+        this.send("PUT", "/v1/basins/test-basin/feed", json!({}))
+            .await
+            .is(200);
+        this
+    }
+
+    /// Starts a server on a store.
+    fn on(faults: Faulty) -> Self {
         let store = Arc::new(Metered::new(Arc::new(faults.clone())));
         let receivers = Arc::new(Receivers::default());
         let service = Service::new(store.clone(), Clock::system(), Options::default());
@@ -132,21 +163,14 @@ impl Setup {
         };
         let client =
             Client::of_router(router(service.clone(), options), "test-basin").with_token(ROOT);
-        client
-            .create_basin(json!({"create_stream_on_append": true}))
-            .await;
-        let this = Self {
+        Self {
             client,
             service,
             store,
             faults,
             receivers,
             stop,
-        };
-        this.send("PUT", "/v1/basins/test-basin/feed", json!({}))
-            .await
-            .is(200);
-        this
+        }
     }
 
     async fn send(&self, method: &str, path: &str, body: Value) -> Answer {

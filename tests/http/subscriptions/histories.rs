@@ -1,0 +1,186 @@
+//! Every position of a subscription belongs to one history, and its receiver learns of another one.
+
+use leat::engine;
+use leat::repair::Repairer;
+use leat::store::{Object, Store, list_all};
+use leat::types::time::Clock;
+use serde_json::{Value, json};
+
+use super::{Setup, assert_has, column, wait};
+
+async fn history_of(leat: &Setup, stream: &str) -> Value {
+    let path = format!("/streams/{stream}/events");
+    leat.client.get(&path).send().await.is(200).json()["history"].take()
+}
+
+/// The key and the content of the manifest of the stream `a`.
+async fn manifest(leat: &Setup) -> (String, Object) {
+    for listed in list_all(&*leat.store, "manifest/".to_owned())
+        .await
+        .unwrap()
+    {
+        let object = leat.store.get(&listed.key).await.unwrap().unwrap();
+        let text = String::from_utf8_lossy(&object.bytes);
+        if text.contains("the first") && !text.contains("$all") {
+            return (listed.key, object);
+        }
+    }
+    panic!("no manifest has the first record");
+}
+
+/// A new server, after the stream `a` has lost all but the first of four delivered records. Also returns the last batch.
+async fn beyond_the_tail(url: &str) -> (Setup, Value) {
+    let leat = Setup::following(&["the first"], json!({"url": url})).await;
+    let (key, earlier) = manifest(&leat).await;
+    leat.client
+        .append_bodies("a", &["poison", "lost", "lost"])
+        .await;
+    wait(5).await;
+    let last = leat.calls(url).await.pop().unwrap();
+    assert_eq!(leat.show("s").await["position"], 4);
+    leat.stop.send_replace(true);
+    wait(10).await;
+    leat.store.put(&key, earlier.bytes).await.unwrap();
+    (Setup::on(leat.faults.clone()), last)
+}
+
+async fn repair(leat: &Setup) -> String {
+    let repairer = Repairer::new(
+        leat.store.clone(),
+        Clock::system(),
+        engine::Options::default(),
+    );
+    let mut shown = String::new();
+    for _ in 0..3 {
+        let plan = repairer.plan(None, None).await.unwrap();
+        if plan.is_empty() {
+            return shown;
+        }
+        shown += &plan.to_string();
+        let failures = repairer.apply(&plan).await;
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+    panic!("problems remain: {shown}");
+}
+
+#[apply(simulated_test!)]
+async fn a_batch_and_its_subscription_have_the_history_of_reads() {
+    let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
+    let of_feed = json!({"url": "feed", "position": 0});
+    leat.of_basin("PUT", "all", of_feed).await.is(201);
+    for (name, url, stream) in [("s", "ok", "a"), ("all", "feed", "$all")] {
+        let history = history_of(&leat, stream).await;
+        assert_eq!(leat.calls(url).await[0]["history"], history);
+        assert_eq!(leat.show(name).await["history"], history);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_id_of_an_intact_stream_or_feed_is_its_incarnation_as_in_earlier_releases() {
+    let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
+    let batch = leat.calls("ok").await.remove(0);
+    assert_eq!(batch["feed"], batch["events"][0]["incarnation"]);
+
+    let of_feed = json!({"url": "feed", "position": 0});
+    leat.of_basin("PUT", "all", of_feed).await.is(201);
+    let feed = leat.client.get("/basins/test-basin/feed").send().await;
+    let batch = leat.calls("feed").await.remove(0);
+    assert_eq!(batch["feed"], feed.is(200).json()["incarnation"]);
+}
+
+#[apply(simulated_test!)]
+async fn a_position_of_another_history_is_refused() {
+    let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
+    let mut settings =
+        json!({"url": "ok", "stream": "a", "position": 1, "history": "0000000000000000"});
+    let refused = leat.of_basin("PUT", "new", settings.clone()).await;
+    refused.refused(409, "other_history", "");
+    let change = json!({"position": 0, "history": "0000000000000000"});
+    let refused = leat.of_basin("PATCH", "s", change).await;
+    refused.refused(409, "other_history", "");
+    let refused = leat.of_basin("PATCH", "s", json!({"history": "7"})).await;
+    refused.refused(422, "invalid", "16 hexadecimal digits");
+    settings["history"] = history_of(&leat, "a").await;
+    leat.of_basin("PUT", "new", settings).await.is(201);
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_beyond_the_tail_fails_until_it_is_moved_into_another_history() {
+    for is_repaired in [false, true] {
+        let (leat, before) = beyond_the_tail("ok").await;
+        wait(5).await;
+        assert_has(
+            &leat.show("s").await,
+            json!({"status": "failed", "position": 4, "tail": 1}),
+        );
+        leat.client.append_bodies("a", &["new"; 4]).await;
+        wait(100).await;
+        assert_eq!(leat.positions("ok").await, json!([]));
+        let shown = leat.show("s").await;
+        assert!(
+            shown["last_error"].to_string().contains("from 1 on"),
+            "{shown}"
+        );
+        if is_repaired {
+            let plan = repair(&leat).await;
+            assert!(
+                plan.contains("subscription `s`") && plan.contains("from 1 on"),
+                "{plan}"
+            );
+            assert_eq!(leat.show("s").await["status"], "failed");
+        }
+
+        leat.change(json!({"position": 1})).await;
+        wait(5).await;
+        let after = leat.calls("ok").await.remove(0);
+        assert_eq!(column(&after["events"], "position"), json!([1, 2, 3, 4]));
+        assert_eq!(after["history"], history_of(&leat, "a").await);
+        assert_ne!(after["history"], before["history"]);
+        assert_ne!(after["feed"], before["feed"]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_feed_shows_the_records_that_take_the_positions_of_lost_ones() {
+    let (leat, _) = beyond_the_tail("ok").await;
+    repair(&leat).await;
+    let settings = json!({"url": "feed", "types": ["record"], "position": 0});
+    leat.of_basin("PUT", "all", settings).await.is(201);
+    leat.client.append_bodies("a", &["new"]).await;
+    wait(5).await;
+    assert!(
+        Value::from(leat.calls("feed").await)
+            .to_string()
+            .contains(r#""body":"new""#)
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_parked_event_stays_in_its_history_and_is_not_replaced_by_one_of_the_next() {
+    let (leat, before) = beyond_the_tail("refuses").await;
+    leat.change(json!({"position": 1})).await;
+    leat.client.append_bodies("a", &["new poison"]).await;
+    wait(5).await;
+    let shown = leat.show("s").await;
+    assert_has(&shown, json!({"status": "failed", "position": 1}));
+    assert!(
+        shown["last_error"]
+            .to_string()
+            .contains("another event is parked as 1"),
+        "{shown}"
+    );
+    assert_eq!(
+        leat.show("s/parked").await["parked"][0]["parked_in"],
+        before["history"]
+    );
+
+    leat.change(json!({"url": "ok", "resend": "all"})).await;
+    wait(5).await;
+    let calls = Value::from(leat.calls("ok").await);
+    assert_eq!(
+        column(&calls, "parked_in"),
+        json!([before["history"], null])
+    );
+    assert_eq!(calls[0]["events"][0]["body"], "poison");
+    assert_eq!(calls[1]["events"][0]["body"], "new poison");
+}
