@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+pub(crate) use crate::types::event::ERASED;
+
 use crate::types::error::Invalid;
 use crate::types::event::History;
 use crate::types::limits::ERASED_POSITIONS_MAX;
 use crate::types::query::{Query, Terms};
 
-/// Name of the header that marks an erased record. Its value is `true`.
-pub(crate) const ERASED: &str = "leat-erased";
 /// Name of the header that marks the placeholder of a lost record. Its value is `true`.
 pub(crate) const LOST: &str = "leat-lost";
 

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::types::erasure::ERASED;
 use crate::types::error::{Invalid, check_length};
 use crate::types::id::parse_hex_id;
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::state::{Edition, SavedState, StateName};
+
+/// Name of the header that marks an erased record. Its value is `true`.
+pub(crate) const ERASED: &str = "leat-erased";
 
 /// An event to append.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -212,7 +212,6 @@ async fn a_quiet_follower_only_polls_the_manifest() {
         assert_eq!(events.next().await.unwrap().name, "ping");
     }
     let requests = store.log().split_off(earlier);
-    eprintln!("QUIET {}", requests.len());
     let others = requests
         .iter()
         .filter(|(_, key)| !key.starts_with("manifest/"));

@@ -40,7 +40,9 @@ async fn beyond_the_tail(url: &str) -> (Setup, Value) {
     assert_eq!(leat.show("s").await["position"], 4);
     leat.stop.send_replace(true);
     wait(10).await;
-    leat.store.put(&key, earlier.bytes).await.unwrap();
+    let (_, current) = manifest(&leat).await;
+    let put_back = leat.store.replace(&key, earlier.bytes, &current.etag);
+    put_back.await.unwrap();
     (Setup::on(leat.faults.clone()), last)
 }
 

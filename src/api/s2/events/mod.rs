@@ -227,6 +227,7 @@ pub(crate) async fn drop_states(
 ) -> Result<StatusCode> {
     // Like an index, this changes the cost of reads, but no event.
     let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
+    headers::check_foreign(&deletion.parts.headers, Write::Deletion)?;
     check_query_in(&basin, &deletion.parts.uri, &[])?;
     deletion.check_no_body()?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name)
