@@ -35,7 +35,7 @@ pub(super) async fn check_all(
         };
         let messages = losses.iter().map(|(doc, from)| {
             format!(
-                "subscription `{}` has got to position {}, but the stream had only {from} records afterwards: \
+                "subscription `{}` has got to position {}, but the stream has gone back to {from}: \
                  an earlier copy has replaced its manifest",
                 doc.name, doc.progress.position
             )
