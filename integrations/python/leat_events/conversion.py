@@ -81,18 +81,47 @@ def is_pydantic(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
 
 
-def is_same(left: Any, right: Any) -> bool:
-    """Also compares dataclasses without `__eq__`, and takes a list and a tuple for the same `Sequence`."""
-    if is_dataclass(left) and type(left) is type(right):
-        return all(is_same(getattr(left, field.name), getattr(right, field.name)) for field in fields(left))
-    if isinstance(left, list | tuple) and isinstance(right, list | tuple):
-        return len(left) == len(right) and all(map(is_same, left, right))
-    return bool(left == right)
+def changed_path(before: Any, after: Any, path: str) -> str | None:
+    """Names the first part that differs. It needs no `__eq__`, and takes a list and a tuple for the same `Sequence`."""
+    if isinstance(before, datetime) and isinstance(after, datetime):
+        # In the hour that a time zone has twice, Python takes no time for equal to one with a fixed offset.
+        return None if before.isoformat() == after.isoformat() or before == after else path
+    parts_before = parts_of(before)
+    parts_after = parts_of(after)
+    if parts_before is None or parts_after is None:
+        return None if before == after else path
+    if shape_of(before) is not shape_of(after) or parts_before.keys() != parts_after.keys():
+        return path
+    is_collection = shape_of(before) in (list, dict)
+    for name, part in parts_before.items():
+        if changed := changed_path(part, parts_after[name], f"{path}[…]" if is_collection else f"{path}.{name}"):
+            return changed
+    return None
+
+
+def shape_of(value: Any) -> type:
+    if isinstance(value, list | tuple):
+        return list
+    return dict if isinstance(value, abc.Mapping) else type(value)
+
+
+def parts_of(value: Any) -> abc.Mapping[Any, Any] | None:
+    """The private attributes of a Pydantic model are no parts of its data."""
+    if isinstance(value, list | tuple):
+        return dict(enumerate(value))
+    if isinstance(value, abc.Mapping):
+        return value
+    if is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
+    if is_pydantic(type(value)):
+        declared = {name: getattr(value, name) for name in type(value).model_fields}
+        return declared | (value.model_extra or {})
+    return None
 
 
 def misfit(value: Any, path: str, wanted: str) -> ValueError:
     """The value can be personal data, which must not get into logs."""
-    return ValueError(f"{path} must be {wanted}, but is a {type(value).__name__}")
+    return ValueError(f"{path} must be {wanted}, but has the type {type(value).__name__}")
 
 
 class Scalar:
@@ -103,7 +132,7 @@ class Scalar:
         # Other languages write the number 1.0 as 1.
         is_number = self._kind is float and type(value) is int
         if type(value) is not self._kind and not is_number:
-            raise misfit(value, path, "None" if self._kind is NoneType else f"a {self._kind.__name__}")
+            raise misfit(value, path, "None" if self._kind is NoneType else f"of the type {self._kind.__name__}")
         if type(value) is float and not math.isfinite(value):
             raise ValueError(f"{path} must be finite, but is {value}")
         return value
@@ -242,8 +271,11 @@ class Dataclass:
     def __init__(self, kind: type, known: dict[type, Conversion]) -> None:
         known[kind] = self
         self._kind = kind
+        # The module lacks the names of classes in functions and other classes. Another module can have the same names.
+        names = {met.__name__: met for met in known if met.__module__ == kind.__module__}
+        nested = {name: member for name, member in vars(kind).items() if isinstance(member, type)}
         try:
-            hints = get_type_hints(kind, localns={met.__name__: met for met in known})
+            hints = get_type_hints(kind, localns=names | nested)
         except NameError as error:
             raise TypeError(f"The annotations of {kind.__name__} must be known in its module: {error}") from error
         given = [field for field in fields(kind) if field.init]

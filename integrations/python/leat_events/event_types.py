@@ -1,10 +1,11 @@
 """Events whose data are dataclasses or Pydantic models."""
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from .conversion import Conversion, conversion_of, is_same
+from .conversion import Conversion, changed_path, conversion_of
 from .errors import LeatError
 from .events import Event, QueryItem, StoredEvent, TypedQuery, check_names
 
@@ -80,12 +81,13 @@ def to_json(declared: Declared, data: Any) -> Any:
     """Refuses data that readers would get back changed, or not at all."""
     name = declared.kind.__name__
     try:
-        dumped = declared.conversion.dump(data, name)
+        dumped = json.loads(json.dumps(declared.conversion.dump(data, name), allow_nan=False))
         loaded = declared.conversion.load(dumped, name)
-    except ValueError as error:
+    except (TypeError, ValueError) as error:
         raise TypeError(f"This {name} does not survive the way through JSON: {error}") from error
-    if not is_same(loaded, data):
-        raise TypeError(f"This {name} does not survive the way through JSON: it would come back as {loaded!r:.200}")
+    # The values can be personal data, which must not get into logs.
+    if changed := changed_path(data, loaded, name):
+        raise TypeError(f"This {name} does not survive the way through JSON: {changed} would come back changed")
     return dumped
 
 

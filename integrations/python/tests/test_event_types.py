@@ -1,18 +1,18 @@
 """Events as dataclasses and Pydantic models."""
 
-import os
-import subprocess
 import sys
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
-from pathlib import Path
+from importlib.resources import files
+from types import ModuleType
 from typing import Any, Literal
 from unittest import TestCase
+from unittest.mock import patch
 from uuid import UUID
 
-from pydantic import BaseModel, ConfigDict, Field, SecretStr
+from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr
 from support import ClientCase, everywhere
 
 from leat_events import Condition, Event, LeatError, Model, StoredEvent, event_type
@@ -41,6 +41,13 @@ class Cancelled(BaseModel):
 
     show: int = Field(alias="showId")
     at: datetime = NOON
+
+
+class EndOfSummer(tzinfo):
+    """Like `ZoneInfo` in the hour that comes twice."""
+
+    def utcoffset(self, time):
+        return timedelta(hours=2 - time.fold)
 
 
 def tags_of(data):
@@ -114,7 +121,7 @@ class Conversions(TestCase):
     def test_an_event_that_does_not_fit_is_named_without_its_data(self):
         for text, event in [
             ("data lacks show", stored("booked", None)),
-            ("data.show must be a int", stored("booked", {"show": "secret"})),
+            ("data.show must be of the type int", stored("booked", {"show": "secret"})),
             (r"data.seats\[…\].place must have 2", stored("booked", {"show": 1, "seats": [{"place": ["secret"]}]})),
             ("data.showId: Input should be", stored("cancelled", {"showId": "secret"})),
             ("does not fit the class Cancelled", stored("cancelled", b"\xff")),
@@ -134,6 +141,49 @@ class Conversions(TestCase):
             self.assertRaisesRegex(TypeError, "does not survive", held.event, kind(value))
         self.assertRaisesRegex(TypeError, "does not survive", event_type("login", Login).event, Login(password="x"))
 
+    def test_a_choice_that_json_changes_is_refused(self):
+        corner = Enum("Corner", {"FIRST": (0, 0)})
+        kind, held = holder_of(corner)
+        self.assertRaisesRegex(TypeError, "does not survive", held.event, kind(corner.FIRST))
+
+    def test_a_refusal_names_the_field_without_its_value(self):
+        kind, held = holder_of(dict[str, Any])
+        with self.assertRaisesRegex(TypeError, r"Holder.value\[…\] would come back changed") as raised:
+            held.event(kind({"secret": {1: "secret"}}))
+        self.assertNotIn("secret", str(raised.exception))
+
+    def test_a_time_in_the_hour_that_comes_twice_is_taken(self):
+        at = datetime(2026, 10, 25, 2, 30, tzinfo=EndOfSummer(), fold=1)
+        kind, held = holder_of(dict[str, datetime])
+        self.assertEqual(held.event(kind({"at": at})).data, {"value": {"at": "2026-10-25T02:30:00+01:00"}})
+        self.assertEqual(TICKETS.event(Cancelled(showId=1, at=at)).data["at"], "2026-10-25T02:30:00+01:00")
+
+    def test_a_model_may_have_private_attributes(self):
+        class Traced(BaseModel):
+            show: int
+            _span: object = PrivateAttr(default_factory=object)
+
+        self.assertEqual(event_type("traced", Traced).event(Traced(show=1)).data, {"show": 1})
+
+    def test_an_annotation_in_quotes_names_the_class_of_its_own_scope(self):
+        @dataclass
+        class Paid:
+            class Method(Enum):
+                CASH = "cash"
+
+            method: "Method"
+
+        self.assertEqual(event_type("paid", Paid).event(Paid(Paid.Method.CASH)).data, {"method": "cash"})
+        other = ModuleType("other")
+        other.Seat = make_dataclass("Seat", [("place", tuple[int, str])])
+        other.Row = make_dataclass("Row", [("first", "Seat")])
+        other.Row.__module__ = other.Seat.__module__ = "other"
+        with patch.dict(sys.modules, other=other):
+            _, held = holder_of(tuple[Seat, other.Row])
+        seat = {"place": [1, "a"]}
+        _, row = held.decode(stored("held", {"value": [seat, {"first": seat}]})).data.value
+        self.assertIs(type(row.first), other.Seat)
+
     def test_bad_declarations_are_named(self):
         for error, text, action in [
             (TypeError, "dataclass or a Pydantic model", lambda: event_type("t", dict)),
@@ -147,8 +197,6 @@ class Conversions(TestCase):
         ]:
             self.assertRaisesRegex(error, text, action)
 
-    def test_a_type_checker_follows_the_classes(self):
-        program = Path(__file__).with_name("typed_program.py")
-        command = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", os.devnull, program]
-        checked = subprocess.run(command, capture_output=True, text=True, check=False)
-        self.assertEqual(checked.returncode, 0, checked.stdout + checked.stderr)
+    def test_the_package_is_marked_for_type_checkers(self):
+        # `integrations/test eventsourcing` lets mypy check `typed_program.py`.
+        self.assertTrue(files("leat_events").joinpath("py.typed").is_file())
