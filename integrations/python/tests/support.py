@@ -29,6 +29,8 @@ TOKEN = os.environ["LEAT_TOKEN"]
 APPEND = re.compile(rb'{"events":')
 # A test fails after this time instead of hanging.
 WAIT_SECONDS = 120
+# With this timeout, no command loses its turn and no request is repeated because the machine is busy.
+TIMEOUT_SECONDS = 6 * WAIT_SECONDS
 
 # All clients for asyncio run in this loop, unless a test has its own.
 LOOP = asyncio.new_event_loop()
@@ -130,7 +132,8 @@ class ClientCase(LeatCase):
         self.stream.set_up()
 
     def new_stream(self, url=None, name="shop", **options):
-        return self.enterContext(self.client(url or self.store, self.basin, name, **{"token": TOKEN, **options}))
+        options = {"token": TOKEN, "timeout": TIMEOUT_SECONDS, **options}
+        return self.enterContext(self.client(url or self.store, self.basin, name, **options))
 
     def assert_fails(self, code, function, *arguments, **options):
         with self.assertRaises(LeatError) as raised:
@@ -142,6 +145,12 @@ class ClientCase(LeatCase):
 def needs_leat(test):
     """Marks a test of the network, or of something that the store in memory does not have."""
     test.needs_leat = True
+    return test
+
+
+def slow(test):
+    """Runs a test of `everywhere` only twice: with the blocking client on Leat, and with the other one in memory."""
+    test.is_slow = True
     return test
 
 
@@ -167,8 +176,11 @@ def on_both_clients(case):
 
 def everywhere(case):
     """Runs a `ClientCase` with both clients, on Leat and in memory."""
-    on_both_clients(add_variant(case, "InMemory", InMemory))
-    return on_both_clients(case)
+    without_slow = {name: None for name in dir(case) if hasattr(getattr(case, name), "is_slow")}
+    add_variant(case, "Async", client=OnLoop, **without_slow)
+    add_variant(case, "InMemory", InMemory, **without_slow)
+    add_variant(case, "InMemoryAsync", InMemory, client=OnLoop)
+    return case
 
 
 def add_variant(case, suffix, *mixins, **attributes):

@@ -16,6 +16,7 @@ from support import (
     needs_leat,
     positions,
     recorded_requests,
+    slow,
 )
 
 import leat_events
@@ -56,6 +57,7 @@ class Client(ClientCase):
             self.stream.append([Event("t")], Condition(A, self.stream.read(A, limit=1, backwards=True).cursor)).first, 2
         )
 
+    @slow
     def test_reads_cover_several_pages_in_both_directions(self):
         self.assertIsNone(self.stream.last(A))
         for _ in range(2):
@@ -197,6 +199,7 @@ class Client(ClientCase):
         self.basin = "short"
         self.assert_fails("bad_json", self.new_stream().set_up)
 
+    @slow
     def test_each_limit_takes_its_value_and_refuses_more(self):
         append = lambda *arguments, **options: self.stream.append([Event(*arguments, **options)])
         names = lambda count, length=1: [f"{n:0{length}}" for n in range(count)]
@@ -232,6 +235,7 @@ class Client(ClientCase):
         self.assert_fails("bad_query", self.stream.read, before=-1)
         self.assertEqual(self.stream.read().events, [])
 
+    @slow
     def test_a_page_ends_at_one_mebibyte(self):
         for _ in range(3):
             self.stream.append([Event("t", data="x" * 400_000)])

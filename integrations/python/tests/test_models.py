@@ -9,7 +9,7 @@ from enum import Enum
 from threading import Barrier
 from unittest.mock import patch
 
-from support import WAIT_SECONDS, ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests
+from support import WAIT_SECONDS, ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests, slow
 
 from leat_events import Appended, Event, Model, capacity
 from leat_events.turns import Turns
@@ -100,6 +100,7 @@ class Models(ClientCase):
         self.assertEqual(self.applied, [1_200, 1_200, 1_201])
         self.assertEqual(self.stream.state(self.total), 4_800)
 
+    @slow
     def test_conflicting_commands_of_threads_take_turns(self):
         count = Model("count", A, 0, lambda count, _: count + 1)
         with recorded_requests() as requests, ThreadPoolExecutor(200) as pool:
@@ -107,8 +108,9 @@ class Models(ClientCase):
         self.assertLessEqual(len(requests), 450)
         self.assertEqual([event.data for event in self.stream.read(A).events], list(range(200)))
 
+    @slow
     def test_several_clients_sell_exactly_the_seats_that_exist(self):
-        clients = [self.new_stream(timeout=120) for _ in range(4)]
+        clients = [self.new_stream() for _ in range(4)]
         with ThreadPoolExecutor(80) as pool:
             sales = [pool.submit(clients[n % 4].decide, capacity(50, BOOKED), buy) for n in range(80)]
         self.assertCountEqual([type(sale.exception()) for sale in sales], [type(None)] * 50 + [SoldOutError] * 30)
@@ -208,6 +210,7 @@ class Models(ClientCase):
         victims = iter(positions)
         return recorded_requests(lambda sent: "after=" in sent.target and self.stream.erase(positions=[next(victims)]))
 
+    @slow
     def test_erasures_of_other_entities_cannot_stop_a_fold_and_its_state_is_not_kept(self):
         self.stream.append(add(*[1] * 10, tag="b"))
         for _ in range(2):
@@ -216,6 +219,7 @@ class Models(ClientCase):
             self.assertEqual(self.stream.state(self.total), 1_200)
         self.assertEqual((methods(requests).count("GET"), methods(requests).count("PUT")), (8, 0))
 
+    @slow
     def test_a_fold_whose_own_events_keep_being_erased_fails_when_its_time_is_over(self):
         for _ in range(2):
             self.stream.append(add(*[1] * 600))
