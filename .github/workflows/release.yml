@@ -101,6 +101,10 @@ jobs:
 
   pypi:
     needs: publish
+    strategy:
+      fail-fast: false
+      matrix:
+        package: [leat_events, leat_eventsourcing]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions: {}
@@ -112,4 +116,4 @@ jobs:
         with:
           name: packages
       - if: env.TWINE_PASSWORD != ''
-        run: pipx run twine==7.0.0 upload --non-interactive ./*.whl
+        run: pipx run twine==7.0.0 upload --non-interactive ./${{ matrix.package }}-*.whl
