@@ -97,12 +97,14 @@ class Api:
         self._check_open(stop)
         message = self._message_of(request)
         if request.query.get("wait") is None:
-            return self._answer_of(request, await self._sender.send(message))
-        with self._wakeable(stop) as signal:
-            response = await self.runtime.race(self._sender.send(message), signal)
-        if response is None:
-            raise closed()
-        return self._answer_of(request, response)
+            response = await self._sender.send(message)
+        else:
+            response = await self._send_until_ended(message, stop)
+        try:
+            return self._answer_of(request, response)
+        except LeatError as error:
+            error.follows_unseen_attempt = response.was_repeated
+            raise
 
     async def send(self, request: Request, stop: threading.Event | None = None) -> Json:
         """Sends a request once, and returns the body of its answer."""
@@ -145,6 +147,13 @@ class Api:
             with self._wakeable(None) as signal:
                 await signal.wait(seconds)
 
+    async def _send_until_ended(self, message: Message, stop: threading.Event | None) -> Response:
+        with self._wakeable(stop) as signal:
+            response = await self.runtime.race(self._sender.send(message), signal)
+        if response is None:
+            raise closed()
+        return response
+
     @contextmanager
     def _wakeable(self, stop: threading.Event | None) -> Iterator[Signal]:
         signal = self.runtime.signal()
@@ -176,7 +185,7 @@ class Api:
         return Message(request.method, route_of(request), {"content-type": "application/json", **headers}, body)
 
     def _answer_of(self, request: Request, response: Response) -> Answer:
-        status, text, headers = response
+        status, text, headers, _ = response
         if 300 <= status < 400 and "location" in headers:
             fact = f"{self.url} has answered {status} with a redirect to {headers['location']}"
             raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")

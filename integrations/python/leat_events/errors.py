@@ -26,6 +26,8 @@ class LeatError(Exception):
         """The event that has caused the error, if there is one."""
         self.oldest: int | None = self.answer.get("oldest")
         """The first position that the stream still has, if the code is `events_gone`."""
+        self.follows_unseen_attempt = False
+        """Whether the client in the option `http` has repeated the request by itself."""
 
     def is_temporary(self) -> bool:
         return self.status in (408, 429, 500, 502, 503, 504) or self.code in ("no_answer", "transaction_conflict")
@@ -75,17 +77,28 @@ class UnknownOutcomeError(Exception):
 def unknown_outcome(error: BaseException) -> UnknownOutcomeError | None:
     """Tells whether the call that has ended with this error may have stored its events.
 
-    It takes any error, such as a `CancelledError`, or the `TimeoutError` that `asyncio.timeout` makes of that.
+    It takes any error, such as a `CancelledError`, or the `TimeoutError` that `asyncio.timeout` makes of that. For a
+    group of errors, it returns the first unknown outcome.
     """
     seen: set[int] = set()
-    cause: BaseException | None = error
-    while cause is not None and id(cause) not in seen:
-        found = vars(cause).get(ATTACHED, cause)
+    left = [error]
+    while left:
+        current = left.pop()
+        found = vars(current).get(ATTACHED, current)
         if isinstance(found, UnknownOutcomeError):
             return found
-        seen.add(id(cause))
-        cause = cause.__cause__
+        seen.add(id(current))
+        left += [origin for origin in reversed(origins_of(current)) if id(origin) not in seen]
     return None
+
+
+def origins_of(error: BaseException) -> list[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        return list(error.exceptions)
+    # A second cancellation can replace the first in a `finally`. Any other context can be from an earlier call.
+    is_interrupted_again = not isinstance(error, Exception) and type(error.__context__) is type(error)
+    origin = error.__context__ if is_interrupted_again else error.__cause__
+    return [] if origin is None else [origin]
 
 
 @contextmanager
@@ -104,6 +117,8 @@ def is_indefinite(error: BaseException) -> bool:
     """Whether a request that failed with this error may have an effect."""
     if not isinstance(error, LeatError) or isinstance(error, NotSentError):
         return False
+    if error.follows_unseen_attempt:
+        return True
     if error.status is None:
         return error.code == "no_answer"
     return error.status >= 500 and error.code != "server_draining"

@@ -8,7 +8,7 @@ from unittest import IsolatedAsyncioTestCase, TestCase
 from unittest.mock import patch
 from uuid import uuid4
 
-from support import TOKEN, URL
+from support import TIMEOUT_SECONDS, TOKEN, URL
 
 from leat_events import (
     Appended,
@@ -61,7 +61,8 @@ class Tasks(IsolatedAsyncioTestCase):
         asyncio.get_running_loop().set_debug(False)
         self.store = self.new_store()
         self.basin = f"test-{uuid4().hex[:8]}"
-        self.stream = await self.enterAsyncContext(AsyncEventStream(self.store, self.basin, "shop", token=TOKEN))
+        self.stream = AsyncEventStream(self.store, self.basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS)
+        await self.enterAsyncContext(self.stream)
         await self.stream.set_up()
 
     async def time_out_after(self, method, call):
@@ -99,6 +100,26 @@ class Tasks(IsolatedAsyncioTestCase):
                 group.create_task(fail())
         self.assertEqual((list(map(type, raised.exception.exceptions)), appending.cancelled()), ([KeyError], True))
         self.assertEqual(await self.stream.repeat(outcomes[0]), Appended(0, 0))
+
+    async def test_a_second_cancellation_does_not_hide_an_unknown_outcome(self):
+        async def append():
+            try:
+                await self.stream.append([Event("t")])
+            finally:
+                asyncio.current_task().cancel()
+                await asyncio.sleep(0)
+
+        with self.assertRaises(asyncio.CancelledError) as raised:
+            appending = asyncio.create_task(append())
+            with stuck_after("POST", appending.cancel):
+                await appending
+        self.assertEqual(await self.stream.repeat(unknown_outcome(raised.exception)), Appended(0, 0))
+
+    async def test_a_group_of_errors_has_the_unknown_outcome_of_a_member(self):
+        timed_out = await self.time_out_after("POST", self.stream.append([Event("t")]))
+        group = ExceptionGroup("outer", [KeyError(), ExceptionGroup("inner", [timed_out])])
+        self.assertEqual(await self.stream.repeat(unknown_outcome(group)), Appended(0, 0))
+        self.assertIsNone(unknown_outcome(group.subgroup(KeyError)))
 
     async def test_a_command_that_is_cancelled_at_any_step_leaves_the_client_usable_and_tells_the_truth(self):
         for steps in [*range(30), *range(30, 3_000, 150)]:

@@ -16,6 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Barrier, Thread
 from types import SimpleNamespace
+from unittest import TestCase
 from unittest.mock import patch
 from urllib.parse import urlsplit
 
@@ -26,6 +27,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import TOKEN, URL, WAIT_SECONDS, ClientCase, attempts, in_loop, on_both_clients, positions
 
 from leat_events import Appended, AsyncEventStream, Event, EventStream, UnknownOutcomeError, unknown_outcome
+from leat_events.pools import proxy_for
 
 
 def self_signed_certificate():
@@ -62,7 +64,8 @@ class Gateway(BaseHTTPRequestHandler):
     def answer_of_leat(self, body):
         leat = HTTPConnection(urlsplit(URL).netloc)
         headers = {name: value for name, value in self.headers.items() if name.lower() != "host"}
-        leat.request(self.command, self.path[self.path.index("/v1/") :], body, headers)
+        target = self.path[self.path.index("/v1/") :]
+        leat.request(self.command, target.replace("gateway-key=7&", ""), body, headers)
         response = leat.getresponse()
         answer = response.read()
         leat.close()
@@ -94,12 +97,22 @@ class Connections(GatewayCase):
         self.addCleanup(lambda: in_loop(http.aclose()))
         return http
 
-    def test_the_proxy_of_the_environment_is_used_except_for_the_hosts_in_no_proxy(self):
-        for excepted, paths in [("127.0.0.1", []), ("other", [f"{URL}/v1/streams/shop/events?basin={self.basin}"])]:
-            with patch.dict(os.environ, http_proxy=self.url.replace("//", "//ann:p%40ss@"), no_proxy=excepted):
-                self.new_stream().append([Event("t")])
-            self.assertEqual([request.path for request in self.gateway.requests], paths)
-        self.assertEqual(self.gateway.requests[0].headers["proxy-authorization"], "Basic YW5uOnBAc3M=")
+    def test_the_proxy_of_the_environment_is_used_except_for_this_machine(self):
+        with patch.dict(os.environ, http_proxy=self.url.replace("//", "//ann:p%40ss@"), no_proxy="other"):
+            for url in [URL, "http://leat.test"]:
+                self.new_stream(url).append([Event("t")])
+        [request] = self.gateway.requests
+        self.assertEqual(request.path, f"http://leat.test/v1/streams/shop/events?basin={self.basin}")
+        self.assertEqual(request.headers["proxy-authorization"], "Basic YW5uOnBAc3M=")
+
+    def test_a_proxy_that_cannot_be_reached_is_named_without_its_password(self):
+        # A port that is bound without a listener refuses connections.
+        port = self.enterContext(socket.socket())
+        port.bind(("127.0.0.1", 0))
+        proxy = f"127.0.0.1:{port.getsockname()[1]}"
+        with patch.dict(os.environ, http_proxy=f"ann:secret@{proxy}", no_proxy="other"), attempts(1):
+            error = self.assert_fails("no_answer", self.new_stream("http://leat.test").append, [Event("t")])
+        self.assertIn(f"(through the proxy http://{proxy})", str(error))
 
     def test_a_long_answer_travels_compressed(self):
         self.stream.append([Event("t", data="x" * 100)] * 1_000)
@@ -148,6 +161,15 @@ class Connections(GatewayCase):
         with attempts(1):
             self.assertEqual(stream.append([Event("t")]), Appended(0, 0))
 
+    def test_a_connection_is_used_again_until_it_has_been_idle_for_too_long(self):
+        for seconds, count in [(WAIT_SECONDS, 1), (-1, 3)]:
+            self.gateway.requests.clear()
+            with patch("leat_events.pools.IDLE_SECONDS_MAX", seconds):
+                stream = self.new_stream(self.url)
+                for _ in range(3):
+                    stream.read()
+            self.assertEqual(self.count_connections(), count)
+
     def test_after_a_connection_has_failed_no_idle_one_is_used(self):
         stream = self.new_stream(self.url)
         self.gateway.before_answer = Barrier(3, timeout=WAIT_SECONDS).wait
@@ -183,6 +205,36 @@ class Connections(GatewayCase):
         [request] = self.gateway.requests
         self.assertEqual((request.headers["x-signature"], http.is_closed), (request.headers["content-length"], False))
 
+    def test_parameters_of_the_client_of_a_user_are_added_to_those_of_a_read(self):
+        self.stream.append([Event("t"), Event("t", ["a +&"])])
+        stream = self.new_stream(self.url, http=self.new_http(params={"gateway-key": "7"}))
+        self.assertEqual(positions(stream.read([{"tags": ["a +&"]}])), [1])
+        self.assertIn("gateway-key=7", self.gateway.requests[0].path)
+
+    def test_a_refusal_leaves_the_outcome_unknown_if_the_client_of_a_user_has_repeated_the_append(self):
+        gateway = self.gateway
+
+        class Repeats(httpx2.Auth):
+            def auth_flow(self, request):
+                yield request
+                gateway.answer = 403, [], b""
+                yield request
+
+        stream = self.new_stream(self.url, http=self.new_http(auth=Repeats()))
+        self.assertRaises(UnknownOutcomeError, stream.append, [Event("t")])
+        self.assertEqual(positions(self.stream.read()), [0])
+        self.assert_fails("gateway", self.new_stream(self.url, http=self.new_http()).append, [Event("t")])
+
+    def test_no_connection_leaves_the_outcome_unknown_if_the_client_of_a_user_has_sent_the_append_before(self):
+        class Repeats(httpx2.Auth):
+            def auth_flow(self, request):
+                yield request
+                raise httpx2.ConnectError("refused")
+
+        with attempts(1):
+            stream = self.new_stream(http=self.new_http(auth=Repeats()))
+            self.assertRaises(UnknownOutcomeError, stream.append, [Event("t")])
+
     def test_a_client_from_a_function_of_the_user_is_closed(self):
         http = self.new_http()
         with self.new_stream(http=lambda: http) as stream:
@@ -217,6 +269,13 @@ class Connections(GatewayCase):
             follower.close()
             self.assertEqual(batches.result(WAIT_SECONDS), [])
         waiting.wait()
+
+
+class Proxies(TestCase):
+    def test_no_proxy_and_this_machine_are_excepted(self):
+        hosts = ["a.test", "b.inner.test", "c.test:81", "c.test:82", "[fd00::1]:81", "localhost", "[::1]", "127.0.0.2"]
+        with patch.dict(os.environ, https_proxy="proxy.test:3128", no_proxy=".inner.test, c.test:81,fd00::1"):
+            self.assertEqual([host for host in hosts if proxy_for(f"https://{host}")], ["a.test", "c.test:82"])
 
 
 class Processes(GatewayCase):
