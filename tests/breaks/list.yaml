@@ -1,7 +1,7 @@
 # Deliberate breaks of the product. `just breaks` reports how many seeds the simulation needs to catch each.
 #
 # name         selects the break on the command line
-# invariant    its number in docs/design/invariants.md
+# invariant    its number in docs/design/invariants.md, or `none` for a promise of the manual
 # description  what the broken product does
 # test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`. A rule that no race
 #              concerns, such as a permission, can name another test in tests/engine.
@@ -970,6 +970,15 @@
       new: 'self.prefix.clone()'
     - *unchecked-edition
 
+- name: edition-outlasts-drop
+  invariant: I-43
+  description: Dropping the states of a stream removes them, but begins no other edition.
+  test: *events
+  edits:
+    - file: src/engine/stream/states.rs
+      old: 'rewrite.begin_edition().await?.is_none()'
+      new: 'false'
+
 - name: edition-changes-with-appends
   invariant: I-43
   description: Each append begins another edition.
@@ -1122,8 +1131,26 @@
 - name: delayed-events-join-a-batch
   invariant: I-46
   description: A batch that begins with a due event also has the later ones, whose delay is not over.
-  test: simulation::seeds_pass_with::subscriptions
+  test: &subscriptions simulation::seeds_pass_with::subscriptions
   edits:
     - file: src/service/subscriptions/attempt.rs
       old: progress.position..self.due_end
       new: progress.position..self.due_end.max(u64::MAX)
+
+- name: event-with-headers-of-feed
+  invariant: none
+  description: An event of a followed stream is sent with the headers that a feed would give it.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/payload.rs
+      old: FEED_HEADERS.min(record.headers.len())
+      new: '0'
+
+- name: refused-event-is-skipped
+  invariant: none
+  description: A subscription goes on after an event that its receiver has refused, without parking it.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/outcome.rs
+      old: refusal.record(Some(span.only(*position)), &mut current, now_ms)
+      new: current.progress.position = *position + 1

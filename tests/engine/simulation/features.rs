@@ -279,6 +279,7 @@ fn with_events(plan: Plan) -> Plan {
     if !one_in(3) {
         jobs.extend([Fold; 6]);
         jobs.extend([SaveState; 2]);
+        jobs.extend(one_in(2).then_some(DropStates));
     }
     if plan.feed.is_some() {
         jobs.extend([QueryFeed; 2]);

@@ -43,6 +43,7 @@ pub(in crate::simulation) enum EventJob {
     Fold,
     /// Saves a state that was folded earlier.
     SaveState,
+    DropStates,
     /// Reads the stream or the feed several times in a row.
     Watch,
     Index,
@@ -232,6 +233,7 @@ impl EventJob {
             }
             Self::SaveState => Folder::new(client).save_earlier().await,
             Self::Watch => _ = Box::pin(Folder::new(client).watch()).await,
+            Self::DropStates => Folder::new(client).drop_states().await,
             Self::Index => drop(client.service.events().index(&calls.target).await),
             Self::QueryFeed => {
                 drop(client.service.events().index(&feed).await);

@@ -71,7 +71,12 @@ impl<'a> Folder<'a> {
             .method(method)
             .uri(format!("/v1/streams/{path}"))
             .header("s2-basin", basin().as_str());
-        let (status, text) = send(&self.router, request, &body.to_string()).await;
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let (status, text) = send(&self.router, request, &body).await;
         self.client
             .trace(format_args!("< {method} {path}: {status} {text:.300}"));
         (status, serde_json::from_str(&text).unwrap_or_default())
@@ -89,9 +94,10 @@ impl<'a> Folder<'a> {
             return None;
         }
         let is_current = !parameters.contains("max_age_ms");
-        let current_ms = if is_current { sent_ms } else { 0 };
+        let since_ms = if is_current { sent_ms } else { 0 };
+        let times_ms = since_ms..self.client.host.now_ms();
         let editions = &mut self.client.history.lock().answers.editions;
-        editions.note(stream, &page, current_ms, &self.client.ledger.lock());
+        editions.note(stream, &page, &times_ms, &self.client.ledger.lock());
         Some(page)
     }
 
@@ -106,6 +112,17 @@ impl<'a> Folder<'a> {
             }
         }
         Some(())
+    }
+
+    pub(super) async fn drop_states(&self) {
+        let stream = self.any_stream(4);
+        let sent_ms = self.client.host.now_ms();
+        let path = format!("{stream}/state");
+        if self.call("DELETE", &path, &Value::Null).await.0 == 204 {
+            let times_ms = sent_ms..self.client.host.now_ms();
+            let editions = &mut self.client.history.lock().answers.editions;
+            editions.note_drop(stream, times_ms);
+        }
     }
 
     /// The stream of events, or once in so many times the feed.

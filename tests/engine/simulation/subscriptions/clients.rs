@@ -34,6 +34,8 @@ pub(in crate::simulation) struct Deliveries {
     /// Events in the order in which they were first confirmed.
     events: Vec<Value>,
     feed_format: Format,
+    /// The `history` of each batch.
+    histories: Vec<Value>,
     /// Position at which the subscription of the feed began.
     feed_start: u64,
     repeats: usize,
@@ -364,6 +366,7 @@ impl Node {
             return None;
         }
         let mut ledger = self.seen();
+        ledger.histories.push(batch["history"].clone());
         for event in items(&batch["events"]) {
             let is_repeat = ledger
                 .events
@@ -432,6 +435,7 @@ impl Node {
             delivered, expected,
             "the receiver did not get the feed: {shown}"
         );
+        read.check_histories(&seen.histories);
         if seen.feed_format == Format::Events {
             read.check(&seen.events);
             return seen.repeats;
@@ -488,9 +492,6 @@ impl Webhooks for Receiver {
         }
         let node = self.0.upgrade().expect("the process runs");
         let batch = serde_json::from_slice(&call.body).expect("JSON");
-        Ok(Answer::new(
-            single::receive(&node, &batch).await,
-            Bytes::new(),
-        ))
+        Ok(single::receive(&node, &batch).await)
     }
 }

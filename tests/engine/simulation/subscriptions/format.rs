@@ -55,15 +55,23 @@ pub(super) fn has_type(event: &Value, event_type: &str) -> bool {
 pub(super) struct EventsRead {
     events: BTreeMap<u64, Value>,
     oldest: u64,
+    history: Value,
 }
 
 impl EventsRead {
     pub(super) fn add(&mut self, page: &Value) {
+        self.history = page["history"].clone();
         self.oldest = number(&page["oldest"]);
         for event in items(&page["events"]) {
             self.events
                 .insert(number(&event["position"]), event.clone());
         }
+    }
+
+    /// Checks that all batches had the history of the read.
+    pub(super) fn check_histories(&self, histories: &[Value]) {
+        let other = histories.iter().find(|history| **history != self.history);
+        assert_eq!(other, None, "reads have the history {}", self.history);
     }
 
     /// Checks that events in the format `events` were delivered as the read has them, unless they were erased or removed since.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use leat::service::subscriptions::Answer;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -26,11 +28,13 @@ pub(super) struct Single {
     format: Format,
     /// The events as they were confirmed.
     events: Vec<Value>,
+    /// The `history` of each batch.
+    histories: Vec<Value>,
     delay_ms: u64,
     /// Calls before the last confirmed move to the start began.
     rewound_after: u64,
 
-    /// Events that were sent alone to a receiver that was available, or that the operator has tried to park.
+    /// Events that were sent alone to a receiver that was available, that it has refused for good, or that the operator has tried to park.
     may_be_parked: BTreeSet<u64>,
     /// Whether a pause has begun, and its end is not confirmed.
     is_pausing: bool,
@@ -80,7 +84,7 @@ pub(super) async fn set_up(node: &Node) {
     let format = Format::any();
     node.seen().single.format = format;
     let settings = json!({
-        "url": "single", "stream": "s0", "query": [{"types": TYPES}], "timeout_ms": 2_000, "park_after": pick(&[1, 2]),
+        "url": "single", "stream": "s0", "query": [{"types": TYPES}], "timeout_ms": 2_000, "park_after": pick(&[None, Some(1), Some(2)]),
         "delay_ms": delay_ms, "format": format.name(),
     });
     let (status, answer) = node.send("PUT", PATH, "", settings).await;
@@ -140,8 +144,9 @@ fn is_early(node: &Node, event: &Value) -> bool {
     host.now_ms() + error_ms < sent_ms + node.seen().single.delay_ms
 }
 
-/// Yields the status of the answer.
-pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
+pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
+    let answer = |status| Answer::new(status, Bytes::new());
+    node.seen().single.histories.push(batch["history"].clone());
     let events = items(&batch["events"]);
     let is_calm = node.seen().is_calm;
     // An operator may park and resend an event that is not due yet.
@@ -152,7 +157,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         node.seen().single.violations.push(violation);
     }
     if node.fails(6) {
-        return 503;
+        return answer(503);
     }
     if let [only] = events {
         node.seen().single.may_be_parked.extend(positions_of(only));
@@ -161,9 +166,24 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         ..if node.fails(10) { 4 * SECOND } else { 50 },
     )))
     .await;
-    if !is_calm && events.iter().any(|event| has_type(event, TYPES[1])) {
-        return pick(&[413, 500]);
+    let is_bad = |event| !is_calm && has_type(event, TYPES[1]);
+    let Some(bad) = events.iter().position(is_bad) else {
+        confirm(node, events);
+        return answer(200);
+    };
+    if one_in(2) {
+        return answer(pick(&[413, 500]));
     }
+    confirm(node, &events[..bad]);
+    let position = number(&events[bad]["position"]);
+    node.seen().single.may_be_parked.insert(position);
+    let mut refusal = answer(422);
+    refusal.refused = Some(position.to_string());
+    refusal
+}
+
+/// Notes events that the receiver has processed.
+fn confirm(node: &Node, events: &[Value]) {
     let appended = appended(node);
     let single = &mut node.seen().single;
     single.calls += 1;
@@ -200,7 +220,6 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
             .extend(positions_of(event).map(|position| (position, (single.calls, mark))));
         single.events.push(event.clone());
     }
-    200
 }
 
 /// Checks that nothing waits without a reason, and then asks for the rest.
@@ -226,6 +245,7 @@ pub(super) async fn check(node: &Node) {
     );
     let read = node.read_events("s0").await;
     let single = &node.seen().single;
+    read.check_histories(&single.histories);
     if single.format == Format::Events {
         read.check(&single.events);
     }
