@@ -238,6 +238,11 @@ impl<'a> Folder<'a> {
         let sent_ms = self.client.host.now_ms();
         if self.call("PUT", &format!("{stream}/state"), &body).await.0 == 204 {
             self.assert_nothing_erased(folded, sent_ms, "a state that was saved later");
+            // Like a read, the save has found its edition current.
+            let shown = json!({"edition": edition});
+            let times_ms = sent_ms..self.client.host.now_ms();
+            let editions = &mut self.client.history.lock().answers.editions;
+            editions.note(stream, &shown, &times_ms, &self.client.ledger.lock());
         }
     }
 
