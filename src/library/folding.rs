@@ -218,23 +218,21 @@ impl<'a> Folding<'a> {
     }
 
     async fn attempt(&self, start: Start, bounds: Bounds, on_change: OnChange) -> Result<Attempt> {
-        let mut read = EventRead::from(self.part.query.clone()).with_max_age(bounds.max_age);
-        let mut folded = None;
-        match start {
-            Start::Cached(cached) => {
-                read = read.after(cached.head).in_history(cached.history);
-                folded = Some(cached);
-            }
-            Start::Saved => read.state = Some(self.name.clone()),
-            Start::FirstEvent => {}
-        }
-        let events = self.stream.leat.open_service()?.events();
-        let mut reader = events.read(&self.stream.target, read).boxed().await?;
+        let (mut folded, mut saved_name) = match start {
+            Start::Cached(cached) => (Some(cached), None),
+            Start::Saved => (None, Some(self.name.clone())),
+            Start::FirstEvent => (None, None),
+        };
         let mut erased = Vec::new();
         let mut unsaved_pages = 0;
         let mut next_save = Deadline::after(SAVE_AFTER_TIME);
         loop {
-            let Ok(mut page) = reader.try_next_page(BATCH_RECORDS_MAX).boxed().await? else {
+            let mut read = EventRead::from(self.part.query.clone()).with_max_age(bounds.max_age);
+            read.state = saved_name.take();
+            if let Some(folded) = &folded {
+                read = read.after(folded.head).in_history(folded.history);
+            }
+            let Some(mut page) = self.first_page(read).await? else {
                 self.cache().remove(&self.key);
                 return Ok(Attempt::Restart(Start::Saved));
             };
@@ -274,6 +272,16 @@ impl<'a> Folding<'a> {
             }
             folded = Some(next);
         }
+    }
+
+    /// The first page of a read; `None` if its position does not fit the stream any more.
+    ///
+    /// Each page needs a read of its own. The later pages of a read keep its edition, although they can show a later erasure.
+    async fn first_page(&self, read: EventRead) -> Result<Option<EventPage>> {
+        let events = self.stream.leat.open_service()?.events();
+        let mut reader = events.read(&self.stream.target, read).boxed().await?;
+        let page = reader.try_next_page(BATCH_RECORDS_MAX).boxed().await?;
+        Ok(page.ok())
     }
 
     /// The state after a page; `None` if the model cannot use the state before it.

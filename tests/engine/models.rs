@@ -1,5 +1,6 @@
 //! Models of the library: states, and commands that decide on them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -80,6 +81,35 @@ async fn a_state_is_folded_once_and_again_after_an_erasure() {
         first.last_event(Query::tag("none")).await.expect("read"),
         None
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fold_mixes_no_editions_and_ends_although_other_events_keep_being_erased() {
+    let (_leat, stream) = open("memory:").await;
+    sell(&stream, 1_000).await;
+    sell(&stream, 4).await;
+    let visits = vec![NewEvent::new("visited", "1"); 10];
+    stream.append_events(visits, None).await.expect("stored");
+    // Each attempt meets one erasure. The first four take a sale from each page, so a mixed state is odd.
+    let of_sales = (0..4_u64).map(|position| vec![position, 1_000 + position]);
+    let of_visits = (1_004..1_014_u64).map(|position| vec![position]);
+    let erasures: VecDeque<_> = of_sales.chain(of_visits).collect();
+    let erasures = Arc::new(parking_lot::Mutex::new(erasures));
+    let (operator, pending) = (stream.clone(), erasures.clone());
+    let model = Model::new("sold-1", sales(), 0_u64, move |sold, event| {
+        *sold += u64::from(!event.is_erased);
+        if event.position == 0 {
+            let positions = pending.lock().pop_front().expect("the fold ends earlier");
+            let erasure = Box::pin(operator.erase(Erase::positions(positions)));
+            let runtime = tokio::runtime::Handle::current();
+            tokio::task::block_in_place(|| runtime.block_on(erasure)).expect("erased");
+        }
+    });
+    assert_eq!(stream.state(&model).await.expect("folded"), 996);
+
+    let left = erasures.lock().len();
+    assert_eq!(stream.state(&model).await.expect("folded"), 996);
+    assert!(erasures.lock().len() < left, "the state was kept");
 }
 
 #[tokio::test]
