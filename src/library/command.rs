@@ -209,9 +209,13 @@ impl<'a, S> Command<'a, S> {
         Ok(Approval { events, items })
     }
 
-    /// Gives the events the tag of this command, if it has an id, and no tag of another one.
+    /// Gives the events the tag of this command, if it has an id, and no tag of another one unless the model asks for it.
     fn with_own_tag(&self, decided: Vec<NewEvent>) -> Vec<NewEvent> {
-        let events = decided.into_iter().map(without_copied_tags);
+        let parts = self.model.parts.iter();
+        let items: Vec<_> = parts.flat_map(|part| part.query.items()).cloned().collect();
+        let events = decided
+            .into_iter()
+            .map(|event| without_copied_tags(event, &items));
         match &self.id {
             Some(id) => events.map(|event| id.tag(event)).collect(),
             None => events.collect(),

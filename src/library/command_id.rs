@@ -4,7 +4,7 @@
 //! event names the tag of its command in its metadata. Reads remove that mark, and remember the tag. The other clients do the same.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -141,9 +141,12 @@ pub(super) fn unmark(event: &mut StoredEvent) {
     });
 }
 
-/// The event without the tags of other commands.
-pub(super) fn without_copied_tags(mut event: NewEvent) -> NewEvent {
-    event.tags.retain(|tag| !is_remembered(tag));
+/// The event without the tags of other commands. It keeps those by which these items would find it the next time.
+pub(super) fn without_copied_tags(mut event: NewEvent, items: &[QueryItem]) -> NewEvent {
+    let is_asked_for = |tag: &String| items.iter().any(|item| item.tags.contains(tag));
+    event
+        .tags
+        .retain(|tag| !is_remembered(tag) || is_asked_for(tag));
     event
 }
 
@@ -158,6 +161,18 @@ pub(super) fn item_without_copied_tags(mut item: QueryItem) -> QueryItem {
 pub(super) fn query_without_copied_tags(query: &Query) -> Query {
     let items = query.items().iter().cloned();
     items.map(item_without_copied_tags).collect()
+}
+
+/// A read can mean the events of one command on one entity, so its query stays as it is.
+pub(super) fn warn_of_copied_tags(query: &Query) {
+    static WARNING: Once = Once::new();
+    if query_without_copied_tags(query) != *query {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "a read matches only the events of one command: if you have copied the tags of an event, leave its last one out"
+            );
+        });
+    }
 }
 
 fn remember(tag: &str) {

@@ -4,7 +4,7 @@ use std::{time::Duration, vec};
 
 use futures::FutureExt;
 
-use crate::library::command_id::unmark;
+use crate::library::command_id::{unmark, warn_of_copied_tags};
 use crate::library::{Leat, closed};
 use crate::service::s2::{EventReader, StreamRef};
 use crate::service::{Error, Result, Service};
@@ -52,6 +52,7 @@ impl Matches {
         read: EventRead,
         at_end: AtEnd,
     ) -> Result<Self> {
+        warn_of_copied_tags(&read.query);
         let query = read.query.clone();
         let direction = read.direction;
         let mut matches = Self {

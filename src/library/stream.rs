@@ -5,7 +5,7 @@ use std::{task::Poll, vec};
 use futures::FutureExt;
 
 use crate::library::command::Command;
-use crate::library::command_id::without_copied_tags;
+use crate::library::command_id::{query_without_copied_tags, without_copied_tags};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
 use crate::library::{Leat, closed, invalid};
@@ -55,8 +55,9 @@ impl Stream {
 
     /// Names the version of the code that models run. States of another version are not used.
     ///
-    /// The default is the size and time of the executable, so each build folds its models once. Set it if several programs should
-    /// share their states, and change it when a model, or code that it calls, changes.
+    /// The default is the size and time of the executable, so each build folds its models once. Set it if your builds or packages
+    /// give files a fixed time, or if several programs should share their states. Change it when a model, or code that it calls,
+    /// changes.
     #[must_use]
     pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
         self.code_version = Some(version.into());
@@ -194,8 +195,18 @@ impl Stream {
         events: impl IntoIterator<Item = NewEvent>,
         condition: impl Into<Option<Condition>>,
     ) -> std::result::Result<Appended, AppendError> {
-        let events = events.into_iter().map(without_copied_tags).collect();
-        self.append_as_given(events, condition.into()).await
+        let mut condition: Option<Condition> = condition.into();
+        // The events keep the tags of the condition as it was given, because a read with that query must find them.
+        let mut given = Query::all();
+        if let Some(condition) = &mut condition {
+            given = condition.fail_if_events_match.clone();
+            condition.fail_if_events_match = query_without_copied_tags(&given);
+        }
+        let events = events
+            .into_iter()
+            .map(|event| without_copied_tags(event, given.items()))
+            .collect();
+        self.append_as_given(events, condition).await
     }
 
     /// Appends events, and leaves them the tags of commands.

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use leat::{
-    AppendError, BasinConfig, Erase, Error, Leat, Model, NewEvent, Query, QueryItem, Record, Stream,
+    AppendError, BasinConfig, Condition, Declined, Erase, Error, Leat, Model, NewEvent, Query,
+    QueryItem, Record, Stream,
 };
 
 async fn open(url: &str) -> (Leat, Stream) {
@@ -188,6 +189,64 @@ async fn a_decision_on_two_models_is_repeated_only_for_the_events_that_conflict(
         });
         decided.await.expect("decided");
         assert_eq!(seen, expected);
+    }
+}
+
+/// Sells by a command with this id, and returns the tags that a read has for its event.
+async fn sell_once(stream: &Stream, command_id: &str) -> Vec<String> {
+    let model = sold(&Arc::default());
+    let decided = stream.decide_once(command_id, &model, |_| Ok::<_, AppendError>(vec![sale()]));
+    decided.await.expect("decided");
+    let last = stream.last_event(sales()).await.expect("read");
+    last.expect("stored").tags
+}
+
+#[tokio::test]
+async fn a_reaction_that_copies_the_tags_of_a_command_finds_its_own_event_and_those_of_others() {
+    let (_leat, stream) = open("memory:").await;
+    let tags = sell_once(&stream, "copied-into-condition").await;
+    let copying = |event_type: &str| {
+        let mut item = QueryItem::of_type(event_type);
+        item.tags.clone_from(&tags);
+        item
+    };
+    let mut mail = NewEvent::new("mailed", "");
+    mail.tags.clone_from(&tags);
+    let is_first = Condition::no_match(copying("mailed"));
+    stream
+        .append_events([mail.clone()], is_first)
+        .await
+        .expect("stored");
+    let found = stream.last_event(copying("mailed")).await.expect("read");
+    assert_eq!(found.map(|event| event.position), Some(1));
+
+    let refund = NewEvent::new("refunded", "").with_tag("show:1");
+    stream.append_events([refund], None).await.expect("stored");
+    for event_type in ["mailed", "refunded"] {
+        let condition = Condition::no_match(copying(event_type));
+        let outcome = stream.append_events([mail.clone()], condition).await;
+        assert!(
+            matches!(
+                outcome,
+                Err(AppendError::Declined(Declined::ConditionFailed { .. }))
+            ),
+            "{event_type}: {outcome:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_event_keeps_the_tag_of_a_command_for_which_its_model_asks() {
+    let (_leat, stream) = open("memory:").await;
+    let mut mail = NewEvent::new("mailed", "");
+    mail.tags = sell_once(&stream, "asked-for").await;
+    let mails = QueryItem::of_type("mailed").with_tag("command:asked-for");
+    let model = Model::new("mails-1", mails, 0_u64, |mails, _| *mails += 1);
+    for is_stored in [true, false] {
+        let decided = stream.decide(&model, |mails| {
+            Ok::<_, AppendError>(Vec::from_iter((*mails == 0).then(|| mail.clone())))
+        });
+        assert_eq!(decided.await.expect("decided").is_some(), is_stored);
     }
 }
 
