@@ -38,12 +38,17 @@ async fn beyond_the_tail(url: &str) -> (Setup, Value) {
     wait(5).await;
     let last = leat.calls(url).await.pop().unwrap();
     assert_eq!(leat.show("s").await["position"], 4);
+    (put_back(&leat, &key, earlier).await, last)
+}
+
+/// Stops a server, puts an earlier copy of a manifest back, and starts another server.
+async fn put_back(leat: &Setup, key: &str, earlier: Object) -> Setup {
     leat.stop.send_replace(true);
     wait(10).await;
-    let (_, current) = manifest(&leat).await;
-    let put_back = leat.store.replace(&key, earlier.bytes, &current.etag);
-    put_back.await.unwrap();
-    (Setup::on(leat.faults.clone()), last)
+    let current = leat.store.get(key).await.unwrap().unwrap();
+    let replaced = leat.store.replace(key, earlier.bytes, &current.etag);
+    replaced.await.unwrap();
+    Setup::on(leat.faults.clone())
 }
 
 async fn repair(leat: &Setup) -> String {
@@ -185,4 +190,24 @@ async fn a_parked_event_stays_in_its_history_and_is_not_replaced_by_one_of_the_n
     );
     assert_eq!(calls[0]["events"][0]["body"], "poison");
     assert_eq!(calls[1]["events"][0]["body"], "new poison");
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_finds_the_stream_whose_lost_records_only_the_feed_has() {
+    let leat = Setup::new().await;
+    leat.client.append_bodies("a", &["the first"]).await;
+    let (key, earlier) = manifest(&leat).await;
+    leat.client.append_bodies("a", &["lost"; 3]).await;
+    history_of(&leat, "$all").await;
+    assert_eq!(repair(&leat).await, "");
+
+    let leat = put_back(&leat, &key, earlier).await;
+    let plan = repair(&leat).await;
+    assert!(plan.contains("the feed has later changes"), "{plan}");
+    leat.client.append_bodies("a", &["new"]).await;
+    let settings = json!({"url": "feed", "types": ["record"], "position": 0});
+    leat.of_basin("PUT", "all", settings).await.is(201);
+    wait(5).await;
+    let calls = Value::from(leat.calls("feed").await).to_string();
+    assert!(calls.contains(r#""body":"new""#), "{calls}");
 }

@@ -1,15 +1,23 @@
 //! Verifies that a feed can continue and finds all changes.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::engine::Engine;
 use crate::storage::cas::{document::load, header::Document};
 use crate::storage::feed_role::FeedLink;
 use crate::storage::feed_role::is_parked;
-use crate::storage::format::{feed_checkpoint::Checkpoint, feed_marker::Marked};
+use crate::storage::format::feed_checkpoint::{Checkpoint, Collected};
+use crate::storage::format::feed_marker::Marked;
+use crate::storage::format::feed_position::{end, position_after};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::{Error, key};
 use crate::store::{Store, list_all};
 use crate::tools::inspect::verify::finding::Damage;
-use crate::tools::walk::Container;
-use crate::types::{error::describe, feed::FeedState};
+use crate::tools::walk::{self, Container};
+use crate::types::feed::{FeedEvent, FeedState};
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
+use crate::types::{error::describe, id::Incarnation, name::StreamName, record::ReadLimits};
 
 type Checked = Result<Option<(Damage, String)>, Error>;
 
@@ -19,6 +27,8 @@ pub(super) struct FeedCheck {
     link: Box<FeedLink>,
     /// The stream with the events.
     pub(super) events: Identity,
+    /// The positions that a collector would continue from (I-25), each with the incarnation that the feed has shown.
+    positions: Arc<BTreeMap<StreamName, (Incarnation, u64)>>,
 }
 
 impl FeedCheck {
@@ -30,7 +40,68 @@ impl FeedCheck {
         Some(Self {
             link: Box::new(link.clone()),
             events: container.identity(&link.config.name),
+            positions: Arc::default(),
         })
+    }
+
+    /// Reads the checkpoint and the events after it, before any stream is loaded. The check of the feed's own stream reports what
+    /// cannot be read.
+    pub(super) async fn load_positions(&mut self, engine: &Engine) {
+        let collected = match load::<Checkpoint>(&**engine.store(), &self.link.feed.id).await {
+            Ok(Some(found)) => found.doc.collected,
+            Ok(None) | Err(_) => Collected::default(),
+        };
+        let Ok(Some(version)) = walk::load_stream(engine, &self.events).await else {
+            return;
+        };
+        let mut from = collected.end;
+        let mut positions: BTreeMap<_, _> = collected
+            .positions
+            .into_iter()
+            .map(|(name, position)| (name, (position.shown_as, position.next)))
+            .collect();
+        let events = engine.stream(&self.events);
+        while version.doc.is_feed() && from < version.doc.log.next_seq_num {
+            let read = events.read_batch(
+                &version,
+                from,
+                ReadLimits::default(),
+                BATCH_METERED_BYTES_MAX,
+            );
+            let batch = match Box::pin(read).await {
+                Ok(batch) if batch.next_seq_num > from => batch,
+                _ => break,
+            };
+            for event in batch.records.iter().filter_map(FeedEvent::parse) {
+                let position = (event.incarnation, position_after(&event));
+                positions.insert(event.stream, position);
+            }
+            from = batch.next_seq_num;
+        }
+        self.positions = Arc::new(positions);
+    }
+
+    /// Finds out whether a live stream has lost changes that the feed has. The feed would skip those that take their positions.
+    pub(super) fn find_loss(
+        &self,
+        identity: &Identity,
+        live: &Manifest,
+    ) -> Option<(Damage, String)> {
+        let member = live.header.membership()?;
+        let &(shown_as, next) = self.positions.get(&identity.name)?;
+        if member.feed != self.link.feed || member.shown_as != shown_as || next <= end(live) {
+            return None;
+        }
+        let tail = live.log.next_seq_num;
+        let damage = Damage::LostEvents {
+            identity: identity.clone(),
+            history: live.header.history(),
+            from: tail,
+        };
+        let message = format!(
+            "the stream ends at {tail}, but the feed has later changes of it: an earlier copy has replaced its manifest"
+        );
+        Some((damage, message))
     }
 
     /// Checks that the stream with the events exists. As long as it is listed, it is checked like any other.
@@ -102,11 +173,13 @@ impl FeedCheck {
     /// The events after the checkpoint must be there. It is loaded after them, and never goes back.
     async fn check_checkpoint(&self, store: &dyn Store, events: &Manifest) -> Checked {
         let id = &self.link.feed.id;
-        let end = load::<Checkpoint>(store, id)
+        let checkpointed = load::<Checkpoint>(store, id)
             .await
             .map(|found| found.map_or(0, |found| found.doc.collected.end));
-        let message = match end {
-            Ok(end) if end.max(self.link.first_seq_num) >= events.first_held() => return Ok(None),
+        let message = match checkpointed {
+            Ok(next) if next.max(self.link.first_seq_num) >= events.first_held() => {
+                return Ok(None);
+            }
             Ok(_) => {
                 format!(
                     "object `{}` is missing or outdated, so the feed cannot go on",

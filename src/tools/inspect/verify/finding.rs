@@ -38,7 +38,7 @@ pub(crate) enum Damage {
     Objects(Identity, Vec<ObjectId>),
     /// Segments of the event index with this id do not have the terms of their records.
     EventIndex(Identity, ObjectId),
-    /// A segment, a state or a subscription shows that a stream has lost its records `from` a position on, in this history.
+    /// A segment, a state, a feed or a subscription shows that a stream has lost its records `from` a position on, in this history.
     LostEvents {
         identity: Identity,
         history: History,

@@ -272,6 +272,10 @@ impl Run {
             done,
         } = self;
         let name = container.name();
+        let mut feed = FeedCheck::of(container);
+        if let Some(feed) = &mut feed {
+            Box::pin(feed.load_positions(&shared.engine)).await;
+        }
         let check = |found: Found| match found {
             Found::Stream(found) => {
                 manifests.push(&key::manifest(&found.identity.hash()));
@@ -286,7 +290,7 @@ impl Run {
                 walk::spawned(StreamCheck::run(
                     shared.clone(),
                     Some(name.clone()),
-                    FeedCheck::of(container),
+                    feed.clone(),
                     found,
                 ))
                 .map(Ok)

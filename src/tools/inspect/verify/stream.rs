@@ -153,6 +153,13 @@ impl StreamCheck<'_> {
         {
             self.report(damage, [message]);
         }
+        // The repair of another problem may begin another history already.
+        if self.done.problems.is_empty()
+            && let Some(feed) = &self.feed
+            && let Some((damage, message)) = feed.find_loss(identity, &live.doc)
+        {
+            self.report(damage, [message]);
+        }
         if live.doc.has_marker() {
             self.check_marker(&live.doc.due).await
         } else {
