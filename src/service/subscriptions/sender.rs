@@ -148,10 +148,11 @@ impl Sender {
         // A process that has collected during the last attempt has left its events to this one.
         let (base, _) =
             futures::try_join!(documents.load_live(&self.entry), self.source.refresh())?;
+        // This comes before the check for a pause, because appends go on meanwhile.
+        Positions(&self.source).note_loss(&base).await?;
         if base.doc.feed != self.source.id || base.doc.progress.is_paused {
             return Ok(Next::OnChange);
         }
-        Positions(&self.source).note_loss(&base).await?;
         let now_ms = subscriptions.context.now_ms();
         match &base.doc.progress.wake {
             Some(wake) if wake.phase() == Phase::Announced => return Ok(Next::OnEvent),

@@ -211,3 +211,22 @@ async fn a_repair_finds_the_stream_whose_lost_records_only_the_feed_has() {
     let calls = Value::from(leat.calls("feed").await).to_string();
     assert!(calls.contains(r#""body":"new""#), "{calls}");
 }
+
+#[apply(simulated_test!)]
+async fn a_paused_subscription_notices_a_loss_before_appends_hide_it() {
+    let leat = Setup::following(&["the first"], json!({"url": "ok"})).await;
+    let (key, earlier) = manifest(&leat).await;
+    leat.client.append_bodies("a", &["lost"; 3]).await;
+    wait(5).await;
+    leat.change(json!({"paused": true})).await;
+
+    let leat = put_back(&leat, &key, earlier).await;
+    wait(5).await;
+    leat.client.append_bodies("a", &["new"; 4]).await;
+    leat.change(json!({"paused": false})).await;
+    wait(5).await;
+    assert_has(
+        &leat.show("s").await,
+        json!({"status": "failed", "position": 4}),
+    );
+}
