@@ -402,9 +402,16 @@ impl Management<'_> {
             new.settings.wake_bucket = container.as_str().to_owned();
         }
         new.container = container.clone();
-        new.feed = source.id;
         new.stream = source.topic.stream;
-        new.set_history(Positions(&source).history()?);
+        // In the same feed or stream, the position keeps its history, which a repair may have ended since the backup.
+        if new.feed != source.id || position.is_some() {
+            new.feed = source.id;
+            // It has never got the records that have taken the positions of lost ones.
+            if let Some(lost_from) = new.progress.lost_from.take() {
+                new.progress.position = lost_from;
+            }
+            new.set_history(Positions(&source).history()?);
+        }
         new.progress.end_wake();
         // The receiver may have quoted an event that the restore has erased.
         new.progress.batches.forget_answer_before(u64::MAX);

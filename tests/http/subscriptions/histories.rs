@@ -6,7 +6,10 @@ use leat::store::{Object, Store, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
+use super::restores::{restore, save};
 use super::{Setup, assert_has, column, wait};
+use crate::faulty::Faulty;
+use crate::timed::Timed;
 
 async fn history_of(leat: &Setup, stream: &str) -> Value {
     let path = format!("/streams/{stream}/events");
@@ -229,4 +232,36 @@ async fn a_paused_subscription_notices_a_loss_before_appends_hide_it() {
         &leat.show("s").await,
         json!({"status": "failed", "position": 4}),
     );
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_does_not_hide_the_loss_that_a_subscription_had_found() {
+    let (leat, _) = beyond_the_tail("ok").await;
+    wait(5).await;
+    leat.client.append_bodies("a", &["new"; 4]).await;
+    let backup = save(&leat).await;
+
+    let other = Setup::on(Faulty::over(Timed::by(&Clock::system())));
+    assert_eq!(restore(&backup, &other.service).await, 1);
+    assert_has(
+        &other.show("s").await,
+        json!({"status": "paused", "position": 1}),
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_restored_subscription_fails_if_a_repair_has_ended_its_history_since_the_backup() {
+    let leat = Setup::following(&["the first"], json!({"url": "ok"})).await;
+    let (key, earlier) = manifest(&leat).await;
+    leat.client.append_bodies("a", &["lost"; 3]).await;
+    wait(5).await;
+    let backup = save(&leat).await;
+
+    let leat = put_back(&leat, &key, earlier).await;
+    repair(&leat).await;
+    leat.client.append_bodies("a", &["new"; 4]).await;
+    leat.of_basin("DELETE", "s", Value::Null).await.is(204);
+    assert_eq!(restore(&backup, &leat.service).await, 1);
+    let resumed = leat.change(json!({"paused": false})).await;
+    assert_has(&resumed, json!({"status": "failed", "position": 4}));
 }

@@ -12,7 +12,7 @@ use super::{Setup, assert_has, wait};
 use crate::support::client::Client;
 use crate::timed::Timed;
 
-async fn save(leat: &Setup) -> Backup {
+pub(super) async fn save(leat: &Setup) -> Backup {
     let backup = Backup::new(Timed::by(&Clock::system()));
     backup
         .save(&leat.service, None, Copies::Changes)
@@ -28,7 +28,7 @@ async fn replace_stream(leat: &Setup) {
 }
 
 /// Restores the basin, and returns the number of its restored subscriptions.
-async fn restore(backup: &Backup, target: &Service) -> u64 {
+pub(super) async fn restore(backup: &Backup, target: &Service) -> u64 {
     let basin = Selection::Container((&BasinName::try_from("test-basin").unwrap()).into());
     let restore = backup.restore(target, basin, None).await.unwrap();
     let plan = restore.run(Expired::Keep, Mode::DryRun).await.unwrap();
