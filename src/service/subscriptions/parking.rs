@@ -94,14 +94,17 @@ impl Parking<'_> {
             else {
                 return Err(not_next());
             };
-            // After a repair, the position can mean another event.
+            // After a repair, the position can mean another event, even one with the same timestamp.
             if let Some(copy) = doc.progress.batches.parked.get(&position)
-                && let Event::Change(other, _) = read(Some(&stream), position, *copy).await?.event
-                && other != event
+                && let Event::Change(other, record) =
+                    read(Some(&stream), position, *copy).await?.event
             {
-                return Err(Error::invalid(format!(
-                    "another event is parked as {position}: resend or discard it first"
-                )));
+                let has_other_content = record.headers != headers || record.body != body;
+                if other != event || (copy.history.is_some() && has_other_content) {
+                    return Err(Error::invalid(format!(
+                        "another event is parked as {position}: resend or discard it first"
+                    )));
+                }
             }
             headers.extend(reason.headers);
             let mut input = AppendInput::internal(

@@ -265,3 +265,24 @@ async fn a_restored_subscription_fails_if_a_repair_has_ended_its_history_since_t
     let resumed = leat.change(json!({"paused": false})).await;
     assert_has(&resumed, json!({"status": "failed", "position": 4}));
 }
+
+#[apply(simulated_test!)]
+async fn a_parked_event_is_not_replaced_by_another_one_with_its_timestamp() {
+    // Timestamps never decrease, so each of these records gets that of the first.
+    let append = async |leat: &Setup, body: &str| {
+        let records = json!({"records": [{"body": body, "timestamp": 0}]});
+        let call = leat.client.post("/streams/a/records").json(&records);
+        call.send().await.is(200);
+        wait(5).await;
+    };
+    let leat = Setup::following(&["the first"], json!({"url": "refuses"})).await;
+    let (key, earlier) = manifest(&leat).await;
+    append(&leat, "old poison").await;
+
+    let leat = put_back(&leat, &key, earlier).await;
+    leat.change(json!({"position": 1})).await;
+    append(&leat, "new poison").await;
+    let listed = leat.show("s/parked").await;
+    assert_eq!(listed["parked"][0]["event"]["body"], "old poison");
+    assert_eq!(leat.show("s").await["status"], "failed");
+}
