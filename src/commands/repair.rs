@@ -31,12 +31,8 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     )
     .with_progress();
     repair(&repairer, &config).await.map_err(|error| {
-        if config.new_history {
-            format!(
-                "{}; no history was begun, so repeat the command",
-                describe(&*error)
-            )
-            .into()
+        if config.new_history && !config.dry_run {
+            format!("no history was begun: {}", describe(&*error)).into()
         } else {
             error
         }

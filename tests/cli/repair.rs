@@ -146,6 +146,12 @@ async fn a_repair_ends_the_editions_and_on_request_the_histories_of_intact_strea
         assert_eq!(changes, has_changed, "{flags:?}");
         assert_eq!(get(SUBSCRIPTION).await["status"], status, "{flags:?}");
     }
+    let misspelled = leat(folder.path(), &["repair", "--new-history", "demo-bassin"]);
+    let said = text(&misspelled);
+    assert!(
+        said.contains("no history was begun: there is no basin"),
+        "{said}"
+    );
     let moved = client.patch(SUBSCRIPTION).json(&json!({"position": 0}));
     assert_eq!(moved.send().await.is(200).json()["status"], "active");
 }
