@@ -398,6 +398,7 @@ impl Management<'_> {
         let mut new = Subscription::decode_any(saved)
             .map_err(|error| crate::storage::Error::damaged("backup", error))?;
         let source = self.required_source(container, &new.settings).await?;
+        let tail = source.refresh().await?;
         if new.settings.wake_bucket == new.container.as_str() {
             new.settings.wake_bucket = container.as_str().to_owned();
         }
@@ -419,7 +420,7 @@ impl Management<'_> {
         if let Some(position) = position {
             new.progress.move_to(position);
         }
-        new.progress.position = new.progress.position.min(source.refresh().await?);
+        new.progress.position = new.progress.position.min(tail);
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         if stored.container == *container {
             Ok(())
