@@ -4,7 +4,9 @@
 //! conditions.
 
 use bytes::{Bytes, BytesMut};
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{
+    DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field,
+};
 use prost::{DecodeError, Message};
 
 use crate::api::s2::error::{Code, Error, Result};
@@ -93,7 +95,8 @@ fn for_each_message(
         let (tag, wire_type) = decode_key(&mut input)?;
         let start = input;
         skip_field(wire_type, tag, &mut input, DecodeContext::default())?;
-        if tag == wanted_tag && wire_type == WireType::LengthDelimited {
+        if tag == wanted_tag {
+            check_wire_type(WireType::LengthDelimited, wire_type)?;
             let (mut field, _rest) = start.split_at(start.len() - input.len());
             let _length = decode_varint(&mut field)?;
             visit(field)?;
