@@ -107,7 +107,7 @@ pub(crate) struct AppendArgs {
     #[arg(long = "tag", value_name = "TAG", requires = "event_type")]
     pub(crate) tags: Vec<String>,
 
-    /// Data of the event, in JSON; `-` reads it from stdin
+    /// Data of the event, in JSON; a hyphen reads it from stdin
     #[arg(long, value_name = "JSON", value_parser = parse_data, requires = "event_type", allow_negative_numbers = true)]
     pub(crate) data: Option<Data>,
 
