@@ -91,7 +91,7 @@ async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_
     }
 }
 
-#[tokio::test]
+#[apply(simulated_test!)]
 async fn other_processes_commit_encrypted_batches_of_the_largest_size() {
     let options = Options {
         conflicts_before_inbox: 0,

@@ -429,8 +429,10 @@ async fn a_subscription_of_one_stream_returns_at_its_position_with_its_parked_ev
     )
     .await;
     let position = call(&source, "PATCH", mailer, r#"{"park":0}"#).await["position"].clone();
-    let parked = call(&source, "GET", &format!("{mailer}/parked"), "").await;
+    let mut parked = call(&source, "GET", &format!("{mailer}/parked"), "").await;
     assert_eq!(parked["parked"][0]["event"]["type"], "record");
+    // After the restore, the position of the parked event belongs to an earlier history.
+    parked["parked"][0]["parked_in"] = call(&source, "GET", mailer, "").await["history"].take();
     source.save().await;
     assert!(
         restore(&source, whole_basin(), Expired::Remove)

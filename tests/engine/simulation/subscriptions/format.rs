@@ -85,6 +85,10 @@ impl EventsRead {
             let is_same = if read["erased"] == true {
                 let kept = ["timestamp", "stream", "type", "tags", "id"];
                 kept.iter().all(|field| event[field] == read[field])
+            } else if read["metadata"]["leat-type"] == "reference" {
+                let mut marked = read.clone();
+                marked["reference"] = json!(true);
+                *event == marked
             } else {
                 event == read
             };
