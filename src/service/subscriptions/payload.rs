@@ -258,9 +258,11 @@ impl Batch {
         let basin = doc.container.as_str();
         let Origin { feed, history } = &self.origin;
         let body = |next: u64, events: &str| {
-            format!(
-                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}","history":"{history}",{resent}"next_position":{next},"events":[{events}]}}"#
-            )
+            let head = format!(
+                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}","history":"{history}",{resent}"next_position":{next},"events":["#
+            );
+            // The budget counts the length of a body, so it must have no spare capacity.
+            [head.as_str(), events, "]}"].concat()
         };
         let room = usize::try_from(bytes_max)
             .unwrap_or(usize::MAX)
