@@ -252,10 +252,9 @@ impl Source {
         let tail = version.doc.log.next_seq_num;
         let from = range.start;
         let end = range.end.min(tail);
-        let limit = Limit {
-            count: BATCH_RECORDS_MAX,
-            bytes,
-        };
+        // The count decides how much a search loads. A page of one byte has only the first match.
+        let count = if bytes == 1 { 1 } else { BATCH_RECORDS_MAX };
+        let limit = Limit { count, bytes };
         let read = engine::Events(&self.stream).read(
             &version,
             Pattern::Query(&query),
