@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::storage::erasures::{Listing, StoredErasure};
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::erasure::{Erasure, Stage};
-use crate::storage::format::{erased::Form, erasure_rule::Rule, manifest::Manifest};
+use crate::storage::format::{erasure_rule::Rule, manifest::Manifest};
 use crate::storage::key;
 use crate::store::{Store, list_all};
 use crate::tools::backup::{Result, archive::Archive, table::load_row};
@@ -136,7 +136,7 @@ impl Erasures {
 
     /// The names in which something was erased whose content the generation may have. Until an erasure is cleaned up, the
     /// remains of a repeated append that was refused can have that content.
-    fn unclean_names(&self) -> BTreeSet<String> {
+    pub(super) fn unclean_names(&self) -> BTreeSet<String> {
         let unclean = self
             .all
             .iter()
@@ -193,40 +193,6 @@ impl Erasures {
             restored.save(store).await?;
         }
         Ok(())
-    }
-}
-
-/// Tells a run which rows of its parent may have erased content (I-41).
-#[derive(Debug, Default)]
-pub(super) struct ErasedRows {
-    /// For the row key of each basin or bucket that the run has reached, the names with recent erasures.
-    names: BTreeMap<String, BTreeSet<String>>,
-}
-
-impl ErasedRows {
-    /// Notes the erasures of the basin or bucket with this row key.
-    pub(super) fn note(&mut self, container_key: &str, erasures: &Erasures) {
-        let names = erasures.unclean_names();
-        self.names.insert(container_key.to_owned(), names);
-    }
-
-    /// Whether a row may have erased content. An erasure does not know all streams with copies, because some have ended before it.
-    pub(super) fn contains(&self, row: &Row) -> bool {
-        let Ok(Subject::Stream(container, name)) = Subject::parse(&row.key) else {
-            return false;
-        };
-        // A section can begin or end elsewhere than that of the parent, whose packs then have rows of other basins and buckets.
-        let Some(names) = self.names.get(&Subject::Container(container).key()) else {
-            return true;
-        };
-        if names.is_empty() {
-            return false;
-        }
-        let has_copies = || {
-            let saved = row.manifest().ok();
-            saved.is_none_or(|saved| Form::of(&saved).has_copies())
-        };
-        names.contains(name.as_str()) || has_copies()
     }
 }
 

@@ -27,6 +27,7 @@
 mod archive;
 mod copier;
 mod earlier;
+mod erased_rows;
 mod erasures;
 mod feed;
 mod job;

@@ -100,7 +100,7 @@ impl Run {
             if let Some(row) = row {
                 let parent = self.parent_row(&key).await?;
                 let erasures = Erasures::new(parent.as_ref()).with_row(&row);
-                self.table.erased.note(&key, &erasures);
+                self.table.erased.note(&key, erasures.unclean_names());
                 let container = Container::decode(&row.document(), &name)
                     .map_err(|error| Error::damaged(&key, error))?;
                 self.table.generation.containers.push(key);
@@ -151,7 +151,7 @@ impl Run {
         for damaged in &erasures.damaged {
             self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
         }
-        self.table.erased.note(key, &erasures);
+        self.table.erased.note(key, erasures.unclean_names());
         self.table.generation.erasures.extend(erasures.to_saved());
         Ok(())
     }

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use crate::storage::format::backup::{Generation, PackRef, Row, Section};
 use crate::storage::{self, cas::document::Versioned};
 use crate::store::ETag;
-use crate::tools::backup::{Result, archive::Archive, erasures::ErasedRows};
+use crate::tools::backup::{Result, archive::Archive, erased_rows::ErasedRows};
 use crate::types::{error::describe, time::Deadline};
 
 /// Packs of one section.
