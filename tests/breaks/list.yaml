@@ -840,7 +840,7 @@
   description: A generation uses a pack with erased copies if their feed was removed before the erasure.
   test: &erasure-and-tools simulation::seeds_pass_with::erasure_and_tools
   edits:
-    - file: src/tools/backup/erasures.rs
+    - file: src/tools/backup/erased_rows.rs
       old: 'names.contains(name.as_str()) || has_copies()'
       new: 'names.contains(name.as_str())'
     - file: src/tools/backup/erasures.rs
