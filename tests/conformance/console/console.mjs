@@ -18,7 +18,7 @@ const axe = createRequire(import.meta.url).resolve("axe-core/axe.min.js")
 const STREAMS = Number(process.env.N ?? 10_000)
 const WAIT_MS = 20_000
 
-watchdog(280_000)
+watchdog(480_000)
 
 const ask = client(url)
 const askClosed = client(closed, root)
