@@ -679,7 +679,7 @@ paths:
           schema: { type: [boolean, integer], default: false }
         - name: limit
           in: query
-          description: Events in one page. More than 1,000 count as 1,000
+          description: Most events in one page. More than 10,000 count as 10,000, and for server-sent events more than 1,000 as 1,000
           schema: { type: integer, minimum: 1, default: 1000 }
         - name: wait
           in: query

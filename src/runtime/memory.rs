@@ -98,6 +98,11 @@ impl Share {
         *self.0.held.lock()
     }
 
+    /// Size of the whole budget.
+    pub(crate) fn budget_bytes(&self) -> usize {
+        self.0.budget.bytes_max()
+    }
+
     /// Takes memory if the consumer may have it now.
     pub fn try_take(&self, bytes: usize) -> Option<Held> {
         let pool = &self.0.budget.0;

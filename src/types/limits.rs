@@ -31,6 +31,10 @@ pub const RECORD_METERED_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) const TERM_BYTES_MAX: usize = 512;
 /// Tags of one event.
 pub(crate) const EVENT_TAGS_MAX: usize = 100;
+/// Events in a large page, which a reader gets if it asks for more than a batch.
+pub(crate) const LARGE_PAGE_EVENTS_MAX: usize = 10_000;
+/// Metered bytes of a large page.
+pub(crate) const LARGE_PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Headers after which a page of events ends. Each needs 64 bytes of memory, however short it is.
 pub(crate) const PAGE_HEADERS_MAX: usize = 32 * 1024;
 /// Positions in one request to erase.

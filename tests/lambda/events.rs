@@ -78,6 +78,25 @@ async fn pages_fit_into_the_responses_of_a_load_balancer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_pages_fit_into_the_responses_of_every_gateway() {
+    let function = Function::with_basin(&[]).await;
+    // The JSON of these is far longer than their metered bytes.
+    let event = json!({"type": "\u{1}", "metadata": {"\u{1}": "\u{1}".repeat(30)}});
+    for _ in 0..11 {
+        let append = call("POST", EVENTS).json(&json!({"events": vec![&event; 1_000]}));
+        function.call(Gateway::Url, append).await.is(200);
+    }
+    for gateway in GATEWAYS {
+        let read = call("GET", &format!("{EVENTS}?limit=10000"));
+        let page = function.call(gateway, read).await.is(200).json();
+        let count = page["events"].as_array().unwrap().len();
+        assert!(count > 1_000, "{gateway:?}: {count}");
+        assert_eq!(page["head"], count - 1);
+        assert_eq!(page["has_more"], true);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_function_erases_events() {
     let function = Function::with_basin(&[]).await;
     let append =

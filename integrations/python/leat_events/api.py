@@ -94,7 +94,7 @@ class Api:
 
     async def exchange(self, request: Request, stop: threading.Event | None = None) -> Answer:
         """Sends a request once."""
-        self._check_open(stop)
+        self.check_open(stop)
         message = self._message_of(request)
         if request.query.get("wait") is None:
             response = await self._sender.send(message)
@@ -173,7 +173,7 @@ class Api:
     def _has_ended(self, stop: threading.Event | None) -> bool:
         return self.is_closed or (stop is not None and stop.is_set())
 
-    def _check_open(self, stop: threading.Event | None) -> None:
+    def check_open(self, stop: threading.Event | None) -> None:
         if self._has_ended(stop):
             raise closed()
 

@@ -11,6 +11,9 @@ from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery, without_co
 from .routes import Routes, cursor_of
 from .tags import is_from_event
 
+LARGE_PAGE_EVENTS = 10_000
+"""Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page."""
+
 
 @dataclass(frozen=True)
 class Span:
@@ -33,7 +36,7 @@ class Span:
             self.after,
             stop=stop,
             before=self.before,
-            limit=None if limit is None else min(limit, RECORDS_MAX),
+            limit=None if limit is None else min(limit, LARGE_PAGE_EVENTS),
             wait=wait,
             backwards="true" if self.is_backwards else None,
         )
@@ -86,8 +89,17 @@ class Reader(Generic[D]):
             page, rest = await rest.next_page(self.routes)
 
 
+def split(page: Json) -> tuple[Json, Json | None]:
+    """The first 1,000 events as a page of their own, and the others if there are any."""
+    events = page["events"]
+    if len(events) <= RECORDS_MAX:
+        return page, None
+    first = page | {"events": events[:RECORDS_MAX], "head": events[RECORDS_MAX - 1]["position"], "has_more": True}
+    return first, page | {"events": events[RECORDS_MAX:]}
+
+
 class Batches(Generic[D]):
-    """Yields the pages that advance, up to the end of the stream.
+    """Yields the batches that advance, up to the end of the stream.
 
     Unlike a generator, it needs no cleanup, and goes on at the same place after a cancellation.
     """
@@ -96,23 +108,34 @@ class Batches(Generic[D]):
         self._reader = reader
         self._rest = Span(reader.query, after)
         self._is_at_end = False
+        self._limit: int | None = None
+        # What is left of a large page.
+        self._page: Json | None = None
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Batch[D]:
         while not self._is_at_end:
-            if batch := await self._next_page(None):
+            if batch := await self._next_batch(None):
                 return batch
         raise StopAsyncIteration
 
-    async def _next_page(self, wait_seconds: int | None) -> Batch[D] | None:
-        page, rest = await self._rest.next_page(self._reader.routes, wait=wait_seconds)
-        batch = Batch(self._reader.events_of(page), rest.after)
-        self._is_at_end = not page["has_more"]
-        if rest.after.position == self._rest.after.position:
+    async def _next_batch(self, wait_seconds: int | None) -> Batch[D] | None:
+        routes = self._reader.routes
+        routes.api.check_open(None)
+        # After an error, the next call reads the events again.
+        page, self._page = self._page, None
+        if page is None:
+            page, _ = await self._rest.next_page(routes, limit=self._limit, wait=wait_seconds)
+        first, left = split(page)
+        batch = Batch(self._reader.events_of(first), cursor_of(first))
+        self._page = left
+        self._is_at_end = not first["has_more"]
+        self._limit = None if self._is_at_end else LARGE_PAGE_EVENTS
+        if batch.cursor.position == self._rest.after.position:
             return None
-        self._rest = rest
+        self._rest = replace(self._rest, after=batch.cursor)
         return batch
 
 
@@ -124,7 +147,7 @@ class Following(Batches[D]):
             while True:
                 # The first read does not wait, so that a wrong cursor is noticed at once.
                 wait_seconds = self._reader.routes.api.wait_seconds if self._is_at_end else None
-                if batch := await self._next_page(wait_seconds):
+                if batch := await self._next_batch(wait_seconds):
                     return batch
         except LeatError as error:
             if error.code != "closed":

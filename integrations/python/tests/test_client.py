@@ -73,6 +73,18 @@ class Client(ClientCase):
         self.assertEqual([len(batch.events) for batch in self.stream.catch_up(A)], [1_000, 200])
         self.assertEqual((self.stream.last(A).position, self.stream.last().position), (1_200, 1_201))
 
+    @slow
+    def test_a_large_page_arrives_in_batches_with_cursors_of_their_own(self):
+        for size in [1_000, 1_000, 1_000, 500]:
+            self.stream.append([Event("t", ["a"])] * size)
+        self.stream.append([Event("t", ["b"])])
+        batches = [(b.events[0].position, len(b.events), b.cursor.position) for b in self.stream.catch_up(A)]
+        self.assertEqual(batches, [(0, 1_000, 999), (1_000, 1_000, 1_999), (2_000, 1_000, 2_999), (3_000, 500, 3_500)])
+        following = self.stream.follow(A)
+        self.assertEqual([next(following).cursor.position for _ in range(2)], [999, 1_999])
+        self.stream.close()
+        self.assertEqual(list(following), [])
+
     def test_a_long_query_travels_in_the_body(self):
         query = [{"tags": [f"{n}:{'ü' * 100}"]} for n in range(250)]
         self.stream.append([Event("t", query[-1]["tags"]), Event("t")], Condition(query))

@@ -9,6 +9,8 @@ import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, StoredEvent } 
 
 export const START: Cursor = { position: null, history: null };
 const PAGE_EVENTS_MAX = 1_000;
+/** Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page. */
+export const LARGE_PAGE_EVENTS = 10_000;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
 
@@ -59,24 +61,30 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   /** Returns all matches after a cursor. */
   async all(query: Query, after: Cursor | undefined, options: PageOptions): Promise<FoundBatch<E>> {
-    const all: FoundBatch<E> = { events: [], cursor: START };
-    for await (const { events, cursor } of this.pages(query, after, options)) {
-      all.events.push(...events);
-      all.cursor = cursor;
+    const all: FoundBatch<E> = { events: [], cursor: checkCursor(after) };
+    for (;;) {
+      const page = await this.page(query, all.cursor, options);
+      all.events.push(...page.events);
+      all.cursor = { position: page.head, history: page.history };
+      if (!page.has_more) return all;
     }
-    return all;
   }
 
-  /** Yields at least one page. With `waitSecs`, it does not end. */
-  async *pages(query: Query, after: Cursor | undefined, options: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
-    const { waitSecs } = options;
+  /** Yields batches of up to 1,000 events, and at least one. With `waitSecs`, it does not end. */
+  async *batches(query: Query, after: Cursor | undefined, options: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
+    const { waitSecs, signal } = options;
     let cursor = checkCursor(after);
     // The first request does not wait, so that a wrong cursor is noticed at once.
-    for (let wait: number | undefined; ; wait = waitSecs) {
-      const page = await this.page(query, cursor, { ...options, waitSecs: wait });
-      cursor = { position: page.head, history: page.history };
-      yield { events: page.events, cursor: { ...cursor } };
+    let next: PageOptions = { signal };
+    for (;;) {
+      const page = await this.page(query, cursor, next);
+      for (const batch of batchesOf(page)) {
+        signal?.throwIfAborted();
+        yield batch;
+      }
       if (!page.has_more && !waitSecs) return;
+      cursor = { position: page.head, history: page.history };
+      next = { signal, waitSecs, limit: page.has_more ? LARGE_PAGE_EVENTS : undefined };
     }
   }
 
@@ -197,6 +205,15 @@ export class Reader<E extends AnyEvent = AnyEvent> {
       : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
     throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, { position });
   }
+}
+
+function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Generator<FoundBatch<E>, void> {
+  let start = 0;
+  for (; start + PAGE_EVENTS_MAX < events.length; start += PAGE_EVENTS_MAX) {
+    const part = events.slice(start, start + PAGE_EVENTS_MAX);
+    yield { events: part, cursor: { position: part.at(-1)!.position, history } };
+  }
+  yield { events: events.slice(start), cursor: { position: head, history } };
 }
 
 /** Anything else would silently count as the start. */

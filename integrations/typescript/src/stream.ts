@@ -365,11 +365,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#warnings.once("copied tag", `${fact} If you have copied the tags of an event, leave its last one out.`);
   }
 
-  /** Yields only pages that advance. */
+  /** Yields only batches that advance. */
   async *#batches(query: Query, options: ReadOptions, waitSecs: number | undefined): AsyncGenerator<Batch<E, OnErased>, void> {
     const { after, signal } = options;
     let position = after?.position ?? null;
-    for await (const { events, cursor } of this.#reader.pages(this.#forRead(query), after, { signal, waitSecs })) {
+    for await (const { events, cursor } of this.#reader.batches(this.#forRead(query), after, { signal, waitSecs })) {
       if (cursor.position === position) continue;
       position = cursor.position;
       yield { events: this.#accepted(events), cursor };

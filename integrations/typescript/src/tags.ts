@@ -21,7 +21,8 @@ export function withCommandTag<E extends AnyEvent>(event: NewEvent<E>, tag: stri
 
 /** Takes the mark out of an event that Leat has sent. Any writer can set it, so it counts only for tags of commands. */
 export function unmark(event: NewEvent): void {
-  const { [MARK]: tag, ...metadata } = event.metadata ?? {};
+  if (!event.metadata) return;
+  const { [MARK]: tag, ...metadata } = event.metadata;
   if (!tag?.startsWith(COMMAND_PREFIX) || !event.tags?.includes(tag)) return;
   if (Object.keys(metadata).length > 0) event.metadata = metadata;
   else delete event.metadata;

@@ -25,6 +25,33 @@ test("a read has the matches of all pages, and continues after a stored cursor",
   assert.deepEqual(numbers(await stream.read([], { after: JSON.parse(JSON.stringify(all.cursor)) })), [7]);
 });
 
+test("a large page arrives in batches of 1,000, each with a cursor at which a read continues", async () => {
+  const { stream, faulty } = await setUp();
+  for (const size of [1_000, 1_000, 1_000, 500]) await stream.append(added(...range(size)));
+  await stream.append([{ type: "added", data: -1 }]);
+  const unusedFaults: Fault[] = range(4).map(() => (forward) => forward());
+  const batches = [];
+  for await (const { events, cursor } of faulty(unusedFaults).catchUp(MINE)) {
+    batches.push([events[0]?.position, events.length, cursor.position]);
+  }
+  const expected = [
+    [0, 1_000, 999],
+    [1_000, 1_000, 1_999],
+    [2_000, 1_000, 2_999],
+    [3_000, 500, 3_500],
+  ];
+  assert.deepEqual(batches, expected);
+  assert.equal(unusedFaults.length, 2);
+
+  const stop = new AbortController();
+  let count = 0;
+  for await (const { events } of stream.follow(MINE, { signal: stop.signal })) {
+    count += events.length;
+    if (count === 2_000) stop.abort();
+  }
+  assert.equal(count, 2_000);
+});
+
 test("a condition fails only for a match after its cursor, and an own id makes a later call a repeat", async () => {
   const { stream } = await setUp();
   await stream.append(added(1), { failIfEventsMatch: MINE });

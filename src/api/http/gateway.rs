@@ -13,13 +13,17 @@ use http::Extensions;
 
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::next::{Next, answer};
-use crate::types::{limits::LIST_PAGE_NAMES_MAX, time::Deadline};
+use crate::service::s2::PageSize;
+use crate::types::limits::{BATCH_RECORDS_MAX, LIST_PAGE_NAMES_MAX};
+use crate::types::time::Deadline;
 
 /// Longest sleep before the deadline is checked again: its wall clock can run ahead of the timer.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reserve in a buffered response for its headers and for the JSON around 1,000 records.
 const OVERHEAD_BYTES: usize = 256 * 1024;
+/// Reserve for the JSON around each further record.
+const BYTES_PER_FURTHER_RECORD: usize = 256;
 /// Most bytes of a buffered JSON response for one metered byte: `\u0001` with its backslash escaped has 7 bytes.
 const JSON_BYTES_PER_METERED_BYTE: usize = 8;
 /// Most bytes of protobuf in base64 for one metered byte. The worst case is a header with a name of
@@ -50,6 +54,16 @@ impl GatewayLimits {
     /// Metered bytes of records that always fit into a JSON response, except for a single large record.
     pub(crate) fn json_batch_bytes_max(&self) -> Option<u64> {
         Some((self.body_bytes_max()? / JSON_BYTES_PER_METERED_BYTE) as u64)
+    }
+
+    /// The number and the metered bytes of events that always fit into a JSON response together, for a page with more than 1,000.
+    pub(crate) fn large_page_max(&self) -> Option<PageSize> {
+        let body_bytes = self.body_bytes_max()?;
+        let for_further = body_bytes / 10;
+        Some(PageSize {
+            events: BATCH_RECORDS_MAX + for_further / BYTES_PER_FURTHER_RECORD,
+            bytes: ((body_bytes - for_further) / JSON_BYTES_PER_METERED_BYTE) as u64,
+        })
     }
 
     /// Metered bytes of records that always fit into a protobuf response, except for a single large record.

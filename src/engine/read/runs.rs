@@ -29,7 +29,7 @@ use crate::types::record::SequencedRecord;
 
 /// Size of the blocks from which on one load takes no further ones.
 const LOAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Chunks up to this size are fetched whole. Of a larger one, a second request for one block is cheaper.
+/// Chunks up to this size are always fetched whole. Of a larger one, a second request for one block is cheaper.
 const WHOLE_CHUNK_BYTES_MAX: u64 = 2 * BLOCK_BYTES_TARGET as u64;
 
 /// Consecutive encoded records: a block of a chunk, or a commit of the inline tail.
@@ -112,6 +112,34 @@ fn count_within(wanted: &[Range<u64>], range: Range<u64>) -> u64 {
     overlapping
         .map(|wanted| wanted.end.min(range.end) - wanted.start.max(range.start))
         .sum()
+}
+
+/// Whether a read needs about every block of a chunk, so that it saves a request by fetching the chunk with its footer.
+fn is_mostly_wanted(chunk_ref: &Ref, wanted: &[Range<u64>]) -> bool {
+    let positions = chunk_ref.base_seq..chunk_ref.end_seq();
+    let blocks = chunk_ref.metered_bytes.div_ceil(BLOCK_BYTES_TARGET as u64);
+    let part = chunk_ref.count.div_ceil(blocks.max(1)).max(1);
+    let has_wanted = |start: &u64| {
+        let end = positions.end.min(start + part);
+        count_within(wanted, *start..end) > 0
+    };
+    let starts = (0..blocks).map(|block| positions.start + block * part);
+    let needed = starts.filter(has_wanted).count() as u64;
+    2 * needed > blocks
+}
+
+/// The number of first chunks that one load takes, which is at least one. Those that it needs in part count as empty here.
+fn fitting_into_load(refs: &[Ref], wanted: &[Range<u64>]) -> usize {
+    let mut bytes = 0;
+    for (index, chunk_ref) in refs.iter().enumerate() {
+        if bytes >= LOAD_BYTES_MAX {
+            return index;
+        }
+        if is_mostly_wanted(chunk_ref, wanted) {
+            bytes += chunk_ref.metered_bytes;
+        }
+    }
+    refs.len()
 }
 
 /// The values before the first error. It is an error itself only if there are none. The flag says that there was no error.
@@ -280,13 +308,20 @@ impl<'a> RunLoader<'a> {
 
     /// The first blocks with wanted positions, and whether they are all.
     async fn load_chunks(&self, wanted: &[Range<u64>]) -> Result<(Runs, bool)> {
-        let (refs, has_all_refs) = self.locate(wanted).await?;
+        let (mut refs, mut has_all_refs) = self.locate(wanted).await?;
+        let fitting = fitting_into_load(&refs, wanted);
+        has_all_refs &= fitting == refs.len();
+        refs.truncate(fitting);
         let memory = self.hold_memory(&refs, wanted).await?;
-        let chunks: Vec<_> = refs
-            .iter()
-            .filter_map(|chunk_ref| ChunkReader::of(self.shared, self.manifest, chunk_ref))
-            .map(|chunk| chunk.whole_up_to(WHOLE_CHUNK_BYTES_MAX))
-            .collect();
+        let reader = |chunk_ref: &Ref| {
+            let chunk = ChunkReader::of(self.shared, self.manifest, chunk_ref)?;
+            if is_mostly_wanted(chunk_ref, wanted) {
+                Some(chunk)
+            } else {
+                Some(chunk.whole_up_to(WHOLE_CHUNK_BYTES_MAX))
+            }
+        };
+        let chunks: Vec<_> = refs.iter().filter_map(reader).collect();
         let footers = join_all(chunks.iter().map(ChunkReader::footer))
             .await
             .into_iter()

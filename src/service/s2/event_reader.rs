@@ -53,6 +53,14 @@ pub struct EventReader {
     edition: Option<Edition>,
 }
 
+/// The most that a page has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageSize {
+    pub(crate) events: usize,
+    /// Metered bytes, unless the first event alone has more.
+    pub(crate) bytes: u64,
+}
+
 /// A place in a read.
 #[derive(Debug)]
 pub(crate) struct Bookmark {
@@ -145,19 +153,31 @@ impl EventReader {
         &mut self,
         limit: usize,
     ) -> Result<std::result::Result<EventPage, Declined>> {
+        let size = PageSize {
+            events: limit.min(BATCH_RECORDS_MAX),
+            bytes: self.page_bytes_max,
+        };
+        self.try_next_page_of(size).await
+    }
+
+    /// Reads a page of any size, for a caller that has the memory. A page with a state has the usual size.
+    pub(crate) async fn try_next_page_of(
+        &mut self,
+        size: PageSize,
+    ) -> Result<std::result::Result<EventPage, Declined>> {
         if let Err(declined) = self.check_position() {
             return Ok(Err(declined));
         }
         let mut page = None;
         if self.read.state.is_some() {
-            page = Box::pin(self.page_with_state(limit)).await?;
+            page = Box::pin(self.page_with_state(size.events)).await?;
         }
         let page = match page {
             Some(page) => Ok(page),
             None => {
                 let limit = Limit {
-                    count: limit.min(BATCH_RECORDS_MAX),
-                    bytes: self.page_bytes_max,
+                    count: size.events,
+                    bytes: size.bytes,
                 };
                 self.page_after(self.read.after, limit).await?
             }

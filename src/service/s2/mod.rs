@@ -16,6 +16,7 @@ pub(crate) use creation_rate::CreationRate;
 pub(crate) use delete_basin::BasinDeletion;
 pub use delete_basin::DeletionProgress;
 pub use event_reader::EventReader;
+pub(crate) use event_reader::PageSize;
 pub use events::Events;
 pub use read_session::{ReadEvent, ReadSession};
 pub(crate) use records::Records;

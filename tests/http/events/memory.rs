@@ -16,6 +16,7 @@ use leat::types::time::Clock;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::large_pages::add_batches;
 use super::{EVENTS, ROOT, add, page, positions, post};
 use crate::faulty::{Fault, Faulty};
 use crate::support::client::Client;
@@ -101,6 +102,16 @@ async fn bodies_that_arrive_in_parts_do_not_wait_for_each_other() {
         };
         join_all((0..24).map(upload)).await;
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_page_is_large_only_while_as_much_memory_remains_for_others() {
+    let server = Small::new().await;
+    add_batches(&server.client, 3, 10).await;
+    let count = async || positions(&page(&server.client, "limit=10000").await).len();
+    assert_eq!(count().await, 3_000);
+    let _others = server.leave(8 * MIB).await;
+    assert_eq!(count().await, 1_000);
 }
 
 #[apply(simulated_test!)]

@@ -5,6 +5,7 @@ mod append;
 mod erase;
 mod first_appends;
 mod follow;
+mod large_pages;
 mod limits;
 mod losses;
 mod marks;

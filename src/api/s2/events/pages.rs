@@ -12,15 +12,22 @@ use crate::api::s2::events::params::Params;
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
 use crate::service;
-use crate::service::s2::{EventReader, Events, StreamRef};
+use crate::service::s2::{EventReader, Events, PageSize, StreamRef};
 use crate::types::event::{EventPage, StoredEvent};
-use crate::types::limits::PAGE_HEADERS_MAX;
+use crate::types::limits::{
+    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, LARGE_PAGE_BYTES_MAX, LARGE_PAGE_EVENTS_MAX,
+    PAGE_HEADERS_MAX,
+};
 use crate::types::time::Deadline;
 
 /// Longest time for which a page waits for memory.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Memory that must be available before a page is searched.
 const PAGE_BYTES: usize = 1024 * 1024;
+/// Memory of a large page and its JSON, for each of its metered bytes.
+const LARGE_PAGE_FACTOR: usize = 3;
+/// Memory of a header, however short it is.
+const HEADER_BYTES: usize = 64;
 
 /// A read that has not begun.
 #[derive(Clone, Debug)]
@@ -40,6 +47,8 @@ pub(super) struct Pages {
     reader: EventReader,
     permitted: PermittedEvents,
     limit: usize,
+    /// The size of a page when memory is plentiful, if the reader has asked for more than a batch.
+    large: Option<PageSize>,
     memory: Share,
     /// Memory of the last page, until that is encoded.
     held: Option<Held>,
@@ -68,10 +77,28 @@ impl PagesRequest {
             reader,
             permitted: self.permitted.clone(),
             limit: self.params.limit,
+            large: self.large_page(),
             memory: self.memory.clone(),
             held: None,
             has_more: true,
         })
+    }
+
+    /// A large page is how a reader reads ahead: it loads its chunks at the same time, and needs no work after its response.
+    fn large_page(&self) -> Option<PageSize> {
+        if self.params.limit <= BATCH_RECORDS_MAX {
+            return None;
+        }
+        let bytes = (self.memory.budget_bytes() / 8).min(LARGE_PAGE_BYTES_MAX) as u64;
+        let mut size = PageSize {
+            events: self.params.limit.min(LARGE_PAGE_EVENTS_MAX),
+            bytes: bytes.max(BATCH_METERED_BYTES_MAX),
+        };
+        if let Some(fitting) = self.gateway.and_then(|gateway| gateway.large_page_max()) {
+            size.events = size.events.min(fitting.events);
+            size.bytes = size.bytes.min(fitting.bytes);
+        }
+        Some(size)
     }
 }
 
@@ -87,14 +114,41 @@ impl Pages {
     /// The next page, which is empty at the end of the stream.
     pub(super) async fn next(&mut self) -> Result<EventPage> {
         self.held = None;
+        let mut page = match self.next_large().await? {
+            Some(page) => page,
+            None => self.next_ordinary().await?,
+        };
+        self.permitted.limit_page(&mut page);
+        self.has_more = page.has_more;
+        Ok(page)
+    }
+
+    /// Takes the memory before the search; `None` unless as much remains for others.
+    async fn next_large(&mut self) -> Result<Option<EventPage>> {
+        let Some(size) = self.large else {
+            return Ok(None);
+        };
+        let bytes = LARGE_PAGE_FACTOR * usize::try_from(size.bytes).expect("it is a few MiB");
+        let Some(mut held) = self.memory.try_take(2 * bytes) else {
+            return Ok(None);
+        };
+        held.shrink(bytes);
+        let page = Box::pin(self.reader.try_next_page_of(size)).await??;
+        let bytes = memory_of(&page);
+        held.shrink(bytes);
+        held.raise_to(bytes);
+        self.held = Some(held);
+        Ok(Some(page))
+    }
+
+    async fn next_ordinary(&mut self) -> Result<EventPage> {
         let deadline = Deadline::after(MEMORY_TIMEOUT);
         // Readers wait here, while they hold nothing. Most pages are small, so each takes its memory only when its size is known.
         let memory = self.take(PAGE_BYTES, deadline).await?;
         drop(memory);
         let bookmark = self.reader.bookmark();
         let mut page = Box::pin(self.reader.try_next_page(self.limit)).await??;
-        // The page and its JSON.
-        let bytes = 2 * page_bytes(&page);
+        let bytes = memory_of(&page);
         self.held = self.memory.try_take(bytes);
         if self.held.is_none() {
             // A page must not wait outside the budget, so it is read again when there is memory.
@@ -105,8 +159,6 @@ impl Pages {
             page = Box::pin(self.reader.try_next_page(self.limit)).await??;
             self.held = Some(held);
         }
-        self.permitted.limit_page(&mut page);
-        self.has_more = page.has_more;
         Ok(page)
     }
 
@@ -136,7 +188,8 @@ impl Pages {
         page: EventPage,
         encode: fn(&EventPage) -> Vec<u8>,
     ) -> Result<Bytes> {
-        let encoded = if page.events.iter().map(headers_max).sum::<usize>() >= PAGE_HEADERS_MAX {
+        let headers: usize = page.events.iter().map(headers_max).sum();
+        let encoded = if headers >= PAGE_HEADERS_MAX && headers * HEADER_BYTES > memory_of(&page) {
             // The budget does not count the memory of headers, so pages with many must not wait for a processor.
             let encoded = encode(&page);
             drop(page);
@@ -159,6 +212,11 @@ impl Pages {
             .await
             .map_err(|error| Error::new(Code::RateLimited, error.to_string()))
     }
+}
+
+/// Memory of a page and its JSON.
+fn memory_of(page: &EventPage) -> usize {
+    2 * page_bytes(page)
 }
 
 /// Headers of the record of an event, if it has a type, an id and a stream.

@@ -115,6 +115,7 @@ impl Params {
             ));
         }
         self.is_slice = false;
+        self.limit = self.limit.min(BATCH_RECORDS_MAX);
         if let Some((position, history)) = last_id {
             self.read.after = Some(position);
             self.read.history = history.or(self.read.history);
