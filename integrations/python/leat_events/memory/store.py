@@ -38,7 +38,7 @@ class MemoryStore:
         self._basins: dict[str, dict[str, MemoryStream]] = {}
         self._subscriptions: dict[tuple[str, str], MemorySubscription] = {}
         self.followers: set[Signal] = set()
-        """Each append sets these signals."""
+        """Each append and each new mark sets these signals."""
 
     def advance(self, duration: timedelta | float) -> None:
         """Moves the clock for delays and timestamps forward. A number means seconds."""
@@ -128,9 +128,12 @@ class MemoryStore:
         answer, is_repeat = stream.append(body, timestamp=self._last_timestamp, arrival_ms=self._now_ms)
         if is_repeat:
             headers["leat-repeat"] = "true"
+        self._wake_followers()
+        return answer
+
+    def _wake_followers(self) -> None:
         for signal in self.followers.copy():
             signal.set()
-        return answer
 
     def _manage(self, method: str, path: list[str], parameters: dict[str, str], body: Json) -> Json:
         match method, path:
@@ -146,7 +149,9 @@ class MemoryStore:
                 self._stream(parameters["basin"], name).save_state(body)
             case "DELETE", ["streams", name, "state"]:
                 self._stream(parameters["basin"], name).drop_states()
+                self._wake_followers()
             case "POST", ["streams", name, "erase"]:
+                self._wake_followers()
                 return self._stream(parameters["basin"], name).erase(body)
             case _, ["basins", basin, "subscriptions", name]:
                 return self._manage_subscription(method, basin, name, body)
@@ -204,20 +209,22 @@ class MemorySender:
     async def send(self, message: Message) -> Response:
         # As on a network, other tasks run during a request, and it can be cancelled.
         await self._runtime.sleep(0)
-        if seconds := dict(parse_qsl(urlsplit(message.target).query)).get("wait"):
-            return await self._follow(message, int(seconds))
+        parameters = dict(parse_qsl(urlsplit(message.target).query))
+        if seconds := parameters.get("wait"):
+            return await self._follow(message, int(seconds), parameters.get("since"))
         return self._store.answer(message.method, message.target, message.body)
 
     async def close(self) -> None:
         """It has no connections."""
 
-    async def _follow(self, message: Message, seconds: int) -> Response:
-        """A read without events is answered after the next append, or after this time."""
+    async def _follow(self, message: Message, seconds: int, since: str | None) -> Response:
+        """A read without events or a new mark is answered after the next change, or after this time."""
         appended = self._runtime.signal()
         self._store.followers.add(appended)
         try:
             response = self._store.answer(message.method, message.target, message.body)
-            if response.status == 200 and not json.loads(response.text)["events"]:
+            page = json.loads(response.text)
+            if response.status == 200 and not page["events"] and since in (None, page.get("mark")):
                 await appended.wait(seconds)
             return response
         finally:

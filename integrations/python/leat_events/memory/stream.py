@@ -8,6 +8,7 @@ from os import urandom
 from ..api import RECORDS_MAX, Json, compact
 from ..events import Event, Query, StoredEvent, encode_event, is_same_event, matches
 from ..routes import count_up_to
+from .erasures import Erasures
 from .limits import (
     BATCH_BYTES_MAX,
     RefusalError,
@@ -20,6 +21,9 @@ from .limits import (
 
 # Types, and tags, that the dry run of an erasure counts.
 COUNTED_NAMES_MAX = 100
+# A page can be this large if its `limit` is above the default.
+LARGE_PAGE_EVENTS_MAX = 10_000
+LARGE_PAGE_BYTES_MAX = 4 << 20
 
 
 class MemoryStream:
@@ -30,6 +34,7 @@ class MemoryStream:
         self.arrivals_ms: list[int] = []
         self.history = urandom(8).hex()
         self._edition = urandom(8).hex()
+        self._erasures = Erasures()
         self._sizes: list[int] = []
         self._states: dict[str, Json] = {}
 
@@ -44,9 +49,10 @@ class MemoryStream:
         """As many events as a page takes, and whether it is full."""
         batch: list[StoredEvent] = []
         size = 0
+        size_max = LARGE_PAGE_BYTES_MAX if count_max > RECORDS_MAX else BATCH_BYTES_MAX
         for event in events:
             size += self._sizes[event.position]
-            if size > BATCH_BYTES_MAX:
+            if size > size_max:
                 return batch, True
             batch.append(event)
             if len(batch) == count_max:
@@ -77,6 +83,8 @@ class MemoryStream:
 
     def page(self, query: Query, parameters: Mapping[str, str]) -> Json:
         check_query(query)
+        if "since" in parameters and "state" in parameters:
+            raise RefusalError(400, "bad_query", "`since` excludes `state`")
         after = position_in(parameters, "after")
         before = position_in(parameters, "before")
         # A page that only asks for a number of events is empty beyond the end.
@@ -88,7 +96,8 @@ class MemoryStream:
         end = len(self.events) if before is None else min(before, len(self.events))
         is_backwards = "backwards" in parameters
         positions = range(start, end)[:: -1 if is_backwards else 1]
-        events, is_full = self.first_batch(self.matching(query, positions), int(parameters.get("limit", RECORDS_MAX)))
+        limit = min(int(parameters.get("limit", RECORDS_MAX)), LARGE_PAGE_EVENTS_MAX)
+        events, is_full = self.first_batch(self.matching(query, positions), limit)
         has_more = is_full and events[-1].position != positions[-1]
         head = end - 1 if end else None
         if has_more and not is_backwards:
@@ -104,6 +113,9 @@ class MemoryStream:
         # The first append gives a stream its index, and thus an edition.
         if self.events:
             page["edition"] = self._edition
+            page["mark"] = self._erasures.mark
+        if "since" in parameters:
+            page["erased"] = self._erasures.since(parameters["since"])
         if state:
             page["state"] = state
         return page
@@ -113,7 +125,8 @@ class MemoryStream:
             raise RefusalError(409, "other_edition", "the stream has another `edition`, so the state was not saved")
         self._states[compact([body["name"], body["query"]])] = {"position": body["position"], "data": body["data"]}
 
-    def drop_states(self) -> None:
+    def drop_states(self, erased: Iterable[int] = ()) -> None:
+        self._erasures.add(erased)
         self._edition = urandom(8).hex()
         self._states.clear()
 
@@ -134,7 +147,7 @@ class MemoryStream:
             self.events[event.position] = erased
             self._sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
         if events:
-            self.drop_states()
+            self.drop_states(event.position for event in events)
         return answer
 
     def _selected(self, erasure: Json) -> Iterator[StoredEvent]:
