@@ -56,6 +56,15 @@ class Asyncio:
             await asyncio.gather(task, return_exceptions=True)
         return None
 
+    async def beside(self, request: Coroutine[Any, Any, T], work: Awaitable[None]) -> T:
+        task = asyncio.create_task(request)
+        try:
+            await work
+            return await task
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
     def scope(self) -> Hashable:
         return asyncio.get_running_loop()
 

@@ -1,7 +1,8 @@
 """The client of one stream for asyncio. It checks the arguments of both clients."""
 
+import os
 import re
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
@@ -45,9 +46,13 @@ from .runtime import Runtime
 from .signatures import Signatures
 from .subscriptions import Settings, Subscription, first_position
 from .turns import Turns
+from .views.nesting import check_outside_apply
 
 if TYPE_CHECKING:
     import httpx2
+
+    from .views.definition import View
+    from .views.registry import Views
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -94,11 +99,21 @@ class AsyncEventStream(Handlers):
         self._receiver = Receiver(self._routes, Signatures(api))
         self._states = States(self._routes, code_version)
         self._turns = Turns(runtime, HOLD_SHARE * timeout)
+        self._code_version = code_version
+        # By the id of the process, because a fork must not use the temporary tables of its parent.
+        self._views_by_process: dict[int, Views] = {}
 
     def _new_runtime(self) -> Runtime:
         from .async_runtime import Asyncio
 
         return Asyncio()
+
+    def _views(self) -> "Views":
+        """Only programs with views import their modules."""
+        from .views.registry import Views
+
+        existing = self._views_by_process.get(os.getpid())
+        return existing or self._views_by_process.setdefault(os.getpid(), Views(self._routes, self._code_version))
 
     async def __aenter__(self) -> Self:
         return self
@@ -107,8 +122,12 @@ class AsyncEventStream(Handlers):
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections, and ends `follow`."""
-        await self._routes.api.close()
+        """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables."""
+        try:
+            await self._routes.api.close()
+        finally:
+            if views := self._views_by_process.get(os.getpid()):
+                views.close()
 
     async def set_up(self) -> None:
         """Creates the basin and the stream with infinite retention, as far as they are missing."""
@@ -116,6 +135,7 @@ class AsyncEventStream(Handlers):
 
     async def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:
         """Stores all events or none, and at most once, however often the request has to be sent."""
+        check_outside_apply("append")
         if not check_events(events, "events"):
             raise ValueError("An append needs at least one event")
         checked = None
@@ -204,6 +224,7 @@ class AsyncEventStream(Handlers):
         self, models: Model[Any] | Sequence[Model[Any]], decision: AsyncDecision, *, command_id: str | None = None
     ) -> Appended | None:
         """Appends the events that `decision` returns for the states of the models. It may be a coroutine function."""
+        check_outside_apply("decide")
         several = list(models) if isinstance(models, list | tuple) else [models]
         checked = [model for model in several if isinstance(model, Model)]
         if not checked or len(checked) < len(several):
@@ -211,6 +232,37 @@ class AsyncEventStream(Handlers):
         if command_id is not None and (not isinstance(command_id, str) or not command_id):
             raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
         return await Command(self._routes, self._states, self._turns, checked, decision, command_id).run()
+
+    @overload
+    async def select(
+        self, view: "View[A]", read: Callable[[A], Awaitable[B]], *, max_age: timedelta | float | None = None
+    ) -> B: ...
+
+    @overload
+    async def select(
+        self, view: "View[A]", read: Callable[[A], B], *, max_age: timedelta | float | None = None
+    ) -> B: ...
+
+    async def select(
+        self, view: "View[A]", read: Callable[[A], object], *, max_age: timedelta | float | None = None
+    ) -> object:
+        """Returns what `read` finds in a current view. It is a coroutine function only for PostgreSQL."""
+        if not callable(read):
+            raise TypeError(f"select needs a function that gets the connection, but got {read!r}")
+        seconds = None if max_age is None else milliseconds(max_age, "max_age") / 1_000
+        return await self._views().open(view, "select").select(view, read, seconds)
+
+    async def follow_view(self, view: "View[Any]") -> None:
+        """Keeps a view current until the call is cancelled, or the client is closed."""
+        await self._views().open(view, "follow_view").follow(view)
+
+    async def rebuild(self, view: "View[Any]") -> None:
+        """Drops the tables of a view, and builds them again from the first event."""
+        await self._views().open(view, "rebuild").rebuild(view)
+
+    async def check_view(self, view: "View[Any]") -> None:
+        """Fails with `view_differs` unless the current tables of a view equal those of a new build."""
+        await self._views().open(view, "check_view").check(view)
 
     async def subscribe(
         self,

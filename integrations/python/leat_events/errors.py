@@ -30,7 +30,8 @@ class LeatError(Exception):
         """Whether the client in the option `http` has repeated the request by itself."""
 
     def is_temporary(self) -> bool:
-        return self.status in (408, 429, 500, 502, 503, 504) or self.code in ("no_answer", "transaction_conflict")
+        is_passing = self.code in ("no_answer", "transaction_conflict", "marks_unsupported")
+        return is_passing or self.status in (408, 429, 500, 502, 503, 504)
 
 
 class NotSentError(LeatError):

@@ -86,6 +86,9 @@ class Routes:
         fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
         return LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
 
+    def event_lost(self, found: Json) -> LeatError:
+        return self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
+
     def other_edition(self) -> LeatError:
         fact = f"Events of {self.name!r} have been erased or have expired during each attempt to read them"
         return LeatError(f"{fact}. Repeat the call when that has ended, or raise the timeout", code="other_edition")
@@ -104,7 +107,7 @@ class Routes:
         for found in events:
             if found.get("lost"):
                 if lost == "error":
-                    raise self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
+                    raise self.event_lost(found)
             elif not found.get("erased") or erased == "deliver":
                 yield decode_event(found)
             elif erased == "error":
@@ -157,12 +160,14 @@ class Routes:
             return UnknownOutcomeError(message, None, pending)
         return UnknownOutcomeError(message, lambda: finish(self.repeat(pending)), pending)
 
-    async def save_state(self, body: Json) -> None:
-        """Tries once. Without the state, reads only take longer."""
+    async def save_state(self, body: Json) -> Exception | None:
+        """Tries once, and returns the failure. Without the state, reads only take longer."""
         try:
             await self.api.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
         except (LeatError, UnicodeEncodeError) as error:
             log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
+            return error
+        return None
 
     async def drop_states(self) -> None:
         try:

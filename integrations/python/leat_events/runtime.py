@@ -8,7 +8,7 @@ import os
 import threading
 from collections.abc import Awaitable, Coroutine, Hashable
 from contextvars import copy_context
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -45,6 +45,9 @@ class Runtime(Protocol):
     async def race(self, work: Coroutine[Any, Any, T], signal: Signal) -> T | None:
         """Returns the result of the work, or gives it up and returns `None` when the signal is set."""
 
+    async def beside(self, request: Coroutine[Any, Any, T], work: Awaitable[None]) -> T:
+        """Returns the result of a request that runs during the work. If the work fails, it gives the request up."""
+
     def scope(self) -> Hashable:
         """Within a process, only callers with the same scope can share connections."""
 
@@ -77,6 +80,31 @@ class ThreadSignal:
         return self._event.wait(seconds)
 
 
+class InThread(Generic[T]):
+    """Runs work in a new thread, and sets a signal at its end."""
+
+    def __init__(self, work: Coroutine[Any, Any, T], signal: Signal) -> None:
+        self._signal = signal
+        self._result: T | None = None
+        self._error: Exception | None = None
+        threading.Thread(target=copy_context().run, args=[self._run, work], name="leat-events", daemon=True).start()
+
+    async def result(self) -> T | None:
+        """Returns `None` if somebody else sets the signal first."""
+        await self._signal.wait(None)
+        if self._error:
+            raise self._error
+        return self._result
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> None:
+        try:
+            self._result = finish(work)
+        except Exception as error:  # noqa: BLE001 (the caller raises it)
+            self._error = error
+        finally:
+            self._signal.set()
+
+
 class Blocking:
     """Blocks the thread, or the greenlet if gevent has patched `threading`."""
 
@@ -99,22 +127,12 @@ class Blocking:
 
     async def race(self, work: Coroutine[Any, Any, T], signal: Signal) -> T | None:
         """Nothing can interrupt a blocking request, so it gets a thread, in which it ends by itself."""
-        results: list[T] = []
-        errors: list[Exception] = []
+        return await InThread(work, signal).result()
 
-        def run() -> None:
-            try:
-                results.append(finish(work))
-            except Exception as error:  # noqa: BLE001 (the caller raises it)
-                errors.append(error)
-            finally:
-                signal.set()
-
-        threading.Thread(target=copy_context().run, args=[run], name="leat-events", daemon=True).start()
-        await signal.wait(None)
-        if errors:
-            raise errors[0]
-        return results[0] if results else None
+    async def beside(self, request: Coroutine[Any, Any, T], work: Awaitable[None]) -> T:
+        requesting = InThread(request, self.signal())
+        await work
+        return cast(T, await requesting.result())
 
     def scope(self) -> Hashable:
         return None

@@ -30,6 +30,8 @@ from .runtime import Blocking, Runtime, finish
 if TYPE_CHECKING:
     import httpx2
 
+    from .views.definition import View
+
 A = TypeVar("A")
 B = TypeVar("B")
 C = TypeVar("C")
@@ -85,7 +87,10 @@ class EventStream(Handlers):
         self.close()
 
     def close(self) -> None:
-        """Closes the connections, and ends `follow`. Other calls that are under way send no further request."""
+        """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
+
+        Other calls that are under way send no further request.
+        """
         finish(self._core.close())
 
     def set_up(self) -> None:
@@ -175,6 +180,28 @@ class EventStream(Handlers):
         that command. It must then return the same types, tags and data, or the call fails with `id_in_use`.
         """
         return finish(self._core.decide(cast(Any, models), decision, command_id=command_id))
+
+    def select(self, view: "View[A]", read: Callable[[A], B], *, max_age: timedelta | float | None = None) -> B:
+        """Brings a view up to date, calls `read` with a connection to one snapshot of it, and returns the result.
+
+        With `max_age`, the view may miss the events and erasures of that time, also your own.
+        """
+        return finish(self._core.select(view, read, max_age=max_age))
+
+    def follow_view(self, view: "View[Any]") -> None:
+        """Keeps a view current until the client is closed. It outlasts outages, and raises any other error."""
+        finish(self._core.follow_view(view))
+
+    def rebuild(self, view: "View[Any]") -> None:
+        """Drops the tables of a view, and builds them again from the first event. Reads wait for that."""
+        finish(self._core.rebuild(view))
+
+    def check_view(self, view: "View[Any]") -> None:
+        """Fails with `view_differs` unless the current tables of a view equal those of a new build.
+
+        It is meant for tests, and holds all rows in memory. To test `erase`, call it before and after an erasure.
+        """
+        finish(self._core.check_view(view))
 
     def subscribe(
         self,

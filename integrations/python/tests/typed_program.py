@@ -1,11 +1,12 @@
 """A program for mypy, which also fails it for a needless `type: ignore`. Nothing runs it."""
 
+import sqlite3
 from dataclasses import dataclass
 from typing import Any, assert_type
 
 from pydantic import BaseModel
 
-from leat_events import Appended, AsyncEventStream, Batch, Event, EventStream, Model, StoredEvent, event_type
+from leat_events import Appended, AsyncEventStream, Batch, Event, EventStream, Model, StoredEvent, event_type, sqlite
 
 
 @dataclass
@@ -40,6 +41,14 @@ Model("seats", BOOKED.query(), 0, lambda seats, event: seats + event.data.row)  
 PLAIN = Model("plain", [{"tags": ["a"]}], 0, count_plain)
 
 
+def insert(db: sqlite3.Connection, event: StoredEvent[Booked]) -> None:
+    db.execute("INSERT INTO seats VALUES (?)", [event.data.seat])
+
+
+TAKEN = sqlite.view("taken", version=1, query=BOOKED.query(), schema="CREATE TABLE seats (seat)", apply=insert)
+sqlite.view("taken", version=1, query=TICKETS.query(), schema="", apply=insert)  # type: ignore[arg-type]
+
+
 def blocking(stream: EventStream) -> None:
     assert_type(stream.read(TICKETS.query()).events[0].data, Booked | Cancelled)
     assert_type(stream.last(BOOKED.query()), StoredEvent[Booked] | None)
@@ -47,6 +56,8 @@ def blocking(stream: EventStream) -> None:
     assert_type(stream.read([{"tags": ["a"]}]).events[0].data, Any)
     assert_type(TICKETS.decode(stream.read().events[0]).data, Booked | Cancelled)
     assert_type(stream.state(SEATS), int)
+    assert_type(stream.select(TAKEN, lambda db: db.execute("SELECT * FROM seats").fetchall()), list[Any])
+    stream.select(TAKEN, lambda db: db.query("SELECT 1"))  # type: ignore[attr-defined]
     stream.append([TICKETS.event(Booked(1)), Event("plain", data={"a": 1})])
     stream.append([BOOKED.event(Cancelled(reason="ill"))])  # type: ignore[arg-type]
     stream.decide(SEATS, book)  # type: ignore[arg-type]
@@ -60,4 +71,5 @@ async def with_asyncio(stream: AsyncEventStream) -> None:
     async for batch in stream.catch_up(TICKETS.query()):
         assert_type(batch.events[0].data, Booked | Cancelled)
     assert_type(await stream.decide(SEATS, book), Appended | None)
+    assert_type(await stream.select(TAKEN, lambda db: db.total_changes), int)
     await stream.decide((SEATS, PLAIN), lambda seats, plain: [TICKETS.event(Booked(seats + plain))])

@@ -7,6 +7,7 @@ from os import urandom
 
 from ..api import RECORDS_MAX, Json, compact
 from ..events import Event, Query, StoredEvent, encode_event, is_same_event, matches
+from ..reads import LARGE_PAGE_EVENTS
 from ..routes import count_up_to
 from .erasures import Erasures
 from .limits import (
@@ -22,7 +23,6 @@ from .limits import (
 # Types, and tags, that the dry run of an erasure counts.
 COUNTED_NAMES_MAX = 100
 # A page can be this large if its `limit` is above the default.
-LARGE_PAGE_EVENTS_MAX = 10_000
 LARGE_PAGE_BYTES_MAX = 4 << 20
 
 
@@ -96,7 +96,7 @@ class MemoryStream:
         end = len(self.events) if before is None else min(before, len(self.events))
         is_backwards = "backwards" in parameters
         positions = range(start, end)[:: -1 if is_backwards else 1]
-        limit = min(int(parameters.get("limit", RECORDS_MAX)), LARGE_PAGE_EVENTS_MAX)
+        limit = min(int(parameters.get("limit", RECORDS_MAX)), LARGE_PAGE_EVENTS)
         events, is_full = self.first_batch(self.matching(query, positions), limit)
         has_more = is_full and events[-1].position != positions[-1]
         head = end - 1 if end else None

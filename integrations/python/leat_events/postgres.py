@@ -1,0 +1,86 @@
+"""Views in PostgreSQL. This module needs the packages `psycopg` and `psycopg-pool`."""
+
+from collections.abc import Awaitable, Callable
+from inspect import iscoroutinefunction
+from typing import Any, TypeVar, overload
+
+from psycopg import AsyncConnection, Connection
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
+
+from .events import AnyQuery, D, Query, StoredEvent, TypedQuery
+from .models import From
+from .views.definition import Progress, View
+from .views.postgres_driver import Pool, PostgresPlace
+
+__all__ = ["Progress", "View", "view"]
+
+C = TypeVar("C", bound=Connection[Any])
+A = TypeVar("A", bound=AsyncConnection[Any])
+
+
+@overload
+def view(
+    name: str,
+    *,
+    version: int | str,
+    query: Query | TypedQuery[D],
+    schema: str,
+    apply: Callable[[C, StoredEvent[D]], object],
+    erase: Callable[[C, StoredEvent[None]], object] | None = None,
+    pool: ConnectionPool[C],
+    from_: From = "start",
+    on_progress: Callable[[Progress], object] | None = None,
+) -> View[C]: ...
+
+
+@overload
+def view(
+    name: str,
+    *,
+    version: int | str,
+    query: Query | TypedQuery[D],
+    schema: str,
+    apply: Callable[[A, StoredEvent[D]], Awaitable[object]],
+    erase: Callable[[A, StoredEvent[None]], Awaitable[object]] | None = None,
+    pool: AsyncConnectionPool[A],
+    from_: From = "start",
+    on_progress: Callable[[Progress], object] | None = None,
+) -> View[A]: ...
+
+
+def view(
+    name: str,
+    *,
+    version: int | str,
+    query: AnyQuery,
+    schema: str,
+    apply: Callable[[Any, StoredEvent[Any]], object],
+    erase: Callable[[Any, StoredEvent[None]], object] | None = None,
+    pool: Pool,
+    from_: From = "start",
+    on_progress: Callable[[Progress], object] | None = None,
+) -> View[Any]:
+    """Defines tables that follow the events of a query, as `leat_events.sqlite.view` does.
+
+    They are in a schema of their own. `EventStream` needs a `ConnectionPool` and plain functions. `AsyncEventStream`
+    needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool.
+    """
+    if not isinstance(pool, ConnectionPool | AsyncConnectionPool):
+        fact = f"The pool of the view {name!r} must be a ConnectionPool or AsyncConnectionPool of psycopg_pool"
+        raise TypeError(f"{fact}, because its transactions need connections of their own, but is a {type(pool)}")
+    if pool.max_size == 1:
+        fact = f"The pool of the view {name!r} has one connection, so a caller that holds it would wait for itself"
+        raise ValueError(f"{fact}. Give it a max_size of at least 2")
+    if isinstance(pool, ConnectionPool) and (iscoroutinefunction(apply) or iscoroutinefunction(erase)):
+        raise TypeError(f"The functions of the view {name!r} are asynchronous, so it needs an AsyncConnectionPool")
+    return View(
+        name,
+        version=version,
+        query=query,
+        schema=schema,
+        apply=apply,
+        erase=erase,
+        from_=from_,
+        on_progress=on_progress,
+        place=PostgresPlace(pool),
+    )

@@ -1,0 +1,59 @@
+"""Views in SQLite."""
+
+import os
+import sqlite3
+from collections.abc import Callable
+from inspect import iscoroutinefunction
+
+from .events import D, Query, StoredEvent, TypedQuery
+from .models import From
+from .views.definition import Progress, View
+from .views.sqlite_driver import NamedFolder, SqlitePlace
+
+__all__ = ["Progress", "View", "view"]
+
+SQLITE_VERSION_MIN = (3, 38)
+
+
+def view(
+    name: str,
+    *,
+    version: int | str,
+    query: Query | TypedQuery[D],
+    schema: str,
+    apply: Callable[[sqlite3.Connection, StoredEvent[D]], object],
+    erase: Callable[[sqlite3.Connection, StoredEvent[None]], object] | None = None,
+    folder: str | os.PathLike[str] | None = None,
+    from_: From = "start",
+    on_progress: Callable[[Progress], object] | None = None,
+) -> View[sqlite3.Connection]:
+    """Defines tables that follow the events of a query, for `EventStream.select`.
+
+    `schema` creates the tables, and `apply` changes them for one event. Change `version` whenever you change either.
+
+    `erase` gets each erased event once, and must leave the tables as a build would that has never seen its data. If it
+    returns "rebuild", or if there is no such function, an erasure causes a new build.
+
+    Without a `folder`, the tables are temporary, and a new process begins with a copy that Leat keeps.
+
+    With `from_="oldest"`, the view does without events that are gone.
+    """
+    if sqlite3.sqlite_version_info < SQLITE_VERSION_MIN:
+        fact = f"Views need SQLite 3.38 or later, but this Python has {sqlite3.sqlite_version}"
+        raise RuntimeError(f"{fact}. On Lambda, choose Python 3.12 or later")
+    if iscoroutinefunction(apply) or iscoroutinefunction(erase):
+        raise TypeError(f"The functions of the view {name!r} must not be asynchronous, also with AsyncEventStream")
+    if folder == "":
+        raise ValueError(f"The folder of the view {name!r} is empty. Pass a path, or None for a temporary folder")
+    place = SqlitePlace(None if folder is None else NamedFolder(os.path.abspath(folder)))
+    return View(
+        name,
+        version=version,
+        query=query,
+        schema=schema,
+        apply=apply,
+        erase=erase,
+        from_=from_,
+        on_progress=on_progress,
+        place=place,
+    )

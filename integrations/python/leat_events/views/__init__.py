@@ -1,0 +1,1 @@
+"""Views: SQL tables that follow a stream. `leat_events.sqlite` and `leat_events.postgres` define them."""

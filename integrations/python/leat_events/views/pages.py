@@ -1,0 +1,76 @@
+"""The requests of a view, and checks of their answers."""
+
+from typing import Any, NamedTuple
+
+from ..api import Json
+from ..errors import LeatError
+from ..events import START, Cursor
+from ..reads import LARGE_PAGE_EVENTS
+from ..routes import Routes, count_up_to, cursor_of
+from .definition import View
+from .tables import Checkpoint
+
+
+class Fetched(NamedTuple):
+    """The answer to a request, which is good only for tables that are still at the checkpoint."""
+
+    checkpoint: Checkpoint
+    answer: Json | LeatError
+
+
+class Pages:
+    def __init__(self, routes: Routes, view: View[Any], before: int | None = None) -> None:
+        """`before` is a position at which the stream counts as ended."""
+        self._routes = routes
+        self._view = view
+        self._before = before
+
+    async def after(self, checkpoint: Checkpoint, **options: object) -> Fetched:
+        # Empty tables have nothing to erase.
+        since = checkpoint.mark if checkpoint.end else None
+        try:
+            page = await self._page(checkpoint.cursor, since=since, before=self._before, **options)
+        except LeatError as error:
+            return Fetched(checkpoint, error)
+        return Fetched(checkpoint, page)
+
+    async def erased_before(self, checkpoint: Checkpoint, page: Json) -> list[Json]:
+        """Reads the ranges of a page again. The marks of these reads cover nothing else, so nobody gets them."""
+        erased: list[Json] = []
+        for first, last in page.get("erased", ()):
+            start = max(first, page["oldest"])
+            before = min(last + 1, checkpoint.end)
+            cursor = Cursor(start - 1 if start else None, page["history"])
+            has_more = start < before
+            while has_more:
+                again = await self._page(cursor, since=page["mark"], before=before)
+                erased += [found for found in again["events"] if found.get("erased")]
+                cursor = cursor_of(again)
+                has_more = again["has_more"]
+        return erased
+
+    async def end_of_stream(self) -> int:
+        page = await self._routes.page(self._view.query, START, backwards="true", limit=1)
+        return count_up_to(page["head"])
+
+    async def _page(self, after: Cursor, **options: Any) -> Json:
+        try:
+            page = await self._routes.page(self._view.query, after, limit=LARGE_PAGE_EVENTS, **options)
+        except LeatError as error:
+            if error.status == 400 and ("unknown field `since`" in str(error) or "`state`" in str(error)):
+                raise marks_unsupported() from error
+            raise
+        if page["oldest"] > 0 and self._view.from_ != "oldest":
+            remedy = f'If the view {self._view.name!r} is right without them, give it from_="oldest"'
+            raise self._routes.events_gone(page["oldest"], remedy)
+        if "edition" in page and "mark" not in page:
+            raise marks_unsupported()
+        if "edition" not in page and (after != START or page["events"] or page["has_more"]):
+            fact = f"The view {self._view.name!r} needs an index of {self._routes.name!r} to learn of erasures"
+            raise LeatError(f"{fact}. Start one with PUT /v1/streams/{{stream}}/index", code="no_index")
+        return page
+
+
+def marks_unsupported() -> LeatError:
+    message = "This release of Leat does not tell views about erasures. Upgrade it to 0.1.5 or later"
+    return LeatError(message, code="marks_unsupported")

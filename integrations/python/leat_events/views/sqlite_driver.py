@@ -1,0 +1,291 @@
+"""Keeps the tables of each view in a file of SQLite.
+
+Each transaction has a connection of its own. So threads and forks share none, a cancelled call leaves none behind, and
+a function of the user cannot keep one.
+"""
+
+import os
+import re
+import sqlite3
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from ..runtime import finish
+from .copies import COPY_BYTES_MAX
+from .database import ENDED_TRANSACTION, Client, Copier, Database, Folder, Mode, OutdatedError, Row, Transaction
+from .scratch import Scratch
+
+T = TypeVar("T")
+
+SUFFIX = ".sqlite"
+# A larger file is rewritten only once a day, however many erasures there are.
+SCRUB_AT_ONCE_BYTES_MAX = 32 << 20
+SCRUB_WAIT_SECONDS_MAX = 24 * 3_600
+# A reader of an older snapshot holds up a checkpoint, which holds up writers.
+CHECKPOINT_WAIT_MS = 1_000
+OUTAGES = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
+SELECT_SCHEMA = "SELECT type, name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*' ORDER BY name"
+SELECT_TABLES = "SELECT type, name FROM pragma_table_list WHERE schema = 'main' AND name NOT GLOB 'sqlite_*'"
+
+# The path and the process of each open connection.
+OPEN: dict[object, tuple[Path, int]] = {}
+
+
+class NamedFolder(NamedTuple):
+    location: str
+
+    def path(self) -> str:
+        os.makedirs(self.location, exist_ok=True)
+        return self.location
+
+
+class SqlitePlace(NamedTuple):
+    folder: NamedFolder | None
+
+    def open(self, client: Client) -> Database:
+        return SqliteDatabase(self.folder or client.scratch, client)
+
+
+class SqliteDatabase:
+    def __init__(self, folder: Folder, client: Client) -> None:
+        self._folder = folder
+        self._client = client
+
+    @property
+    def copier(self) -> Copier | None:
+        return self if self._folder is self._client.scratch else None
+
+    async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        async def transact(db: sqlite3.Connection) -> T:
+            if mode == "write":
+                use_wal(db)
+                db.execute("PRAGMA foreign_keys = ON")
+                db.execute("BEGIN IMMEDIATE")
+            else:
+                db.execute("PRAGMA query_only = ON")
+                db.execute("BEGIN")
+            result = await work(SqliteTransaction(db))
+            db.commit()
+            return result
+
+        return await self._connected(name, lambda db: finish(transact(db)))
+
+    async def names(self) -> list[str]:
+        return [path.stem for path in Path(self._folder.path()).glob(f"leat_*{SUFFIX}")]
+
+    async def scrub(self, name: str, waited_seconds: float) -> bool:
+        if waited_seconds < SCRUB_WAIT_SECONDS_MAX and await self._connected(name, is_large):
+            return False
+        return await self._connected(name, scrub)
+
+    @asynccontextmanager
+    async def throwaway(self, name: str) -> AsyncIterator[Database]:
+        with closing(Scratch()) as scratch:
+            yield SqliteDatabase(scratch, self._client)
+
+    def is_outage(self, error: Exception) -> bool:
+        return primary_code(error) in OUTAGES
+
+    def size(self, name: str) -> int:
+        with suppress(FileNotFoundError):
+            return self._path(name).stat().st_size
+        return 0
+
+    async def export(self, name: str, statement: str) -> tuple[bytes, Row]:
+        def export(db: sqlite3.Connection) -> tuple[bytes, Row]:
+            path = self._path(f"copy_{os.urandom(8).hex()}")
+            try:
+                # Unlike the file itself, this has no free pages with former content.
+                db.execute("VACUUM INTO ?", [str(path)])
+                with closing(sqlite3.connect(path)) as copy:
+                    row = copy.execute(statement).fetchone()
+                return zlib.compress(path.read_bytes()), row
+            finally:
+                path.unlink(missing_ok=True)
+
+        return await self._connected(name, export)
+
+    async def install(self, name: str, copy: bytes, statement: str, *parameters: object) -> None:
+        def install(db: sqlite3.Connection) -> None:
+            with closing(sqlite3.connect(":memory:")) as source:
+                source.execute("PRAGMA trusted_schema = OFF")
+                source.deserialize(decompressed(copy))
+                # A copy with the schema of the view has no trigger that somebody else has written.
+                if source.execute(SELECT_SCHEMA).fetchall() != db.execute(SELECT_SCHEMA).fetchall():
+                    raise ValueError("it has another schema")
+                source.execute("PRAGMA trusted_schema = ON")
+                if source.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
+                    raise ValueError("it is damaged")
+                if source.execute(statement, parameters).rowcount != 1:
+                    raise ValueError("it is from other code, or for another position")
+                source.commit()
+                source.backup(db)
+
+        await self._connected(name, install)
+
+    def _path(self, name: str) -> Path:
+        return Path(self._folder.path(), name + SUFFIX)
+
+    async def _connected(self, name: str, use: Callable[[sqlite3.Connection], T]) -> T:
+        """With asyncio, it takes a thread, which ends by itself after a cancellation."""
+
+        def connect_and_use() -> T:
+            try:
+                with connection(self._path(name), self._client.timeout) as db:
+                    return use(db)
+            except StopIteration as error:
+                # A future cannot take this error, and would never end.
+                raise RuntimeError("A function of a view has raised StopIteration") from error
+
+        if not self._client.is_async:
+            return connect_and_use()
+        import asyncio
+
+        return await asyncio.to_thread(connect_and_use)
+
+
+class SqliteTransaction:
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._db = db
+        self._has_refused = False
+
+    async def sql(self, statement: str, *parameters: object) -> list[Row]:
+        cursor = self._db.cursor()
+        cursor.row_factory = None
+        try:
+            return cursor.execute(statement, parameters).fetchall()
+        except sqlite3.OperationalError as error:
+            if str(error) == "no such table: leat_view":
+                raise OutdatedError from None
+            raise
+
+    async def has_tables(self) -> bool:
+        return bool(await self.sql(SELECT_SCHEMA))
+
+    async def create(self, script: str) -> None:
+        """`executescript` would commit."""
+        statement = ""
+        for part in script.split(";"):
+            statement += f"{part};"
+            if sqlite3.complete_statement(statement):
+                self._db.execute(statement)
+                statement = ""
+        self._db.execute(statement)
+
+    async def drop(self) -> None:
+        self._db.execute("PRAGMA defer_foreign_keys = ON")
+        # Dropping a table can delete rows of others, and thus run their triggers.
+        for kind, name, _ in await self.sql(SELECT_SCHEMA):
+            if kind in ("trigger", "view"):
+                self._db.execute(f"DROP {kind} IF EXISTS {quoted(name)}")
+        # A virtual table comes before the tables that have its content, and drops them.
+        for (name,) in await self.sql("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY rootpage > 0"):
+            if not name.startswith("sqlite_"):
+                self._db.execute(f"DROP TABLE IF EXISTS {quoted(name)}")
+
+    @asynccontextmanager
+    async def lend(self) -> AsyncIterator[sqlite3.Connection]:
+        self._db.set_authorizer(self._authorize)
+        try:
+            yield self._db
+        except Exception as error:
+            for found in (error, error.__cause__):
+                # SQLite only says "not authorized".
+                if self._has_refused and isinstance(found, sqlite3.DatabaseError):
+                    found.args = (f"{ENDED_TRANSACTION}. That excludes commit, rollback, executescript and `with db:`",)
+            raise
+        finally:
+            with suppress(sqlite3.ProgrammingError):
+                self._db.set_authorizer(None)
+
+    async def result(self, returned: object) -> Any:
+        if not self._db.in_transaction:
+            raise RuntimeError(ENDED_TRANSACTION)
+        if returned is not None and isinstance(returned, Awaitable):
+            if isinstance(returned, Coroutine):
+                returned.close()
+            raise TypeError("The functions of a view in SQLite must not be asynchronous, also with AsyncEventStream")
+        return returned
+
+    async def dump(self) -> dict[str, list[str]]:
+        names = [name for kind, name in await self.sql(SELECT_TABLES) if kind in ("table", "virtual")]
+        return {name: list(map(repr, await self.sql(f"SELECT * FROM {quoted(name)}"))) for name in names}
+
+    def _authorize(self, action: int, *_: str | None) -> int:
+        if action != sqlite3.SQLITE_TRANSACTION:
+            return sqlite3.SQLITE_OK
+        self._has_refused = True
+        return sqlite3.SQLITE_DENY
+
+
+@contextmanager
+def connection(path: Path, timeout: float) -> Iterator[sqlite3.Connection]:
+    # SQLite would believe that this process holds the locks of its parent.
+    if any(other == path and process != os.getpid() for other, process in OPEN.copy().values()):
+        fact = f"This process was forked while another thread was using {path}, and could damage that file"
+        raise RuntimeError(f"{fact}. Start such threads, as for follow_view, after the fork")
+    key = object()
+    OPEN[key] = path, os.getpid()
+    try:
+        with closing(sqlite3.connect(path, timeout=timeout, check_same_thread=False)) as db:
+            try:
+                # After a power failure, the view reads its last pages again.
+                db.execute("PRAGMA synchronous = NORMAL")
+                yield db
+            finally:
+                # A cursor that somebody has kept would keep the transaction open beyond `close`.
+                with suppress(sqlite3.Error):
+                    db.rollback()
+    except sqlite3.DatabaseError as error:
+        if primary_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            error.add_note(f"Stop the processes that use {path}, and delete it. The view is then built again")
+        raise
+    finally:
+        del OPEN[key]
+
+
+def use_wal(db: sqlite3.Connection) -> None:
+    try:
+        db.execute("PRAGMA journal_mode = WAL")
+    except sqlite3.OperationalError as error:
+        # Of two processes that create the file, one fails without waiting.
+        if primary_code(error) == sqlite3.SQLITE_BUSY:
+            raise OutdatedError from error
+        raise
+
+
+def scrub(db: sqlite3.Connection) -> bool:
+    """`secure_delete` leaves some values, and an index for full text keeps deleted words until it is merged."""
+    for _, name, sql in db.execute(SELECT_SCHEMA).fetchall():
+        if re.match(r"CREATE VIRTUAL TABLE\s.*?\sUSING\s+\W?fts[345]\b", sql or "", re.IGNORECASE | re.DOTALL):
+            db.execute(f"INSERT INTO {quoted(name)} ({quoted(name)}) VALUES ('optimize')")
+    db.commit()
+    db.execute("VACUUM")
+    db.execute(f"PRAGMA busy_timeout = {CHECKPOINT_WAIT_MS}")
+    is_busy, _, _ = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+    return not is_busy
+
+
+def is_large(db: sqlite3.Connection) -> bool:
+    tables = "pragma_page_count, pragma_freelist_count, pragma_page_size"
+    (bytes_in_use,) = db.execute(f"SELECT (page_count - freelist_count) * page_size FROM {tables}").fetchone()
+    return bool(bytes_in_use > SCRUB_AT_ONCE_BYTES_MAX)
+
+
+def decompressed(copy: bytes) -> bytes:
+    decompressor = zlib.decompressobj()
+    content = decompressor.decompress(copy, COPY_BYTES_MAX)
+    if not decompressor.eof:
+        raise ValueError("it is incomplete or too large")
+    return content
+
+
+def primary_code(error: Exception) -> int:
+    return (getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'

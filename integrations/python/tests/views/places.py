@@ -1,0 +1,175 @@
+"""Runs the same tests on each place of a view. PostgreSQL is the one that the variables `PG…` name."""
+
+import asyncio
+import os
+import tempfile
+import time
+import zlib
+from base64 import b64decode
+from functools import cache
+from pathlib import Path
+from unittest.mock import patch
+
+from psycopg.rows import dict_row
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
+from support import ClientCase, InMemory, OnLoop, add_variant, in_loop
+
+from leat_events import Event, postgres, sqlite
+from leat_events.events import START
+from leat_events.routes import Routes
+from leat_events.runtime import finish
+from leat_events.views.definition import identify
+
+SCHEMA = """
+-- A comment; and a string with a semicolon.
+CREATE TABLE people (at BIGINT PRIMARY KEY, name TEXT NOT NULL DEFAULT ';');
+CREATE TABLE counts (applied BIGINT, erased BIGINT);
+INSERT INTO counts VALUES (0, 0)
+"""
+QUERY = [{"types": ["joined"]}]
+DAY = 24 * 3_600
+
+
+def join(db, event):
+    db.execute("UPDATE counts SET applied = applied + 1")
+    if event.data == "poison":
+        raise KeyError("poison")
+    db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}')")
+
+
+def forget(db, event):
+    db.execute(f"DELETE FROM people WHERE at = {event.position}")
+    db.execute("UPDATE counts SET erased = erased + 1")
+
+
+def rows(db, statement):
+    return [tuple(row.values()) if isinstance(row, dict) else row for row in db.execute(statement).fetchall()]
+
+
+def joined(*names):
+    return [Event("joined", [f"name:{index}"], name) for index, name in enumerate(names)]
+
+
+@cache
+def blocking_pool():
+    return ConnectionPool(min_size=2, max_size=8, open=True)
+
+
+@cache
+def async_pool():
+    """It has other settings than the default, which a view must not rely on."""
+
+    async def opened():
+        pool = AsyncConnectionPool(min_size=2, max_size=8, open=False, kwargs=settings)
+        await pool.open()
+        return pool
+
+    settings = {"autocommit": True, "row_factory": dict_row}
+    return in_loop(opened())
+
+
+class Awaited:
+    """Lets a plain function in a thread use an asynchronous connection or cursor."""
+
+    def __init__(self, target):
+        self._target = target
+
+    def __getattr__(self, name):
+        method = getattr(self._target, name)
+
+        def call(*arguments):
+            result = in_loop(method(*arguments))
+            return Awaited(result) if name == "execute" else result
+
+        return call
+
+
+def as_coroutine(function):
+    return function and (lambda db, *rest: asyncio.to_thread(function, Awaited(db), *rest))
+
+
+class ViewCase(ClientCase):
+    place = "temporary"
+
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.enterContext(patch("tempfile.tempdir", str(self.folder)))
+        super().setUp()
+
+    def adapted(self, function):
+        return as_coroutine(function) if self.place == "postgres" and self.client is OnLoop else function
+
+    def view(self, name="people", *, apply=join, erase=forget, **options):
+        functions = {"apply": self.adapted(apply), "erase": self.adapted(erase)}
+        options = {"version": 1, "query": QUERY, "schema": SCHEMA, **functions, **options}
+        if self.place == "postgres":
+            return postgres.view(name, pool=async_pool() if self.client is OnLoop else blocking_pool(), **options)
+        return sqlite.view(name, folder=self.folder / "views" if self.place == "folder" else None, **options)
+
+    def select(self, view, read, stream=None, **options):
+        return (stream or self.stream).select(view, self.adapted(read), **options)
+
+    def names(self, view, stream=None, **options):
+        found = self.select(view, lambda db: rows(db, "SELECT name FROM people ORDER BY at"), stream, **options)
+        return [name for (name,) in found]
+
+    def counts(self, view, stream=None):
+        return self.select(view, lambda db: rows(db, "SELECT * FROM counts")[0], stream)
+
+    def stored_names(self, view, stream=None):
+        """What the tables have, without a catch-up. It is `None` if they are missing."""
+        tables = self.opened(view, stream)._tables
+        run = in_loop if self.client is OnLoop else finish
+        return run(tables.status()) and " ".join(run(tables.dump())[1]["people"])
+
+    def opened(self, view, stream=None):
+        return core_of(stream or self.stream)._views().open(view, "a test")
+
+    def blocking(self, function):
+        return asyncio.to_thread(function) if self.client is OnLoop else function()
+
+    def small_pages(self, events=2):
+        self.enterContext(patch("leat_events.views.pages.LARGE_PAGE_EVENTS", events))
+
+    def later(self, seconds):
+        real = time.time
+        return patch("time.time", lambda: real() + seconds)
+
+    def change_pages(self, change):
+        """Lets a function change each page that a view gets."""
+        real = Routes.page
+
+        async def page(routes, query, after, **options):
+            return change(await real(routes, query, after, **options))
+
+        return patch.object(Routes, "page", page)
+
+
+def core_of(stream):
+    return stream.client if isinstance(stream, OnLoop) else stream._core
+
+
+def saved_copy(stream, view):
+    """The file in the saved state of a view, or `None`."""
+    routes = core_of(stream)._routes
+    reading = routes.page(view.query, START, state=identify(view, routes, "").name)
+    page = in_loop(reading) if isinstance(stream, OnLoop) else finish(reading)
+    return zlib.decompress(b64decode(page["state"]["data"])) if "state" in page else None
+
+
+def bytes_in(folder):
+    return b"".join(Path(parent, name).read_bytes() for parent, _, names in os.walk(folder) for name in names)
+
+
+def in_places(*places):
+    """Each place gets both clients, one of them on Leat and the other in memory."""
+
+    def add(case):
+        case.place = places[0]
+        add_variant(case, "InMemoryAsync", InMemory, client=OnLoop)
+        for place in places[1:]:
+            add_variant(case, f"{place.title()}InMemory", InMemory, place=place)
+            add_variant(case, f"{place.title()}Async", client=OnLoop, place=place)
+        return case
+
+    return add
