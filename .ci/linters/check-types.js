@@ -16,7 +16,11 @@ for (const strict of [true, false]) {
     moduleDetection: ts.ModuleDetectionKind.Force,
     types: ["node"],
     // The shop imports the client by the name of its package.
-    paths: { "leat-events": [`${client}/index.ts`], "leat-events/memory": [`${client}/memory/index.ts`] },
+    paths: {
+      "leat-events": [`${client}/index.ts`],
+      "leat-events/memory": [`${client}/memory/index.ts`],
+      "leat-events/sqlite": [`${client}/views/sqlite.ts`],
+    },
     typeRoots: [`${import.meta.dirname}/node_modules/@types`],
   }
   const host = ts.createCompilerHost(options)

@@ -21,6 +21,10 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: '3.13'
+      # The oldest release that the client supports. Tests that need a later one install it.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
         with:

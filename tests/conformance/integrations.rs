@@ -52,6 +52,11 @@ fn the_typescript_client_works_in_frameworks_and_workerd() {
 }
 
 #[test]
+fn views_in_typescript_work_in_sqlite_and_postgresql() {
+    test("views", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}
+
+#[test]
 fn the_shop_works_with_a_server() {
     test("shop", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }

@@ -62,7 +62,7 @@ export class Connection {
   call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
     const attempt = async () => {
       request.signal?.throwIfAborted();
-      return this.#send<Body>(request).catch((error: unknown) => {
+      return this.#send<Body>(request, attemptMs(this.timeoutMs, request.waitMs ?? 0)).catch((error: unknown) => {
         onFailure?.(error);
         throw error;
       });
@@ -70,10 +70,15 @@ export class Connection {
     return this.retry(attempt, isTemporary, request.signal, () => request.waitedMs ?? 0);
   }
 
-  /** Sends a request once, and ignores its outcome. */
-  async sendOptional(request: Request): Promise<void> {
+  /** Sends a request once, and waits for it only briefly. It does not throw, but returns the error if there is one. */
+  async sendOptional(request: Request): Promise<unknown> {
     const limitMs = Math.min(attemptMs(this.timeoutMs, 0), OPTIONAL_REQUEST_MS_MAX);
-    await this.#exchange(request, limitMs).catch(() => undefined);
+    try {
+      await this.#send(request, limitMs);
+      return undefined;
+    } catch (error) {
+      return error;
+    }
   }
 
   /** Repeats an operation after growing pauses. The time limit begins with its first failure. The operation must obey the signal. */
@@ -91,8 +96,8 @@ export class Connection {
     });
   }
 
-  async #send<Body>(request: Request): Promise<Answer<Body>> {
-    const [response, text] = await this.#exchange(request, attemptMs(this.timeoutMs, request.waitMs ?? 0));
+  async #send<Body>(request: Request, limitMs: number): Promise<Answer<Body>> {
+    const [response, text] = await this.#exchange(request, limitMs);
     const { ok, status, headers } = response;
     if (isRedirect(status)) {
       const target = withoutQuery(headers.get("location") ?? "another address");

@@ -31,7 +31,7 @@ export class UnknownOutcomeError extends Error {
   readonly #repeat: () => Promise<Appended>;
 
   constructor(cause: unknown, repeat: () => Promise<Appended>) {
-    super(`The events may or may not be stored. ${cause instanceof Error ? cause.message : cause}`, { cause });
+    super(`The events may or may not be stored. ${messageOf(cause)}`, { cause });
     this.#repeat = repeat;
   }
 
@@ -39,6 +39,10 @@ export class UnknownOutcomeError extends Error {
   repeat(): Promise<Appended> {
     return this.#repeat();
   }
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
 }
 
 export function hasCode(error: unknown, code: string): boolean {

@@ -20,7 +20,7 @@ const SAVE_AFTER_EVENTS = 10;
 /** A long fold saves its progress after this many pages, or this time. */
 const SAVE_AFTER_PAGES = 5;
 const SAVE_AFTER_MS = 5_000;
-const STATE_BYTES_MAX = 1 << 20;
+export const STATE_BYTES_MAX = 1 << 20;
 /** Attempts that end when the edition changes. Erasures and expiring events can change it all the time. */
 const STRICT_ATTEMPTS = 2;
 /** The errors of a read whose cursor does not fit the stream any more. */
@@ -39,7 +39,13 @@ export type FoldOptions = Limits & {
   before?: number;
 };
 
-type Client = { connection: Connection; reader: Reader; warnings: Warnings; options: Options<"deliver">; path: string };
+export type Client = {
+  connection: Connection;
+  reader: Reader;
+  warnings: Warnings;
+  options: Options<"deliver">;
+  path: string;
+};
 
 /** The states of the models of one client. */
 export class Folds {

@@ -97,7 +97,7 @@ function defaultForErased(model: AnyModel, { erased = "error" }: Options<"delive
 }
 
 /** 24 hexadecimal digits. Browsers have `crypto.subtle` only on secure pages, and nobody gains by a collision. */
-function hash(text: string): string {
+export function hash(text: string): string {
   const parts = MULTIPLIERS.map((multiplier) => {
     let part = text.length;
     for (let index = 0; index < text.length; index++) {

@@ -6,3 +6,4 @@ export { capacity } from "./models.js";
 export { BadEventError, UnavailableError } from "./reactions.js";
 export { EventStream } from "./stream.js";
 export type * from "./types.js";
+export type { SelectOptions, View, ViewDefinition } from "./view.js";

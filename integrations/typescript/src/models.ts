@@ -106,11 +106,11 @@ export function canonicalQuery(query: Query): string {
 }
 
 /** The items of a query, in a form that can be joined with others. A query without items matches every event. */
-function itemsOf(query: Query): Query {
+export function itemsOf(query: Query): Query {
   return query.length > 0 ? query : [{}];
 }
 
-function isQuery(query: unknown): boolean {
+export function isQuery(query: unknown): boolean {
   return Array.isArray(query) && query.every(isItem);
 }
 

@@ -27,10 +27,14 @@ export type Page<E extends AnyEvent = AnyEvent> = {
   oldest: number;
   history: string | null;
   edition?: string;
+  /** Stands for all erasures so far. */
+  mark?: string;
+  /** The ranges of positions in which events may have been erased after the mark `since`. */
+  erased?: [first: number, last: number][];
   warning?: string;
 };
 
-type PageOptions = Limits & {
+export type PageOptions = Limits & {
   /** A read without a position may miss events that have expired or were trimmed. */
   mayBeginLate?: boolean;
   waitSecs?: number;
@@ -38,6 +42,8 @@ type PageOptions = Limits & {
   maxAgeMs?: number;
   /** The name of a saved state with which the page may begin. */
   state?: string;
+  /** The mark of an earlier page. */
+  since?: string;
   before?: number;
   backwards?: true;
   limit?: number;
@@ -140,9 +146,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
   #request(given: Query, { position, history }: Cursor, options: PageOptions): Request {
-    const { signal, waitedMs, waitSecs, maxAgeMs, state, before, backwards, limit } = options;
+    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, backwards, limit } = options;
     const range = { after: position, history, before, backwards: backwards && "true", limit };
-    const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state };
+    const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state, since };
     const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs };
     const query = given?.length === 0 ? this.#queryOfLink : given;
     const json = JSON.stringify(query);

@@ -1,4 +1,4 @@
-// One stream of events: reads, appends, commands, subscriptions and erasures.
+// One stream of events: reads, appends, commands, views, subscriptions and erasures.
 
 import { Command } from "./command.js";
 import { Connection } from "./connection.js";
@@ -6,7 +6,7 @@ import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHa
 import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./deliveries.js";
 import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
 import { erase } from "./erasure.js";
-import { checkArray, hasCode } from "./errors.js";
+import { checkArray, checkOptions, checkWholeNumber, hasCode } from "./errors.js";
 import type { LeatError } from "./errors.js";
 import { Folds } from "./folds.js";
 import { sqsHandler, WebhookHandlers } from "./handlers.js";
@@ -16,12 +16,15 @@ import { Reader, START } from "./reader.js";
 import type { Found, Page } from "./reader.js";
 import { Receiver, subscriptionsOf } from "./receiver.js";
 import { CommandId } from "./repeats.js";
+import { untilAborted } from "./signals.js";
 import { Subscriptions } from "./subscriptions.js";
 import { hasCopiedTag, itemForRead, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
 import { Turns } from "./turns.js";
 import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
 import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
 import type { ReadEvent, ReadOptions } from "./types.js";
+import { checkNotNested, OpenViews } from "./view.js";
+import type { SelectOptions, View } from "./view.js";
 import { Warnings } from "./warnings.js";
 import { withFirstId, Writer } from "./writer.js";
 
@@ -41,6 +44,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   readonly #reader: Reader<E>;
   readonly #writer: Writer;
   readonly #folds: Folds;
+  readonly #views: OpenViews;
   readonly #subscriptions: Subscriptions;
   readonly #receiver: Receiver;
   readonly #turns: Turns;
@@ -62,13 +66,15 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#path = `streams/${encodeURIComponent(stream)}`;
     this.#reader = new Reader(this.#connection, this.#options, this.#path);
     this.#writer = new Writer(this.#connection, this.#warnings, this.#options, this.#path);
-    this.#folds = new Folds({
+    const parts = {
       connection: this.#connection,
       reader: this.#reader,
       warnings: this.#warnings,
       options: this.#options,
       path: this.#path,
-    });
+    };
+    this.#folds = new Folds(parts);
+    this.#views = new OpenViews(parts);
     this.#turns = new Turns(this.#connection.timeoutMs);
     this.#subscriptions = new Subscriptions(this.#connection, this.#options);
     this.#receiver = new Receiver(this.#connection, this.#reader, this.#options);
@@ -146,6 +152,40 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return this.#folds.drop(signal);
   }
 
+  /** Brings a view up to date, and returns the result of `read`, which sees one snapshot of its tables. */
+  async select<Db, Result>(
+    view: View<E, Db>,
+    read: (db: Db) => Result | PromiseLike<Result>,
+    options: SelectOptions = {},
+  ): Promise<Result> {
+    checkOptions("select", options, ["maxAgeMs", "signal"]);
+    checkWholeNumber("maxAgeMs", options.maxAgeMs, 0);
+    if (typeof read !== "function") throw new TypeError("select needs a function that reads the tables of the view.");
+    return this.#views.open("select", view).select(read, options);
+  }
+
+  /** Keeps a view up to date, so that reads find little to do. It outlasts outages, and ends with the signal. */
+  async followView<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
+    checkOptions("followView", options, ["signal"]);
+    try {
+      await this.#views.open("followView", view).follow(WAIT_SECS, options.signal);
+    } catch (error) {
+      if (!options.signal?.aborted) throw error;
+    }
+  }
+
+  /** Drops the tables of a view, and builds them from the first event. */
+  async rebuild<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
+    checkOptions("rebuild", options, ["signal"]);
+    await this.#views.open("rebuild", view).rebuild(options.signal);
+  }
+
+  /** Fails with `view_differs` unless the tables of a view equal those of a new build. It holds both in memory. */
+  async checkView<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
+    checkOptions("checkView", options, ["signal"]);
+    await this.#views.open("checkView", view).check(options.signal);
+  }
+
   /** Yields the events that match in batches of up to 1,000, and ends at the end of the stream. */
   catchUp(query: Query<E["type"]> = [], options: ReadOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
     return this.#batches(query, options, undefined);
@@ -166,6 +206,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * If the signal aborts after a request was sent, the call fails with an `UnknownOutcomeError`.
    */
   async append(events: readonly NewEvent<E>[], options?: AppendOptions<E["type"]>): Promise<Appended> {
+    checkNotNested("append", ["apply"]);
     checkArray(events, "events");
     const condition = conditionOf(options);
     const identified = withFirstId(events.map((event) => withoutCopiedTags(event, condition?.failIfEventsMatch ?? [])));
@@ -201,6 +242,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     decision: Decision<never, E>,
     options: DecideOptions = {},
   ): Promise<Appended | undefined> {
+    checkNotNested("decide", ["apply"]);
     this.#checkOptions("decide", options, ["commandId", "signal"]);
     const { commandId, signal } = options;
     const id = commandId === undefined ? undefined : new CommandId(commandId, this.#name);
@@ -383,15 +425,4 @@ function conditionOf(options: AppendOptions | undefined): Condition | undefined 
   checkArray(options.failIfEventsMatch, "failIfEventsMatch");
   const condition = options as Condition;
   return { after: condition.after, failIfEventsMatch: condition.failIfEventsMatch.map(withoutCopiedTag) };
-}
-
-/** A decision that hangs must not keep its call from ending with the signal. */
-function untilAborted<Result>(result: Result | PromiseLike<Result>, signal: AbortSignal | undefined): Promise<Result> {
-  return new Promise((resolve, reject) => {
-    const abort = () => reject(signal?.reason);
-    signal?.addEventListener("abort", abort);
-    const settled = Promise.resolve(result).then(resolve, reject);
-    void settled.then(() => signal?.removeEventListener("abort", abort));
-    if (signal?.aborted) abort();
-  });
 }

@@ -8,7 +8,8 @@ type Kind =
   | "shared initial"
   | "skipped unit"
   | "copied tag"
-  | "unknown option";
+  | "unknown option"
+  | `${"no copy" | "same version" | "cleanup" | "outage"} of ${string}`;
 
 export class Warnings {
   readonly #logged = new Set<Kind>();

@@ -6,7 +6,7 @@ import { MemoryStore } from "leat-events/memory";
 import { accessToken, range, setUp, testOfLeat, url } from "./support.js";
 
 /** The ids that each store has chosen. */
-type Ids = { history: string; edition: string };
+type Ids = { history: string; edition: string; mark?: string };
 type Request = { method?: string; route?: string; parameters?: Record<string, unknown>; body?: unknown };
 
 /** Returns a function that sends a request to a new stream in both stores. Messages, times and ids may differ. */
@@ -14,7 +14,7 @@ async function comparer() {
   const { options } = await setUp();
   const store = new MemoryStore();
   store.open(options);
-  const sides = [fetch, store.fetch].map((send) => ({ send, ids: { history: "", edition: "0".repeat(16) } }));
+  const sides = [fetch, store.fetch].map((send) => ({ send, ids: { history: "", edition: "0".repeat(16) } as Ids }));
   const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
   return async (requestFor: (ids: Ids) => Request) => {
     const answers = [];
@@ -25,9 +25,9 @@ async function comparer() {
       const target = `${url}/v1/streams/${encodeURIComponent(options.stream)}/${route}?${search.join("&")}`;
       const response = await send(target, { method: method ?? (body ? "POST" : "GET"), headers, body: JSON.stringify(body) });
       const json = JSON.parse((await response.text()) || "{}", (field, value) => (field === "timestamp" || field === "message" ? "" : value));
-      const { history = ids.history, edition = ids.edition, ...rest } = json;
+      const { history = ids.history, edition = ids.edition, mark = ids.mark, ...rest } = json;
       answers.push({ status: response.status, repeat: response.headers.get("leat-repeat"), isNewEdition: edition !== ids.edition, ...rest });
-      Object.assign(ids, { history, edition });
+      Object.assign(ids, { history, edition, mark });
     }
     assert.deepEqual(answers[1], answers[0], `${JSON.stringify(requestFor(sides[0]!.ids)).slice(0, 300)}\n${JSON.stringify(answers).slice(0, 3_000)}`);
     return answers[0];

@@ -9,8 +9,12 @@ import type { Query } from "../types.js";
 import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
 import { parseCondition, parseEvents, parseQuery, Refusal, required } from "./checks.js";
 import type { Event } from "./checks.js";
+import { Marks } from "./marks.js";
 
 const STATE_BYTES_MAX = 1 << 20;
+/** The limits of a page whose `limit` is above that of a batch. */
+const LARGE_PAGE_EVENTS_MAX = 10_000;
+const LARGE_PAGE_BYTES_MAX = 4 << 20;
 
 export type Stored = Event & { position: number; timestamp: number; erased?: true };
 export type Entry = { event: Stored; bytes: number; arrivalMs: number };
@@ -24,6 +28,7 @@ export type Read = {
   limit?: number;
   waitSecs?: number;
   state?: string;
+  since?: string;
   /** Throws if the link of a read has expired while it waited. */
   checkAccess?: () => void;
 };
@@ -32,6 +37,7 @@ export class Log {
   readonly history = randomId();
   readonly #entries: Entry[] = [];
   readonly #states = new Map<string, { position: number; data: unknown }>();
+  readonly #marks = new Marks(randomId());
   readonly #followers = new Set<() => void>();
   /** A stream gets an edition with its first event. */
   #edition: string | undefined;
@@ -78,7 +84,8 @@ export class Log {
       const page = this.#page(read);
       const hasEnded = read.isBackwards || this.tail >= (read.before ?? Infinity);
       const waitMs = deadline - performance.now();
-      if (page.events.length > 0 || hasEnded || waitMs <= 0) return page;
+      const hasNewMark = read.since !== undefined && page.mark !== read.since;
+      if (page.events.length > 0 || hasNewMark || hasEnded || waitMs <= 0) return page;
       await this.#nextChange(waitMs, signal);
       signal?.throwIfAborted();
       read.checkAccess?.();
@@ -122,25 +129,35 @@ export class Log {
       entry.event = { ...entry.event, data: undefined, data_base64: undefined, metadata: { "leat-erased": "true" }, erased: true };
       entry.bytes = bytesOf(entry.event);
     }
-    if (entries.length > 0) this.dropStates();
+    if (entries.length > 0) this.#beginEdition(entries.map(({ event }) => event.position));
     return numbers;
   }
 
   dropStates(): void {
-    this.#edition &&= randomId();
-    this.#states.clear();
+    this.#beginEdition([]);
   }
 
-  #page({ query, after, before = Infinity, isBackwards, limit = BATCH_EVENTS_MAX, state: stateName }: Read): Page {
+  #beginEdition(erased: readonly number[]): void {
+    this.#edition &&= randomId();
+    this.#states.clear();
+    this.#marks.advance(erased);
+    this.wakeFollowers();
+  }
+
+  #page({ query, after, before = Infinity, isBackwards, limit: wanted, state: stateName, since }: Read): Page {
+    const limit = Math.min(wanted ?? BATCH_EVENTS_MAX, LARGE_PAGE_EVENTS_MAX);
+    const bytesMax = limit > BATCH_EVENTS_MAX ? LARGE_PAGE_BYTES_MAX : BATCH_BYTES_MAX;
+    const mark = this.#edition && this.#marks.current;
+    const erased = since === undefined ? undefined : this.#marks.erasedSince(since);
     const state = stateName === undefined ? undefined : this.#states.get(stateKey(stateName, query));
     const from = (state?.position ?? after ?? -1) + 1;
     const end = Math.min(before, this.tail);
     const found = this.matching(query, from, end);
-    const events = firstBatch(isBackwards ? found.reverse() : found, limit).map(({ event }) => event);
+    const events = firstBatch(isBackwards ? found.reverse() : found, limit, bytesMax).map(({ event }) => event);
     // A full page ends at its last event. Any other has searched its whole range.
-    const isFull = events.length < found.length || events.length === Math.min(limit, BATCH_EVENTS_MAX);
+    const isFull = events.length < found.length || events.length === limit;
     const last = isFull ? events.at(-1)?.position : undefined;
-    const common = { state, events, oldest: 0, history: this.history, edition: this.#edition };
+    const common = { state, events, oldest: 0, history: this.history, edition: this.#edition, mark, erased };
     if (isBackwards) {
       const next = last ?? Math.min(from, end);
       return { ...common, head: positionOrNull(end - 1), next, has_more: next > from };
@@ -191,12 +208,12 @@ export class Log {
 }
 
 /** The entries that fit into one page or call. The first one always fits. */
-export function firstBatch(entries: Entry[], limit: number): Entry[] {
+export function firstBatch(entries: Entry[], limit: number, bytesMax = BATCH_BYTES_MAX): Entry[] {
   const batch: Entry[] = [];
   let bytes = 0;
-  for (const entry of entries.slice(0, Math.min(limit, BATCH_EVENTS_MAX))) {
+  for (const entry of entries.slice(0, limit)) {
     bytes += entry.bytes;
-    if (bytes > BATCH_BYTES_MAX && batch.length > 0) break;
+    if (bytes > bytesMax && batch.length > 0) break;
     batch.push(entry);
   }
   return batch;

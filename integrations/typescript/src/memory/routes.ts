@@ -5,9 +5,11 @@ import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, 
 import { Links } from "./links.js";
 import { Log } from "./log.js";
 import type { Read } from "./log.js";
+import { isMark } from "./marks.js";
 import { Subscription } from "./subscription.js";
 
-const READ_PARAMETERS = ["basin", "link", "query", "after", "before", "history", "backwards", "limit", "wait", "max_age_ms", "state"];
+const RANGE_PARAMETERS = ["after", "before", "history", "backwards", "limit"];
+const READ_PARAMETERS = ["basin", "link", "query", ...RANGE_PARAMETERS, "wait", "max_age_ms", "state", "since"];
 
 type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
 
@@ -158,7 +160,11 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
   if (state !== undefined && (isBackwards || (after ?? before ?? waitSecs) !== undefined)) {
     throw invalid("`state` cannot be combined with `after`, `before`, `backwards` or `wait`");
   }
-  return { query, after, before, limit, waitSecs, isBackwards, state, history: parameters.get("history") || undefined };
+  const since = parameters.get("since") ?? undefined;
+  if (since !== undefined && !isMark(since)) throw badParameter(`\`since\` must be a \`mark\`, got \`${since}\``);
+  if (since !== undefined && state !== undefined) throw badParameter("`since` cannot be combined with `state`");
+  const history = parameters.get("history") || undefined;
+  return { query, after, before, limit, waitSecs, isBackwards, state, since, history };
 }
 
 function numberIn(parameters: URLSearchParams, name: string): number | undefined {

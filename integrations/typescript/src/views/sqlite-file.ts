@@ -1,0 +1,223 @@
+// The file of SQLite that has the tables of one view.
+
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
+import type { DatabaseSync } from "node:sqlite";
+import { messageOf } from "../errors.js";
+import { retry } from "../retries.js";
+import { quoted } from "./driver.js";
+import type { Mode, Place, Session } from "./driver.js";
+import { Connection, resultCodeOf } from "./sqlite-module.js";
+import { SqliteSession, UNSCRUBBED } from "./sqlite-session.js";
+import { textOf } from "./tables.js";
+import type { Checkpoint } from "./tables.js";
+import { temporaryPath } from "./temporary.js";
+
+/** Up to this size, a file is scrubbed at once, and can be a copy. */
+export const SMALL_BYTES_MAX = 32 << 20;
+const SCRUB_AFTER_MS = 24 * 3_600_000;
+const LOCK_WAIT_MS = 60_000;
+/** A scrub waits this long for readers. After that, it is left to the next catch-up. */
+const READERS_WAIT_MS = 250;
+const IDLE_CONNECTIONS_MAX = 2;
+const BUSY = 5;
+/** The result codes for locks, memory, disks and damage. */
+const OUTAGE_CODES = [BUSY, 7, 10, 11, 13, 14, 15];
+const BEGIN: Record<Mode, string> = {
+  read: "PRAGMA query_only = ON; BEGIN",
+  write: "PRAGMA foreign_keys = ON; BEGIN IMMEDIATE",
+  // Tables can then be dropped in any order.
+  schema: "PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE",
+};
+
+/** Each transaction has its own connection. None blocks the process while it waits for a lock. */
+export class SqliteFile implements Place<DatabaseSync> {
+  #path: string;
+  readonly #isTemporary: boolean;
+  /** Connections that are in use return to the list from which they came, or close if it was replaced. */
+  #idle: DatabaseSync[] = [];
+
+  /** Without a path, the file is temporary, and `close` removes it. */
+  constructor(path?: string) {
+    this.#path = path ?? temporaryPath();
+    this.#isTemporary = path === undefined;
+  }
+
+  transaction<Result>(mode: Mode, work: (session: Session<DatabaseSync>) => Promise<Result>): Promise<Result> {
+    return this.#withConnection(async (connection) => {
+      const session = new SqliteSession(connection);
+      connection.exec(BEGIN[mode]);
+      const result = await work(session).finally(() => session.end());
+      connection.exec("COMMIT; PRAGMA query_only = OFF");
+      return result;
+    });
+  }
+
+  isMissingTable(error: unknown): boolean {
+    return resultCodeOf(error) !== undefined && messageOf(error).startsWith("no such table: leat_");
+  }
+
+  isOutage(error: unknown): boolean {
+    return OUTAGE_CODES.includes(resultCodeOf(error) ?? 0);
+  }
+
+  async neighbours(prefix: string): Promise<SqliteFile[]> {
+    if (this.#isTemporary) return [];
+    const folder = dirname(this.#path);
+    const names = readdirSync(folder).filter((name) => name.startsWith(prefix) && name.endsWith(".sqlite"));
+    return names.filter((name) => name !== basename(this.#path)).map((name) => new SqliteFile(join(folder, name)));
+  }
+
+  throwaway(): SqliteFile {
+    return new SqliteFile();
+  }
+
+  scrub(): Promise<void> {
+    return this.#withConnection(async (connection) => {
+      const { last, sinceMs } = unscrubbedIn(connection);
+      if (last === null) return;
+      if (bytesOf(connection) > SMALL_BYTES_MAX && Date.now() - sinceMs < SCRUB_AFTER_MS) return;
+      optimizeSearchTables(connection);
+      connection.exec("VACUUM");
+      if (await truncateLog(connection)) connection.prepare(`DELETE FROM ${UNSCRUBBED} WHERE id <= ?`).run(last);
+    });
+  }
+
+  /** Returns the bytes of a file with the same tables. Nobody may write meanwhile. */
+  async copy(): Promise<Buffer | "too large" | "not scrubbed"> {
+    await this.scrub();
+    return this.#withConnection(async (connection) => {
+      if (bytesOf(connection) > SMALL_BYTES_MAX) return "too large";
+      if (unscrubbedIn(connection).last !== null) return "not scrubbed";
+      const path = temporaryPath();
+      try {
+        connection.prepare("VACUUM INTO ?").run(path);
+        return readFileSync(path);
+      } finally {
+        remove(path);
+      }
+    });
+  }
+
+  /** Replaces this temporary file with a copy, which gets the checkpoint. It throws if the copy does not fit. */
+  replace(bytes: Buffer, checkpoint: Checkpoint): void {
+    const schema = schemaIn(this.#path);
+    const path = temporaryPath();
+    try {
+      writeFileSync(path, bytes);
+      if (schemaIn(path) !== schema) throw new Error("The copy has other tables.");
+      adopt(path, checkpoint);
+    } catch (error) {
+      remove(path);
+      throw error;
+    }
+    this.close();
+    this.#path = path;
+  }
+
+  close(): void {
+    for (const connection of this.#idle) connection.close();
+    this.#idle = [];
+    if (this.#isTemporary) remove(this.#path);
+  }
+
+  #withConnection<Result>(work: (connection: DatabaseSync) => Promise<Result>): Promise<Result> {
+    const attempt = async () => {
+      // Somebody may have cleaned the folder.
+      if (!existsSync(this.#path)) this.close();
+      const idle = this.#idle;
+      const connection = idle.pop() ?? connect(this.#path);
+      let isReusable = false;
+      try {
+        const result = await work(connection);
+        isReusable = idle === this.#idle && idle.length < IDLE_CONNECTIONS_MAX;
+        return result;
+      } finally {
+        // Closing also rolls back.
+        if (isReusable) idle.push(connection);
+        else connection.close();
+      }
+    };
+    return retry(attempt, { timeoutMs: LOCK_WAIT_MS, mayRepeat: (error) => resultCodeOf(error) === BUSY });
+  }
+}
+
+function connect(path: string): DatabaseSync {
+  mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  const connection = new Connection(path);
+  try {
+    // Any writer of the stream can have made a copy. A power cut can lose commits, whose events are then read again.
+    connection.exec(`
+      PRAGMA trusted_schema = OFF;
+      PRAGMA journal_mode = WAL;
+      PRAGMA synchronous = NORMAL;
+      CREATE TABLE IF NOT EXISTS ${UNSCRUBBED} (id INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER NOT NULL)`);
+    return connection;
+  } catch (error) {
+    connection.close();
+    throw error;
+  }
+}
+
+function schemaIn(path: string): string {
+  const connection = connect(path);
+  try {
+    const sql = "SELECT sql FROM sqlite_schema WHERE type != 'table' OR name NOT GLOB 'sqlite_*' ORDER BY name";
+    return JSON.stringify(connection.prepare(sql).all());
+  } finally {
+    connection.close();
+  }
+}
+
+function adopt(path: string, checkpoint: Checkpoint): void {
+  const connection = connect(path);
+  try {
+    const isWhole = connection.prepare("PRAGMA quick_check").get()?.quick_check === "ok";
+    const stored: Checkpoint = JSON.parse(String(connection.prepare("SELECT * FROM leat_view").get()?.checkpoint));
+    const fits = stored.position === checkpoint.position && stored.mark === checkpoint.mark;
+    if (!isWhole || !fits) throw new Error("The copy is damaged.");
+    connection.prepare("UPDATE leat_view SET checkpoint = ?").run(textOf(checkpoint));
+  } finally {
+    connection.close();
+  }
+}
+
+function unscrubbedIn(connection: DatabaseSync): { last: number | null; sinceMs: number } {
+  const sql = `SELECT max(id) AS last, min(at_ms) AS sinceMs FROM ${UNSCRUBBED}`;
+  return connection.prepare(sql).get() as { last: number | null; sinceMs: number };
+}
+
+/** The size without free pages. */
+function bytesOf(connection: DatabaseSync): number {
+  const sql = `SELECT (page_count - freelist_count) * page_size AS bytes
+    FROM pragma_page_count, pragma_freelist_count, pragma_page_size`;
+  return Number(connection.prepare(sql).get()?.bytes);
+}
+
+/** An index for full-text search keeps deleted words until its parts are merged. */
+function optimizeSearchTables(connection: DatabaseSync): void {
+  for (const { name, sql } of connection.prepare("SELECT name, sql FROM sqlite_schema WHERE rootpage = 0").all()) {
+    if (!/^CREATE VIRTUAL TABLE\b.*\bUSING\s+\W?fts[345]\b/is.test(String(sql))) continue;
+    const table = quoted(String(name));
+    connection.exec(`INSERT INTO ${table} (${table}) VALUES ('optimize')`);
+  }
+}
+
+/** Returns whether the write-ahead log is empty, which readers can prevent. */
+async function truncateLog(connection: DatabaseSync): Promise<boolean> {
+  const busy = new Error("busy");
+  const attempt = async () => {
+    if (connection.prepare("PRAGMA wal_checkpoint(TRUNCATE)").get()?.busy) throw busy;
+  };
+  try {
+    await retry(attempt, { timeoutMs: READERS_WAIT_MS, mayRepeat: (error) => error === busy });
+    return true;
+  } catch (error) {
+    if (error !== busy) throw error;
+    return false;
+  }
+}
+
+function remove(path: string): void {
+  for (const suffix of ["", "-wal", "-shm"]) rmSync(path + suffix, { force: true });
+}

@@ -1,0 +1,148 @@
+// One transaction of SQLite, and its handle for the user.
+
+import type { DatabaseSync, StatementSync } from "node:sqlite";
+import { quoted } from "./driver.js";
+import type { Row, Session } from "./driver.js";
+import { checkStatements } from "./guards.js";
+import type { Lease } from "./guards.js";
+
+/** Has a row for each transaction whose erased bytes may still be in the files. It outlives the other tables. */
+export const UNSCRUBBED = "leat_unscrubbed";
+const CACHED_STATEMENTS_MAX = 200;
+
+type Method = (...values: unknown[]) => unknown;
+
+export class SqliteSession implements Session<DatabaseSync> {
+  readonly #connection: DatabaseSync;
+  readonly #statements = new Map<string, StatementSync>();
+  readonly #iterators = new Set<Iterator<unknown>>();
+
+  constructor(connection: DatabaseSync) {
+    this.#connection = connection;
+  }
+
+  async query(sql: string, ...values: (string | number)[]): Promise<Row[]> {
+    return this.#connection.prepare(sql.replace(/\$\d/g, "?")).all(...values);
+  }
+
+  async create(schema: string): Promise<void> {
+    this.#connection.exec(schema);
+  }
+
+  async drop(): Promise<void> {
+    const entries = this.#list("'view', 'virtual', 'table'");
+    for (const { type, name } of entries) {
+      this.#connection.exec(`DROP ${type === "view" ? "VIEW" : "TABLE"} IF EXISTS ${quoted(name)}`);
+    }
+    // With this time, even a large file does not wait.
+    if (entries.length > 0) this.noteErasure(0);
+  }
+
+  async tableNames(): Promise<string[]> {
+    return this.#list("'virtual', 'table'").map(({ name }) => name);
+  }
+
+  async rowsOf(table: string): Promise<string[]> {
+    const statement = this.#connection.prepare(`SELECT * FROM ${quoted(table)}`);
+    statement.setReadBigInts(true);
+    return statement.all().map((row) => JSON.stringify(row, withoutBigInts));
+  }
+
+  lend(lease: Lease): DatabaseSync {
+    const check = () => {
+      lease.check();
+      this.settle();
+    };
+    return guarded(this.#connection, check, (name, method) => {
+      if (name === "prepare") return (sql, ...options) => this.#prepare(sql as string, options, method, check);
+      if (name === "close" || name === Symbol.dispose) return refuseToClose;
+      if (name !== "exec") return method;
+      return (sql) => {
+        checkStatements(String(sql));
+        return method(sql);
+      };
+    });
+  }
+
+  settle(): undefined {
+    // Node has this property from 22.16 on.
+    if (this.#connection.isTransaction !== false) return;
+    throw new TypeError("A statement has rolled the transaction of the view back, as OR ROLLBACK does.");
+  }
+
+  noteErasure(atMs = Date.now()): void {
+    this.#connection.prepare(`INSERT INTO ${UNSCRUBBED} (at_ms) VALUES (?)`).run(atMs);
+  }
+
+  /** An open iterator would keep its snapshot. */
+  end(): void {
+    for (const iterator of this.#iterators) iterator.return?.();
+  }
+
+  /** Compiles each text once for all events of the transaction. */
+  #prepare(sql: string, options: unknown[], compile: Method, check: () => void): StatementSync {
+    const cached = options.length === 0 ? this.#statements.get(sql) : undefined;
+    if (cached) return cached;
+    checkStatements(String(sql));
+    const statement = guarded(compile(sql, ...options) as StatementSync, check, (name, method) => {
+      if (name === "run" || name === "get" || name === "all") return method;
+      return (...values) => {
+        // The statement now has settings or a position, which its next user would not expect.
+        this.#statements.delete(sql);
+        const result = method(...values);
+        if (name !== "iterate") return result;
+        this.#iterators.add(result as Iterator<unknown>);
+        return checked(result as Iterable<unknown>, check);
+      };
+    });
+    if (options.length === 0 && this.#statements.size < CACHED_STATEMENTS_MAX) this.#statements.set(sql, statement);
+    return statement;
+  }
+
+  /** Leaves out the tables that SQLite and its extensions manage. Views come first, and plain tables last. */
+  #list(types: string): { type: string; name: string }[] {
+    const sql = `SELECT type, name FROM pragma_table_list
+      WHERE schema = 'main' AND type IN (${types}) AND name NOT GLOB 'sqlite_*' AND name != '${UNSCRUBBED}'
+      ORDER BY type = 'table', type`;
+    return this.#connection.prepare(sql).all() as { type: string; name: string }[];
+  }
+}
+
+/** Stands for an object whose methods call `check` first. `adapt` can replace them. */
+function guarded<Target extends object>(
+  target: Target,
+  check: () => void,
+  adapt: (name: string | symbol, method: Method) => Method,
+): Target {
+  const methods = new Map<string | symbol, Method>();
+  const get = (_: Target, name: string | symbol) => {
+    const known = methods.get(name);
+    if (known) return known;
+    const value: unknown = Reflect.get(target, name);
+    if (typeof value !== "function" || name === "constructor") return value;
+    const adapted = adapt(name, value.bind(target));
+    methods.set(name, (...values) => {
+      check();
+      return adapted(...values);
+    });
+    return methods.get(name);
+  };
+  return new Proxy(target, { get });
+}
+
+function* checked(rows: Iterable<unknown>, check: () => void): Generator<unknown, void> {
+  check();
+  for (const row of rows) {
+    yield row;
+    check();
+  }
+}
+
+function refuseToClose(): never {
+  throw new TypeError("The db of a view cannot be closed, because the client owns it.");
+}
+
+function withoutBigInts(_name: string, value: unknown): unknown {
+  if (typeof value !== "bigint") return value;
+  return Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
+}

@@ -1,0 +1,131 @@
+// The mistakes that a client notices in views.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { view as postgresView } from "leat-events/postgres";
+import pg from "pg";
+import { pool, sql } from "./places.js";
+import { inEachPlace, names, PEOPLE, setUpView } from "./support.js";
+import type { Definition, Joined } from "./support.js";
+
+inEachPlace(
+  (place) => {
+    test("a wrong definition or call names its cause", async () => {
+      const { client, view, define } = await setUpView(place);
+      const wrong: [object, RegExp][] = [
+        [{ name: "" }, /name of a view/],
+        [{ version: undefined }, /version must be/],
+        [{ query: undefined }, /query must be/],
+        [{ schema: undefined }, /schema must be/],
+        [{ schema: "BEGIN; CREATE TABLE a (b TEXT); COMMIT" }, /cannot have BEGIN/],
+        [{ apply: function* () {} }, /no generator/],
+        [{ from: "end" }, /from must be/],
+        [{ onErase() {} }, /no option "onErase"/],
+      ];
+      for (const [change, message] of wrong) assert.throws(() => define(change), { name: "TypeError", message });
+      await assert.rejects(names(client, PEOPLE as never), /needs the result of view\(\)/);
+      await assert.rejects(names(client, view, { maxAge: 1 }), /no option "maxAge"/);
+      await assert.rejects(names(client, define({ name: "a", schema: "CREATE TABEL a" })), /"a" has a schema that fails/);
+      await names(client, view);
+      await assert.rejects(names(client, define()), /Two views have the name "people" and the version 1/);
+    });
+
+    test("apply cannot end the transaction, but can use savepoints and such words", async () => {
+      let statement = "";
+      const apply: Definition["apply"] = async (db, event) => {
+        await PEOPLE.apply(db, event);
+        await sql(db, "SAVEPOINT a");
+        await sql(db, statement);
+      };
+      const { client, view, add } = await setUpView(place, { apply });
+      await add("ann");
+      for (statement of ["COMMIT", " /* a */ rollback", "SELECT ';'; -- b\nEND", "BEGIN"]) {
+        await assert.rejects(names(client, view), { code: "view_stopped", message: /owns its transaction/ });
+      }
+      statement = "ROLLBACK TO a";
+      await names(client, view);
+      await add("bob");
+      statement = "SELECT CASE WHEN 1 = 1 THEN 'it''s; COMMIT' END";
+      assert.deepEqual(await names(client, view), ["ann", "bob"]);
+    });
+
+    test("select cannot write, and its db ends with it", async () => {
+      const { client, view, add } = await setUpView(place);
+      await add("ann");
+      await assert.rejects(
+        client.select(view, (db) => sql(db, "DELETE FROM people")),
+        /read-?only/,
+      );
+      const { db } = await client.select(view, (db) => ({ db }));
+      assert.throws(() => sql(db, "SELECT 1"), /after select had returned/);
+      assert.deepEqual(await names(client, view), ["ann"]);
+    });
+
+    test("work that apply does not await commits nothing", async () => {
+      let isAwaited = false;
+      const apply: Definition["apply"] = (db, event) => {
+        const work = Promise.resolve().then(() => PEOPLE.apply(db, event));
+        return isAwaited ? work : void work.catch(() => {});
+      };
+      const { client, view, add } = await setUpView(place, { apply });
+      await add("ann");
+      await assert.rejects(names(client, view), /after apply had returned/);
+      isAwaited = true;
+      assert.deepEqual(await names(client, view), ["ann"]);
+    });
+
+    test("select and commands cannot be nested", async () => {
+      let nested = async (): Promise<unknown> => undefined;
+      const { client, view, add } = await setUpView(place, { apply: () => Promise.resolve().then(nested) });
+      await add("ann");
+      const calls = [() => names(client, view), () => client.decide([], () => []), () => add("bob")];
+      for (nested of calls) await assert.rejects(names(client, view), /cannot be called inside apply/);
+      nested = async () => undefined;
+      await assert.rejects(client.select(view, () => names(client, view)), /select cannot be called inside select/);
+    });
+  },
+  ["folder", "postgres"],
+);
+
+inEachPlace(() => {
+  test("a single connection is refused, and a pool of one works", async () => {
+    const { client, add, forget } = await setUpView("postgres");
+    assert.throws(() => postgresView({ ...PEOPLE, pool: new pg.Client() as never }), /must be a Pool/);
+    const view = postgresView<Joined, pg.PoolClient>({ ...PEOPLE, pool: new pg.Pool({ max: 1, allowExitOnIdle: true }) });
+    await add("ann", "bob");
+    await Promise.all([names(client, view), names(client, view), client.checkView(view)]);
+    await forget("ann");
+    assert.deepEqual(await names(client, view), ["bob"]);
+  });
+
+  test("a failed statement stops the view, also if apply hides it", async () => {
+    const { client, view, add } = await setUpView("postgres", {
+      apply: (db, { data }) => void Promise.resolve(sql(db, "SELECT $1::int", data)).catch(() => {}),
+    });
+    await add("1", "two", "3");
+    await assert.rejects(names(client, view), { code: "view_stopped", position: 1 });
+  });
+
+  test("a connection that breaks in erase starts no build", async () => {
+    let isBroken = true;
+    const erase: Definition["erase"] = (db, event) =>
+      isBroken ? sql(db, "SELECT pg_terminate_backend(pg_backend_pid())") : PEOPLE.erase?.(db, event);
+    const { client, view, add, forget, applied } = await setUpView("postgres", { erase });
+    await add("ann", "bob");
+    await names(client, view);
+    await forget("ann");
+    await assert.rejects(names(client, view), { code: "57P01" });
+    isBroken = false;
+    assert.deepEqual(await names(client, view), ["bob"]);
+    assert.deepEqual(applied, ["ann", "bob"]);
+  });
+
+  test("a view does not see the tables of the application", async () => {
+    const { client, view } = await setUpView("postgres");
+    await pool.query("CREATE TABLE IF NOT EXISTS public.accounts (name TEXT)");
+    await assert.rejects(
+      client.select(view, (db) => sql(db, "SELECT * FROM accounts")),
+      /does not exist/,
+    );
+  });
+}, ["postgres"]);

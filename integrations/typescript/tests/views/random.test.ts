@@ -1,0 +1,268 @@
+// Runs several processes on one view, with kills, lost answers, erasures, a restore and two versions of its code.
+//
+// A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS sets the number of seeds.
+
+import assert from "node:assert/strict";
+import { execFile, fork } from "node:child_process";
+import type { ChildProcess } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { mkdirSync } from "node:fs";
+import { createServer } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { EventStream } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
+import { accessToken, memory, range } from "../support.js";
+import type { PlaceName } from "./places.js";
+import { bytesIn, bytesOfCopy, inEachPlace, root } from "./support.js";
+import type { Answer, Order, Setup } from "./worker.js";
+
+const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
+const STEPS = 120;
+
+/** The times are the steps at which a request has begun, and at which it was answered. */
+type Span = { begun: number; done: number };
+type Note = { type: string; secret: string; appended: Span; erased?: Span };
+type History = { notes: Note[]; ended: number };
+
+/** The stream, what it must contain, and a gateway that loses answers. */
+class World {
+  step = 0;
+  isCalm = false;
+  readonly faults: string[] = [];
+  readonly histories: History[] = [{ notes: [], ended: Infinity }];
+  readonly options = { basin: `test-${randomUUID().slice(0, 8)}`, stream: "notes", accessToken };
+  readonly gateway = createServer((request, response) => void this.#forward(request, response));
+  readonly #url = LEAT_TEST_FOLDER_URL ?? "http://memory.invalid";
+  /** Stands for Leat if there is no server on a folder. */
+  #store = memory || !LEAT_TEST_FOLDER_URL ? new MemoryStore() : undefined;
+  readonly #fetch = (url: string, init: RequestInit) => (this.#store?.fetch ?? fetch)(url, init);
+  readonly client = new EventStream({ ...this.options, url: this.#url, fetch: this.#fetch });
+  readonly #random: (bound: number) => number;
+  #backup: Note[] = [];
+
+  constructor(seed: number) {
+    this.#random = randomOf(-seed);
+  }
+
+  get notes(): Note[] {
+    return this.histories.at(-1)!.notes;
+  }
+
+  async append(types: string[]): Promise<void> {
+    const appended = { begun: this.step, done: Infinity };
+    const notes = types.map((type) => ({ type, secret: `secret-${randomUUID()}`, appended }));
+    const first = this.notes.length;
+    this.notes.push(...notes);
+    await this.client.append(notes.map(({ type, secret }, n) => ({ type, tags: [`at:${first + n}`], data: secret })));
+    appended.done = this.step;
+  }
+
+  async erase(positions: number[]): Promise<void> {
+    const erased = { begun: this.step, done: Infinity };
+    for (const position of positions) this.notes[position]!.erased ??= erased;
+    await this.client.erase(positions.map((position) => ({ tags: [`at:${position}`] })));
+    erased.done = this.step;
+  }
+
+  async backUp(): Promise<void> {
+    this.#backup = structuredClone(this.notes);
+    if (!this.#store) await this.#leat("backup", "--to", `./${this.options.basin}`, this.options.basin);
+  }
+
+  async restore(): Promise<void> {
+    const { basin, stream } = this.options;
+    const former = this.histories.at(-1)!;
+    this.histories.push({ notes: this.#backup, ended: Infinity });
+    if (this.#store) {
+      const store = new MemoryStore();
+      const client = store.open(this.options);
+      await client.append(this.#backup.map(({ type, secret }, at) => ({ type, tags: [`at:${at}`], data: secret })));
+      const erased = this.#backup.flatMap((note, at) => (note.erased ? [{ tags: [`at:${at}`] }] : []));
+      if (erased.length > 0) await client.erase(erased);
+      this.#store = store;
+    } else {
+      const headers = { authorization: `Bearer ${accessToken}` };
+      await fetch(`${this.#url}/v1/streams/${stream}?basin=${basin}`, { method: "DELETE", headers });
+      await this.#leat("restore", "--from", `./${basin}`, basin, stream, "--yes");
+    }
+    former.ended = this.step;
+  }
+
+  /** The values that were erased before this step, and that no restore has brought back. */
+  erasedSecrets(): string[] {
+    return this.notes.filter(({ erased }) => erased && erased.done < this.step).map(({ secret }) => secret);
+  }
+
+  #leat(...words: string[]): Promise<unknown> {
+    return promisify(execFile)(LEAT_BINARY!, [...words, "--store", "./store"], { cwd: LEAT_TEST_FOLDER, env: {} });
+  }
+
+  async #forward(request: IncomingMessage, response: ServerResponse): Promise<void> {
+    const url = new URL(request.url!, this.#url);
+    if (url.searchParams.has("limit")) url.searchParams.set("limit", String(2 + this.#random(30)));
+    const controller = new AbortController();
+    response.on("close", () => controller.abort());
+    try {
+      const body = (await text(request)) || undefined;
+      const erased = this.erasedSecrets();
+      const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
+      const answer = await this.#fetch(url.href, { method: request.method, headers, body, signal: controller.signal });
+      const copy = request.method === "PUT" && answer.ok ? bytesOfCopy(body) : "";
+      if (erased.some((secret) => copy.includes(secret))) this.faults.push("a saved copy has an erased value");
+      const content = await answer.text();
+      if (!this.isCalm && this.#random(4) === 0) await sleep(this.#random(40));
+      if (!this.isCalm && this.#random(12) === 0) response.destroy();
+      else response.writeHead(answer.status).end(content);
+    } catch {
+      response.destroy();
+    }
+  }
+}
+
+class Worker {
+  readonly setup: Setup;
+  readonly ready: Promise<unknown>;
+  readonly exited: Promise<unknown>;
+  readonly #child: ChildProcess;
+  readonly #waiting = new Map<number, (answer: Answer) => void>();
+
+  constructor(setup: Setup) {
+    this.setup = setup;
+    const env = { ...process.env, TMPDIR: setup.folder, LEAT_TEST_PLACES: setup.place };
+    // A lost answer causes a warning about the copy.
+    this.#child = fork(new URL("worker.js", import.meta.url), [JSON.stringify(setup)], { env, stdio: "ignore" });
+    this.exited = once(this.#child, "exit");
+    this.ready = Promise.race([once(this.#child, "message"), this.exited]);
+    this.#child.on("message", (answer: Answer) => this.#waiting.get(answer.id)?.(answer));
+  }
+
+  get isDead(): boolean {
+    return this.#child.signalCode === "SIGKILL";
+  }
+
+  /** Returns nothing if the process is killed. */
+  async ask(order: Omit<Order, "id">): Promise<Answer | undefined> {
+    const id = this.#waiting.size;
+    const answer = new Promise<Answer>((resolve) => this.#waiting.set(id, resolve));
+    this.#child.send({ id, ...order }, () => {});
+    return Promise.race([answer, this.exited.then(() => void assert.ok(this.isDead, "a process has crashed"))]);
+  }
+
+  kill(): Promise<unknown> {
+    this.#child.kill("SIGKILL");
+    return this.exited;
+  }
+}
+
+function randomOf(seed: number): (bound: number) => number {
+  let state = seed;
+  return (bound) => {
+    state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0;
+    return (Math.imul(state ^ (state >>> 16), 0x45d9f3b) >>> 8) % bound;
+  };
+}
+
+/** Whether a read has seen a new build of a prefix that has all appends and erasures from before the call. */
+function fits({ notes, ended }: History, { rows = [], total }: Answer, version: number, read: Span): boolean {
+  if (ended < read.begun) return false;
+  const secrets = new Map(rows.map(({ at, secret }) => [at, secret]));
+  let expected = { rows: 0, total: 0 };
+  const isComplete = () => expected.rows === rows.length && expected.total === total;
+  for (const [position, { type, secret, appended, erased }] of notes.entries()) {
+    if (appended.done >= read.begun && isComplete()) return true;
+    if (type !== "noted") continue;
+    const isPresent = secrets.get(position) === secret;
+    if (isPresent ? erased && erased.done < read.begun : !erased || erased.begun > read.done) return false;
+    const erasedCounts = version === 1 ? 100 : 0;
+    expected = { rows: expected.rows + Number(isPresent), total: expected.total + (isPresent ? version : erasedCounts) };
+  }
+  return isComplete();
+}
+
+/** Returns whether the call has succeeded. */
+async function check(world: World, worker: Worker, order: Omit<Order, "id">): Promise<boolean> {
+  const begun = world.step;
+  const answer = await worker.ask(order);
+  if (!answer) return false;
+  const read = { begun, done: world.step };
+  const { version } = worker.setup;
+  if (answer.code) {
+    const isRestoring = world.histories.length > 1 && world.histories[0]!.ended >= begun;
+    // Erasures and the rebuilds of others can both keep a build from ending.
+    const isDisturbed = !world.isCalm && ["erase_needed", "other_edition"].includes(answer.code);
+    if (!isDisturbed && !(isRestoring && answer.code === "stream_not_found")) world.faults.push(answer.message!);
+  } else if (answer.rows && !world.histories.some((history) => fits(history, answer, version, read))) {
+    world.faults.push(`version ${version} has read ${JSON.stringify({ read, answer, histories: world.histories })}`);
+  }
+  return !answer.code;
+}
+
+async function run(world: World, workers: Worker[], seed: number): Promise<void> {
+  const below = randomOf(seed);
+  const calls: Promise<boolean>[] = [];
+  const revive = async (index: number) => {
+    workers[index] = new Worker(workers[index]!.setup);
+    await workers[index].ready;
+  };
+  await world.append(["noted"]);
+  for (world.step = 1; world.step < STEPS; world.step++) {
+    const index = below(workers.length);
+    const choice = below(100);
+    if (workers[index]!.isDead) await revive(index);
+    const worker = workers[index]!;
+    if (world.step === 40) await world.backUp();
+    else if (world.step === 70) await world.restore();
+    else if (world.step % 50 === 5) await worker.kill();
+    else if (choice < 30) await world.append(range(1 + below(6)).map(() => (below(4) ? "noted" : "other")));
+    else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
+    else if (choice < 44) calls.push(check(world, worker, { call: "rebuild" }));
+    else if (choice < 47) calls.push(check(world, worker, { call: "select", dieAfter: 1 + below(3) }));
+    else calls.push(...[worker, workers.at(index - 1)!].map((each) => check(world, each, { call: "select" })));
+    // Without this, the processes of a loaded machine would only see the end.
+    await (below(4) === 0 ? calls.at(-1) : sleep(below(10)));
+  }
+  const outcomes = await Promise.all(calls);
+  assert.ok(outcomes.filter(Boolean).length > STEPS / 4, "most reads have failed");
+  world.isCalm = true;
+  for (const index of workers.keys()) {
+    while (!(await check(world, workers[index]!, { call: "select", dieAfter: 1e9 }))) {
+      assert.deepEqual(world.faults, []);
+      await revive(index);
+    }
+    await check(world, workers[index]!, { call: "checkView" });
+  }
+}
+
+inEachPlace((place: PlaceName) => {
+  for (const seed of range(Number(LEAT_TEST_SEEDS))) {
+    test(`each read equals a new build, and erased values leave: seed ${seed}`, async (context) => {
+      const world = new World(seed + 1);
+      await world.client.setUp();
+      await once(world.gateway.listen(0, "127.0.0.1"), "listening");
+      const url = `http://127.0.0.1:${(world.gateway.address() as AddressInfo).port}`;
+      const folder = join(root, world.options.basin);
+      mkdirSync(folder);
+      const common = { options: { ...world.options, url }, place, folder };
+      const versions = [1, 1, 1, 2] as const;
+      const workers = versions.map((version, index) => new Worker({ ...common, version, follows: index === 0 }));
+      context.after(async () => {
+        await Promise.all(workers.map((worker) => worker.kill()));
+        world.gateway.close().closeAllConnections();
+      });
+      await Promise.all(workers.map(({ ready }) => ready));
+      await run(world, workers, seed + 1);
+      assert.deepEqual(world.faults, []);
+      await Promise.all(workers.map((worker) => worker.kill()));
+      const bytes = bytesIn(folder);
+      const left = world.erasedSecrets().filter((secret) => bytes.includes(secret));
+      assert.deepEqual(left, []);
+    });
+  }
+});

@@ -1,0 +1,256 @@
+// What only views in SQLite have: copies, files and statements.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { brotliCompressSync } from "node:zlib";
+import { view as sqliteView } from "leat-events/sqlite";
+import type { Db } from "leat-events/sqlite";
+import { gate, range, refuse } from "../support.js";
+import { sql } from "./places.js";
+import { bytesOfCopy, changing, names, pagesOf, PEOPLE, root, setUpView } from "./support.js";
+import type { Definition, Hook, Joined } from "./support.js";
+
+const DAY_MS = 24 * 3_600_000;
+const SEARCH: Partial<Definition> = {
+  schema: `${PEOPLE.schema};
+    CREATE INDEX by_name ON people (name);
+    CREATE VIRTUAL TABLE search USING fts5 (name);
+    CREATE TRIGGER added AFTER INSERT ON people BEGIN INSERT INTO search (rowid, name) VALUES (new.at, new.name); END;
+    CREATE TRIGGER removed AFTER DELETE ON people BEGIN DELETE FROM search WHERE rowid = old.at; END;`,
+};
+
+/** Another process searches, because closing a file would end the locks that this one has on it. */
+function hasBytes(text: string): boolean {
+  return spawnSync("grep", ["-rqaF", text, root]).status === 0;
+}
+
+function savingTo(copies: string[]): Hook {
+  return (_url, forward, { method, body }) => {
+    if (method === "PUT") copies.push(bytesOfCopy(body));
+    return forward();
+  };
+}
+
+/** A view that has a value of this size. */
+function withFiller(bytes: number): Partial<Definition> {
+  return { schema: `${PEOPLE.schema}; CREATE TABLE filler AS SELECT randomblob(${bytes})` };
+}
+
+test("a new process begins with the copy, and takes later erasures", async () => {
+  const { client, open, view, add, forget, applied, requests } = await setUpView("temporary", SEARCH);
+  await add("ann", "bob");
+  await names(client, view);
+  await add("cy");
+  const later = open();
+  requests.length = 0;
+  assert.deepEqual(await names(later, view), ["ann", "bob", "cy"]);
+  assert.deepEqual(requests, ["GET"]);
+  await forget("ann");
+  assert.deepEqual(await names(later, view), ["bob", "cy"]);
+  assert.deepEqual(await names(open(), view), ["bob", "cy"]);
+  assert.deepEqual(applied, ["ann", "bob", "cy"]);
+  await later.checkView(view);
+});
+
+test("a copy is saved again when the newer events cost more", async () => {
+  const { client, open, view, add, applied } = await setUpView("temporary");
+  await add("ann");
+  await names(client, view);
+  await add(...range(20).map(String));
+  await names(client, view);
+  await names(open(), view);
+  assert.equal(applied.length, 21);
+});
+
+test("a long build saves its progress in the copy", async (context) => {
+  const now = performance.now.bind(performance);
+  let extraMs = 0;
+  context.mock.method(performance, "now", () => now() + extraMs);
+  const { open, view, add, applied } = await setUpView("temporary", { onProgress: () => (extraMs += 6_000) });
+  await add("ann", "bob", "cy", "dan", "eve");
+  const failing: Hook = (url, forward) => (url.searchParams.get("after") === "3" ? refuse(403, "no")() : forward());
+  await assert.rejects(names(open(pagesOf(2, failing)), view), { code: "no" });
+  assert.deepEqual(await names(open(), view), ["ann", "bob", "cy", "dan", "eve"]);
+  assert.equal(applied.length, 5);
+});
+
+test("a copy that cannot be opened counts as missing", async () => {
+  const { client, open, view, add } = await setUpView("temporary");
+  await add("ann");
+  await names(client, view);
+  const packed = (bytes: Buffer) => brotliCompressSync(bytes, { params: { 1: 1 } }).toString("base64");
+  for (const data of [7, "text", packed(randomBytes(5_000)), packed(Buffer.alloc(0)), packed(Buffer.alloc(33 << 20))]) {
+    const hook = changing((page) => (page.state ? { ...page, state: { position: 0, data } } : page));
+    assert.deepEqual(await names(open(hook), view), ["ann"]);
+  }
+});
+
+test("a copy with other tables counts as missing", async () => {
+  const apply: Definition["apply"] = (db, event) => {
+    (db as Db).exec("CREATE TRIGGER IF NOT EXISTS other BEFORE DELETE ON people BEGIN SELECT RAISE(IGNORE); END");
+    applied.push(event.data);
+  };
+  const { open, view, add, applied } = await setUpView("temporary", { apply });
+  await add("ann");
+  for (const client of [open(), open()]) await names(client, view);
+  assert.deepEqual(applied, ["ann", "ann"]);
+});
+
+test("a view says once why it has no copy", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  const forbidding: Hook = (_url, forward, { method }) => (method === "PUT" ? refuse(403, "denied")() : forward());
+  const cases = [
+    { bytes: 1, hook: forbidding, reason: /403/ },
+    { bytes: 1 << 20, hook: undefined, reason: /too large for a saved state/ },
+    { bytes: 400 << 10, hook: changing((page) => ({ ...page, state: undefined })), reason: /for the gateway/ },
+  ];
+  for (const { bytes, hook, reason } of cases) {
+    const { open, view, add, forget } = await setUpView("temporary", withFiller(bytes));
+    const client = open(hook);
+    warn.mock.resetCalls();
+    await add("ann", "bob");
+    await names(client, view);
+    await forget("ann");
+    assert.deepEqual(await names(client, view), ["bob"]);
+    assert.equal(warn.mock.callCount(), 1);
+    assert.match(String(warn.mock.calls[0]?.arguments), reason);
+    assert.match(String(warn.mock.calls[0]?.arguments), /folder.*postgres/);
+  }
+});
+
+for (const place of ["temporary", "folder"] as const) {
+  for (const [title, changes] of Object.entries({ erase: {}, "a new build": { erase: undefined } })) {
+    test(`erased bytes leave the files and the copy: ${place}, ${title}`, async () => {
+      const { open, view, add, forget } = await setUpView(place, { ...SEARCH, ...changes });
+      const copies: string[] = [];
+      const client = open(savingTo(copies));
+      const secret = randomBytes(12).toString("hex");
+      await add(...range(300).map((number) => `p${number}`), `zed${secret}`, "bob");
+      await names(client, view);
+      assert.ok(hasBytes(secret));
+      copies.length = 0;
+      await forget("zed");
+      await names(client, view);
+      assert.ok(!hasBytes(secret));
+      assert.deepEqual(
+        copies.map((copy) => copy.includes(secret)),
+        place === "temporary" ? [false] : [],
+      );
+    });
+  }
+}
+
+test("while a reader keeps erased bytes in the files, no copy is saved", async () => {
+  const { open, view, add, forget } = await setUpView("temporary");
+  const copies: string[] = [];
+  const client = open(savingTo(copies));
+  const secret = randomBytes(12).toString("hex");
+  await add(`zed${secret}`, "bob");
+  const [begun, released] = [gate(), gate()];
+  const reader = client.select(view, () => {
+    begun.open();
+    return released.opened;
+  });
+  await begun.opened;
+  await forget("zed");
+  assert.deepEqual(await names(client, view), ["bob"]);
+  assert.equal(copies.length, 1);
+  released.open();
+  await reader;
+  await names(client, view);
+  assert.equal(copies.length, 2);
+  assert.ok(!hasBytes(secret));
+});
+
+test("a large file, and one that nobody uses, lose erased bytes after a day", async (context) => {
+  const schema = `${PEOPLE.schema}; CREATE TABLE filler AS SELECT zeroblob(${33 << 20})`;
+  const { client, open, view, define, add, forget } = await setUpView("folder", { schema });
+  const secret = randomBytes(12).toString("hex");
+  await add(`zed${secret}`, "bob");
+  await names(open(), define({ version: "unused", schema: PEOPLE.schema }));
+  await names(client, view);
+  await forget("zed");
+  assert.deepEqual(await names(client, view), ["bob"]);
+  assert.ok(hasBytes(secret));
+  const laterMs = Date.now() + DAY_MS;
+  context.mock.method(Date, "now", () => laterMs);
+  await names(client, view);
+  assert.ok(!hasBytes(secret));
+});
+
+test("a view is built again if its folder was removed", async () => {
+  const { client, view, add, folder, applied } = await setUpView("folder");
+  await add("ann");
+  await names(client, view);
+  rmSync(folder, { recursive: true });
+  assert.deepEqual(await names(client, view), ["ann"]);
+  assert.deepEqual(applied, ["ann", "ann"]);
+});
+
+test("a start removes the temporary folders of dead processes, and only those", () => {
+  const env = { ...process.env, TMPDIR: mkdtempSync(join(root, "tmp-")), NODE_NO_WARNINGS: "1" };
+  const start = `
+    const { view } = await import("leat-events/sqlite");
+    const { MemoryStore } = await import("leat-events/memory");
+    await new MemoryStore().open().select(view({ name: "a", version: 1, query: [], schema: "", apply() {} }), () => {});`;
+  const flags = (program: string) => ["--input-type=module", "--eval", program];
+  spawnSync(process.execPath, flags(`${start} process.kill(process.pid, "SIGKILL");`), { env });
+  const [dead] = readdirSync(env.TMPDIR);
+  const beside = `${start}
+    child_process.execFileSync(process.execPath, ${JSON.stringify(flags(start))});
+    console.log(fs.readdirSync(process.env.TMPDIR).join());`;
+  const left = execFileSync(process.execPath, flags(beside), { env, encoding: "utf8" }).trim();
+  assert.match(left, /^leat-[^,]+$/);
+  assert.ok(dead && left !== dead);
+  assert.deepEqual(readdirSync(env.TMPDIR), []);
+});
+
+test("statements are compiled once, unless they have a position or settings, and end with their callback", async () => {
+  const { client, add } = await setUpView("temporary");
+  const view = sqliteView<Joined>(PEOPLE);
+  const text = "SELECT at FROM people ORDER BY at";
+  await add("ann", "bob");
+  await client.select(view, (db) => {
+    assert.equal(db.prepare(text), db.prepare(text));
+    const sizes = Array.from(db.prepare(text).iterate(), () => db.prepare(text).all().length);
+    assert.deepEqual(sizes, [2, 2]);
+    db.prepare(text).setReadBigInts(true);
+    assert.equal(db.prepare(text).get()?.at, 0);
+    assert.throws(() => db.close(), /cannot be closed/);
+    assert.throws(() => db.exec("SELECT 1; COMMIT"), /owns its transaction/);
+  });
+  const rows = await client.select(view, (db) => db.prepare(text).iterate());
+  assert.throws(() => rows.next(), /after select had returned/);
+  const statement = await client.select(view, (db) => db.prepare(text));
+  assert.throws(() => statement.all(), /after select had returned/);
+});
+
+test("a rollback that apply hides stops the view", async () => {
+  const apply: Definition["apply"] = (db, { position, data }) => {
+    try {
+      (db as Db).prepare("INSERT OR ROLLBACK INTO people VALUES (?, ?)").run(position, data);
+    } catch {
+      // This is the mistake.
+    }
+  };
+  const schema = "CREATE TABLE people (at INTEGER, name TEXT UNIQUE)";
+  const { client, view, add } = await setUpView("temporary", { schema, apply });
+  await add("ann", "ann", "bob");
+  await assert.rejects(names(client, view), { code: "view_stopped", position: 1 });
+});
+
+test("tables with foreign keys and SQL views are built again", async () => {
+  const schema = `CREATE TABLE clubs (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO clubs VALUES (1);
+    CREATE TABLE people (at INTEGER, name TEXT, club INTEGER NOT NULL DEFAULT 1 REFERENCES clubs ON DELETE RESTRICT);
+    CREATE VIEW members AS SELECT name FROM people`;
+  const apply: Definition["apply"] = (db, { data }) => sql(db, "INSERT INTO people (name) VALUES ($1)", data);
+  const { client, view, add } = await setUpView("folder", { schema, apply });
+  await add("ann");
+  await names(client, view);
+  await client.rebuild(view);
+  assert.deepEqual(await names(client, view), ["ann"]);
+});

@@ -1,0 +1,105 @@
+// What the tests of views share: a view of people, and a stream whose requests they see.
+
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, describe } from "node:test";
+import { brotliDecompressSync } from "node:zlib";
+import { EventStream } from "leat-events";
+import type { Options, View, ViewDefinition } from "leat-events";
+import { setUp } from "../support.js";
+import { PLACES, sql, viewIn } from "./places.js";
+import type { PlaceName } from "./places.js";
+
+export type Joined = { type: "joined" | "other"; data: string };
+export type Definition = ViewDefinition<Joined, unknown>;
+export type People = EventStream<Joined>;
+/** Can delay a request, or change its answer. */
+export type Hook = (url: URL, forward: () => Promise<Response>, init: RequestInit) => Promise<Response>;
+
+/** It also has the temporary views of this process and its children. */
+export const root = mkdtempSync(join(tmpdir(), "leat-test-"));
+process.env.TMPDIR = root;
+after(() => rmSync(root, { recursive: true, force: true }));
+
+/** It has no key, so an event that is applied twice shows. */
+export const PEOPLE: Definition = {
+  name: "people",
+  version: 1,
+  query: [{ types: ["joined"] }],
+  schema: "CREATE TABLE people (at INTEGER, name TEXT)",
+  apply: (db, { position, data }) => sql(db, "INSERT INTO people VALUES ($1, $2)", position, data),
+  erase: (db, { position }) => sql(db, "DELETE FROM people WHERE at = $1", position),
+};
+
+export function inEachPlace(tests: (place: PlaceName) => void, places: readonly PlaceName[] = PLACES): void {
+  for (const place of places) if (PLACES.includes(place)) describe(place, () => tests(place));
+}
+
+export async function names(client: People, view: View<Joined, unknown>, options = {}): Promise<unknown[]> {
+  const rows = await client.select(view, (db) => sql(db, "SELECT name FROM people ORDER BY at"), options);
+  return rows.map(({ name }) => name);
+}
+
+export async function setUpView(place: PlaceName, changes: Partial<Definition> = {}) {
+  const { options, call } = await setUp();
+  const folder = join(root, options.basin);
+  const requests: string[] = [];
+  const applied: string[] = [];
+  const erased: number[] = [];
+  /** A client stands for a process. */
+  const open = (hook: Hook = (_url, forward) => forward(), more: Partial<Options> = {}) => {
+    const send = (target: string, init: RequestInit) => {
+      const url = new URL(target);
+      requests.push(init.method ?? "GET");
+      return hook(url, () => fetch(url.href, init), init);
+    };
+    return new EventStream<Joined>({ ...options, ...more, fetch: send });
+  };
+  const counted: Partial<Definition> = {
+    apply(db, event) {
+      applied.push(event.data);
+      return PEOPLE.apply(db, event);
+    },
+    erase(db, event) {
+      erased.push(event.position);
+      return PEOPLE.erase?.(db, event);
+    },
+  };
+  const define = (more: Partial<Definition> = {}) =>
+    viewIn(place, folder, { ...PEOPLE, ...counted, ...changes, ...more });
+  const writer = new EventStream<Joined>(options);
+  const add = (...all: string[]) =>
+    writer.append(all.map((data) => ({ type: "joined", tags: [`name:${data.slice(0, 3)}`], data })));
+  const forget = (...all: string[]) => writer.erase(all.map((name) => ({ tags: [`name:${name.slice(0, 3)}`] })));
+  const seen = { requests, applied, erased };
+  return { client: open(), view: define(), options, folder, writer, open, define, add, forget, call, ...seen };
+}
+
+/** Makes pages short. */
+export function pagesOf(events: number, hook: Hook = (_url, forward) => forward()): Hook {
+  return (url, forward, init) => {
+    if (url.searchParams.get("limit") === "10000") url.searchParams.set("limit", String(events));
+    return hook(url, forward, init);
+  };
+}
+
+/** Changes the pages of Leat. */
+export function changing(change: (page: Record<string, unknown>, url: URL) => object): Hook {
+  return async (url, forward, { method }) => {
+    const response = await forward();
+    return method === "GET" && response.ok ? Response.json(change(await response.json(), url)) : response;
+  };
+}
+
+/** The bytes of all files of SQLite below a folder, as text. */
+export function bytesIn(folder: string): string {
+  const files = readdirSync(folder, { recursive: true, encoding: "utf8" });
+  const paths = files.filter((name) => /\.sqlite(-wal)?$/.test(name)).map((name) => join(folder, name));
+  return paths.map((path) => readFileSync(path, "latin1")).join();
+}
+
+/** The bytes of the copy in a request that saves it, as text. */
+export function bytesOfCopy(body: unknown): string {
+  return brotliDecompressSync(Buffer.from(JSON.parse(String(body)).data, "base64")).toString("latin1");
+}

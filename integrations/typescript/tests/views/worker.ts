@@ -1,0 +1,58 @@
+// A process of the random test, which runs one version of a view as its parent says.
+
+import { EventStream } from "leat-events";
+import type { LeatError, Options } from "leat-events";
+import { sql, viewIn } from "./places.js";
+import type { PlaceName, Row } from "./places.js";
+
+export type Setup = { options: Options; place: PlaceName; folder: string; version: 1 | 2; follows: boolean };
+/** With `dieAfter`, the process is killed inside `apply`, after this many events. */
+export type Order = { id: number; call: "select" | "rebuild" | "checkView"; dieAfter?: number };
+export type Answer = { id: number; rows?: Row[]; total?: number; code?: string; message?: string };
+
+const { options, place, folder, version, follows }: Setup = JSON.parse(process.argv[2]!);
+const client = new EventStream<{ type: "noted"; data: string }>(options);
+let eventsLeft = Infinity;
+
+const view = viewIn<{ type: "noted"; data: string }>(place, folder, {
+  name: "notes",
+  version,
+  query: [{ types: ["noted"] }],
+  schema: `CREATE TABLE notes (at INTEGER, secret TEXT); CREATE INDEX by_secret ON notes (secret);
+    CREATE TABLE sums (total INTEGER); INSERT INTO sums VALUES (0)`,
+  async apply(db, { position, data }) {
+    await sql(db, "INSERT INTO notes VALUES ($1, $2)", position, data);
+    if (--eventsLeft <= 0) process.kill(process.pid, "SIGKILL");
+    await sql(db, "UPDATE sums SET total = total + $1", version);
+  },
+  // An erased event counts 100, so that a second call shows. The other version is built again instead.
+  erase:
+    version === 2
+      ? undefined
+      : async (db, { position }) => {
+          const removed = await sql(db, "DELETE FROM notes WHERE at = $1 RETURNING at", position);
+          await sql(db, "UPDATE sums SET total = total + $1", 100 - removed.length);
+        },
+});
+
+async function read(db: unknown): Promise<Partial<Answer>> {
+  const rows = await sql(db, "SELECT at, secret FROM notes ORDER BY at");
+  // Others commit meanwhile.
+  await new Promise((resolve) => setTimeout(resolve, 3));
+  const [sums] = await sql(db, "SELECT total FROM sums");
+  return { rows, total: Number(sums?.total) };
+}
+
+process.on("message", async ({ id, call, dieAfter }: Order) => {
+  eventsLeft = dieAfter ?? eventsLeft;
+  try {
+    const result = call === "select" ? await client.select(view, read) : await client[call](view);
+    process.send?.({ id, ...(result ?? {}) });
+  } catch (error) {
+    process.send?.({ id, code: (error as LeatError).code ?? "other", message: (error as Error).stack });
+  }
+});
+process.on("disconnect", () => process.exit());
+process.send?.("ready");
+// The reads report every failure that lasts.
+while (follows) await client.followView(view).catch(() => new Promise((resolve) => setTimeout(resolve, 20)));
