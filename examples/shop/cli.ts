@@ -2,11 +2,13 @@
 
 import { LeatError, UnknownOutcomeError } from "leat-events";
 import { forget, order, pay, Refusal, register, schedule } from "./commands.ts";
+import type { Price } from "./events.ts";
 import { ordersOf, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
 import { subscribe } from "./reactions.ts";
 import { shop } from "./services.ts";
+import { bestCustomers, revenueOfShows, search } from "./views.ts";
 
 /** The commands, each under its usage. */
 const COMMANDS: Record<string, (...words: string[]) => Promise<void>> = {
@@ -23,14 +25,28 @@ const COMMANDS: Record<string, (...words: string[]) => Promise<void>> = {
   async shows() {
     for (const { show, price } of await shop.state(programme)) {
       const { free } = await shop.state(seatsOf(show));
-      console.log(`${show}: ${free} free, ${(price.cents / 100).toFixed(2)} ${price.currency}`);
+      console.log(`${show}: ${free} free, ${textOf(price)}`);
     }
   },
   async "orders CUSTOMER"(customer) {
     const { events } = await ordersOf(shop, customer);
     for (const { type, data } of events) if (type === "ordered") console.log(`${data.order}: ${data.show}`);
   },
+  async "search TEXT"(text) {
+    const found = await search(shop, text);
+    console.log(found.map(({ customer, email }) => `${customer}: ${email}`).join("\n") || "nobody");
+  },
+  async best() {
+    for (const row of await bestCustomers(shop, "EUR")) console.log(`${row.customer}: ${textOf(row)}`);
+  },
+  async revenue() {
+    for (const row of await revenueOfShows(shop)) console.log(`${row.show}: ${row.tickets} paid, ${textOf(row)}`);
+  },
 };
+
+function textOf({ cents, currency }: Price): string {
+  return `${(cents / 100).toFixed(2)} ${currency}`;
+}
 
 function numberOf(text: string): number {
   if (!/^\d{1,9}$/.test(text)) throw new Refusal(`${JSON.stringify(text)} must be a whole number`);

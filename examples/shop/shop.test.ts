@@ -9,6 +9,7 @@ import { ordersOf, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
 import { reactions, subscribe } from "./reactions.ts";
+import { bestCustomers, customers, revenue, revenueOfShows, search, spending } from "./views.ts";
 
 const KEY = "a key for tests";
 const PRICE = { cents: 2_500, currency: "EUR" };
@@ -136,4 +137,22 @@ test("the page of an order sees only that order", async () => {
   await store.deliver(handler);
   await page;
   assert.deepEqual(seen, ["ordered", "paid", "mailed"]);
+});
+
+test("the search finds customers until they are forgotten, and their sales stay", async () => {
+  const { shop } = await openShop(9);
+  await register(shop, "c2", "ann@example.org", KEY);
+  for (const [id, customer] of [["o1", "c1"], ["o2", "c2"], ["o3", "c2"]]) {
+    await order(shop, { order: id, show: "jazz", customer });
+    await pay(shop, id);
+  }
+  const found = async (text: string) => (await search(shop, text)).map(({ customer }) => customer);
+  assert.deepEqual([await found("exam"), await found("ann@ex"), await found('"; --')], [["c1", "c2"], ["c2"], []]);
+  await forget(shop, "c2");
+  assert.deepEqual(await found("exam"), ["c1"]);
+  const best = await bestCustomers(shop, "EUR");
+  assert.deepEqual(best.map(({ customer, cents }) => `${customer} ${cents}`), ["c2 5000", "c1 2500"]);
+  const [jazz] = await revenueOfShows(shop);
+  assert.deepEqual({ ...jazz }, { show: "jazz", tickets: 3, cents: 7_500, currency: "EUR" });
+  for (const view of [customers, spending, revenue]) await shop.checkView(view);
 });
