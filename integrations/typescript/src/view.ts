@@ -6,7 +6,7 @@ import type { AnyEvent, ErasedEvent, Query, StoredEvent } from "./types.js";
 /** SQL tables, and how the events of the type `E` change them. `Db` is the handle of the database. */
 export type ViewDefinition<E extends AnyEvent, Db> = {
   name: string;
-  /** Another version builds new tables. Change it with the code that `apply` and `erase` call, and what they capture. */
+  /** Another version builds new tables. Change it with whatever `apply` and `erase` call or capture. */
   version: number | string;
   query: Query<E["type"]>;
   /** The statements that create the tables. */

@@ -72,6 +72,25 @@ testOfLeat("both stores answer a fixed series of mixed requests alike", async ()
   for (const outcome of ["condition_failed", "id_in_use", "beyond_end", "other_edition", "repeat", "state", "erased"]) assert.ok(outcomes.has(outcome), outcome);
 });
 
+testOfLeat("both stores report the erasures since a mark alike", async () => {
+  const compare = await comparer();
+  const firstMarks = new Map<Ids, string | undefined>();
+  await compare(() => ({ body: { events: range(9).map((n) => ({ type: "a", tags: [`n${n}`], data: n })) } }));
+  await compare(() => ({}));
+  const sinceFirst = (ids: Ids) => {
+    if (!firstMarks.has(ids)) firstMarks.set(ids, ids.mark);
+    return { parameters: { since: firstMarks.get(ids), after: 8 } };
+  };
+  assert.deepEqual((await compare(sinceFirst)).erased, []);
+  for (const n of [7, 2, 3]) await compare(() => ({ route: "erase", body: { query: [{ tags: [`n${n}`] }] } }));
+  await compare(() => ({ method: "DELETE", route: "state" }));
+  assert.equal(JSON.stringify((await compare(sinceFirst)).erased), "[[2,3],[7,7]]");
+  await compare(({ mark }) => ({ parameters: { since: mark } }));
+  await compare(({ mark }) => ({ parameters: { since: mark, state: "a" } }));
+  await compare(() => ({ parameters: { since: "no mark" } }));
+  await compare(({ mark = "" }) => ({ parameters: { since: (mark.startsWith("0") ? "1" : "0") + mark.slice(1) } }));
+});
+
 testOfLeat("both stores have the same limits and codes", async () => {
   const compare = await comparer();
   const nested = (depth: number): unknown => (depth === 0 ? 1 : [nested(depth - 1)]);

@@ -32,11 +32,13 @@ export class Applier<Db> {
   /** Handles all erasures and at least one event, and returns the number of events. */
   async run(erasures: readonly Found[], events: readonly Found[]): Promise<number> {
     await this.#lease.enter(() => this.#erase(erasures));
-    const count = await this.#lease.enter(() => this.#apply(events));
-    // Work that the user has not awaited shows up now.
+    return this.#lease.enter(() => this.#apply(events));
+  }
+
+  /** Fails if work that the user has not awaited has tried to use the tables. */
+  async checkIdle(): Promise<void> {
     await setImmediate();
     if (this.#lease.misuse) throw this.#lease.misuse;
-    return count;
   }
 
   async #erase(erasures: readonly Found[]): Promise<void> {
@@ -95,11 +97,14 @@ export class Applier<Db> {
     return result;
   }
 
-  #stopped({ position, erased }: Found, cause: unknown): LeatError {
-    const fact = `${titleOf(this.#definition)} has stopped before the event at position ${position}`;
-    const message = `${fact}. Correct its function ${erased ? "erase" : "apply"}, which has thrown: ${messageOf(cause)}`;
-    return new LeatError("view_stopped", message, { position, cause });
+  #stopped(event: Found, cause: unknown): LeatError {
+    return stopped(this.#definition, event, `its function ${event.erased ? "erase" : "apply"} has thrown`, cause);
   }
+}
+
+export function stopped(view: { name: string }, { position }: Found, reason: string, cause: unknown): LeatError {
+  const fact = `${titleOf(view)} stops before the event at position ${position} until you correct its code`;
+  return new LeatError("view_stopped", `${fact}, because ${reason}: ${messageOf(cause)}`, { position, cause });
 }
 
 function isThenable(value: unknown): boolean {

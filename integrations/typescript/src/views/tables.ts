@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { messageOf } from "../errors.js";
 import type { Found } from "../reader.js";
 import type { Cursor } from "../types.js";
-import { Applier } from "./applier.js";
+import { Applier, NotErasable, stopped } from "./applier.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Mode, Place, Session } from "./driver.js";
@@ -79,21 +79,33 @@ export class Tables<Db> {
    * Commits the erasures and the first events, and returns the new checkpoint. It returns nothing, and changes nothing,
    * if the tables are no longer at `from`.
    */
-  commit({ from, to, erasures, events }: Change): Promise<Checkpoint | undefined> {
-    return this.place.transaction("write", async (session) => {
+  async commit({ from, to, erasures, events }: Change): Promise<Checkpoint | undefined> {
+    let isApplied = false;
+    const work = async (session: Session<Db>) => {
       // This comes first, because it also makes other writers wait.
       const hasMoved = await move(session, from, to).catch((error: unknown) => this.#ignoreMissing(error));
       if (!hasMoved) return undefined;
-      const count = await new Applier(this.#definition, this.place, session).run(erasures, events);
+      const applier = new Applier(this.#definition, this.place, session);
+      const count = await applier.run(erasures, events);
       const erased = [...erasures, ...events.slice(0, count).filter((event) => event.erased)];
       const values = erased.map(({ position }) => `(${Number(position)})`);
       if (values.length > 0) await session.query(`INSERT INTO leat_erased VALUES ${values.join()}`);
       const next = events[count];
-      if (!next) return to;
-      const reached = { ...to, position: next.position - 1 };
-      await move(session, to, reached);
+      const reached = next ? { ...to, position: next.position - 1 } : to;
+      if (next) await move(session, to, reached);
+      isApplied = true;
+      await applier.checkIdle();
       return reached;
-    });
+    };
+    try {
+      return await this.place.transaction("write", work);
+    } catch (cause) {
+      // A deferred constraint fails only now, and does not tell which event has broken it.
+      const first = events[0] ?? erasures[0];
+      if (!isApplied || !first || this.place.isOutage(cause)) throw cause;
+      const error = stopped(this.#definition, first, "its transaction has failed", cause);
+      throw events.length > 0 ? error : new NotErasable("", { cause: error });
+    }
   }
 
   /**
@@ -102,16 +114,19 @@ export class Tables<Db> {
    */
   async sweepNeighbours(mark: string): Promise<boolean> {
     const { prefix, label, code } = this.#identity;
+    const failures: unknown[] = [];
     let hasOtherCode = false;
     for (const place of await this.place.neighbours(prefix)) {
       try {
         const stored = await new Tables(place, this.#definition, this.#identity).#dropIfAbandoned(mark);
         hasOtherCode ||= stored?.label === label && stored.code !== code;
         await place.scrub?.();
-      } finally {
-        place.close?.();
+      } catch (error) {
+        failures.push(error);
       }
+      place.close?.();
     }
+    if (failures.length > 0) throw failures[0];
     return hasOtherCode;
   }
 

@@ -25,7 +25,10 @@ inEachPlace(
       for (const [change, message] of wrong) assert.throws(() => define(change), { name: "TypeError", message });
       await assert.rejects(names(client, PEOPLE as never), /needs the result of view\(\)/);
       await assert.rejects(names(client, view, { maxAge: 1 }), /no option "maxAge"/);
-      await assert.rejects(names(client, define({ name: "a", schema: "CREATE TABEL a" })), /"a" has a schema that fails/);
+      await assert.rejects(
+        names(client, define({ name: "a", schema: "CREATE TABEL a" })),
+        /"a" has a schema that fails/,
+      );
       await names(client, view);
       await assert.rejects(names(client, define()), /Two views have the name "people" and the version 1/);
     });
@@ -74,6 +77,18 @@ inEachPlace(
       assert.deepEqual(await names(client, view), ["ann"]);
     });
 
+    test("a deferred constraint stops the view, which still takes erasures", async () => {
+      const schema = `CREATE TABLE allowed (name TEXT PRIMARY KEY); INSERT INTO allowed VALUES ('ann');
+        CREATE TABLE people (at INTEGER, name TEXT REFERENCES allowed DEFERRABLE INITIALLY DEFERRED)`;
+      const { client, view, add, forget } = await setUpView(place, { schema });
+      await add("ann");
+      await names(client, view);
+      await add("bob");
+      await forget("ann");
+      await assert.rejects(names(client, view), { code: "view_stopped", position: 1, message: /foreign key/i });
+      assert.deepEqual(await names(client, view, { maxAgeMs: 3_600_000 }), []);
+    });
+
     test("select and commands cannot be nested", async () => {
       let nested = async (): Promise<unknown> => undefined;
       const { client, view, add } = await setUpView(place, { apply: () => Promise.resolve().then(nested) });
@@ -81,7 +96,10 @@ inEachPlace(
       const calls = [() => names(client, view), () => client.decide([], () => []), () => add("bob")];
       for (nested of calls) await assert.rejects(names(client, view), /cannot be called inside apply/);
       nested = async () => undefined;
-      await assert.rejects(client.select(view, () => names(client, view)), /select cannot be called inside select/);
+      await assert.rejects(
+        client.select(view, () => names(client, view)),
+        /select cannot be called inside select/,
+      );
     });
   },
   ["folder", "postgres"],
@@ -91,7 +109,10 @@ inEachPlace(() => {
   test("a single connection is refused, and a pool of one works", async () => {
     const { client, add, forget } = await setUpView("postgres");
     assert.throws(() => postgresView({ ...PEOPLE, pool: new pg.Client() as never }), /must be a Pool/);
-    const view = postgresView<Joined, pg.PoolClient>({ ...PEOPLE, pool: new pg.Pool({ max: 1, allowExitOnIdle: true }) });
+    const view = postgresView<Joined, pg.PoolClient>({
+      ...PEOPLE,
+      pool: new pg.Pool({ max: 1, allowExitOnIdle: true }),
+    });
     await add("ann", "bob");
     await Promise.all([names(client, view), names(client, view), client.checkView(view)]);
     await forget("ann");
@@ -122,7 +143,7 @@ inEachPlace(() => {
 
   test("a view does not see the tables of the application", async () => {
     const { client, view } = await setUpView("postgres");
-    await pool.query("CREATE TABLE IF NOT EXISTS public.accounts (name TEXT)");
+    await pool?.query("CREATE TABLE IF NOT EXISTS public.accounts (name TEXT)");
     await assert.rejects(
       client.select(view, (db) => sql(db, "SELECT * FROM accounts")),
       /does not exist/,

@@ -2,7 +2,6 @@
 
 import type { AnyEvent, View, ViewDefinition } from "leat-events";
 import * as postgres from "leat-events/postgres";
-import pg from "pg";
 
 export type PlaceName = "temporary" | "folder" | "postgres";
 export type Row = Record<string, unknown>;
@@ -10,15 +9,16 @@ type Value = string | number | null;
 
 export const PLACES = (process.env.LEAT_TEST_PLACES ?? "temporary folder postgres").split(" ") as PlaceName[];
 const sqlite = PLACES.some((place) => place !== "postgres") ? await import("leat-events/sqlite") : undefined;
+const pg = PLACES.includes("postgres") ? await import("pg") : undefined;
 /** The variables of `pg_virtualenv` name its database. */
-export const pool = new pg.Pool({ allowExitOnIdle: true }).on("error", () => {});
+export const pool = pg && new pg.Pool({ allowExitOnIdle: true }).on("error", () => {});
 
 export function viewIn<E extends AnyEvent>(
   place: PlaceName,
   folder: string,
   definition: ViewDefinition<E, unknown>,
 ): View<E, unknown> {
-  if (place === "postgres") return postgres.view<E>({ ...definition, pool });
+  if (place === "postgres") return postgres.view<E>({ ...definition, pool: pool! });
   return sqlite!.view<E>({ ...definition, folder: place === "folder" ? folder : undefined });
 }
 

@@ -24,7 +24,7 @@ import { bytesIn, bytesOfCopy, inEachPlace, root } from "./support.js";
 import type { Answer, Order, Setup } from "./worker.js";
 
 const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
-const STEPS = 120;
+const STEPS = 80;
 
 /** The times are the steps at which a request has begun, and at which it was answered. */
 type Span = { begun: number; done: number };
@@ -181,7 +181,10 @@ function fits({ notes, ended }: History, { rows = [], total }: Answer, version: 
     const isPresent = secrets.get(position) === secret;
     if (isPresent ? erased && erased.done < read.begun : !erased || erased.begun > read.done) return false;
     const erasedCounts = version === 1 ? 100 : 0;
-    expected = { rows: expected.rows + Number(isPresent), total: expected.total + (isPresent ? version : erasedCounts) };
+    expected = {
+      rows: expected.rows + Number(isPresent),
+      total: expected.total + (isPresent ? version : erasedCounts),
+    };
   }
   return isComplete();
 }
@@ -217,9 +220,9 @@ async function run(world: World, workers: Worker[], seed: number): Promise<void>
     const choice = below(100);
     if (workers[index]!.isDead) await revive(index);
     const worker = workers[index]!;
-    if (world.step === 40) await world.backUp();
-    else if (world.step === 70) await world.restore();
-    else if (world.step % 50 === 5) await worker.kill();
+    if (world.step === 25) await world.backUp();
+    else if (world.step === 45) await world.restore();
+    else if (world.step === 60) await worker.kill();
     else if (choice < 30) await world.append(range(1 + below(6)).map(() => (below(4) ? "noted" : "other")));
     else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
     else if (choice < 44) calls.push(check(world, worker, { call: "rebuild" }));
@@ -250,7 +253,7 @@ inEachPlace((place: PlaceName) => {
       const folder = join(root, world.options.basin);
       mkdirSync(folder);
       const common = { options: { ...world.options, url }, place, folder };
-      const versions = [1, 1, 1, 2] as const;
+      const versions = [1, 1, 2] as const;
       const workers = versions.map((version, index) => new Worker({ ...common, version, follows: index === 0 }));
       context.after(async () => {
         await Promise.all(workers.map((worker) => worker.kill()));

@@ -139,7 +139,9 @@ inEachPlace((place) => {
     let isDown = true;
     // This client gives up at once, but its requests have all the time they need.
     const hook: Hook = (url, _forward, init) =>
-      isDown ? refuse(503, "unavailable")() : fetch(url, url.searchParams.has("wait") ? init : { ...init, signal: null });
+      isDown
+        ? refuse(503, "unavailable")()
+        : fetch(url, url.searchParams.has("wait") ? init : { ...init, signal: null });
     const controller = new AbortController();
     const follower = open(hook, { timeoutMs: 10 }).followView(view, { signal: controller.signal });
     await add("ann");

@@ -196,7 +196,8 @@ test("a start removes the temporary folders of dead processes, and only those", 
   const start = `
     const { view } = await import("leat-events/sqlite");
     const { MemoryStore } = await import("leat-events/memory");
-    await new MemoryStore().open().select(view({ name: "a", version: 1, query: [], schema: "", apply() {} }), () => {});`;
+    const empty = view({ name: "a", version: 1, query: [], schema: "", apply() {} });
+    await new MemoryStore().open().select(empty, () => {});`;
   const flags = (program: string) => ["--input-type=module", "--eval", program];
   spawnSync(process.execPath, flags(`${start} process.kill(process.pid, "SIGKILL");`), { env });
   const [dead] = readdirSync(env.TMPDIR);
