@@ -45,7 +45,7 @@ class World {
   readonly #fetch = (url: string, init: RequestInit) => (this.#store?.fetch ?? fetch)(url, init);
   readonly client = new EventStream({ ...this.options, url: this.#url, fetch: this.#fetch });
   readonly #random: (bound: number) => number;
-  #backup: Note[] = [];
+  #notesInBackup = 0;
 
   constructor(seed: number) {
     this.#random = randomOf(-seed);
@@ -72,19 +72,21 @@ class World {
   }
 
   async backUp(): Promise<void> {
-    this.#backup = structuredClone(this.notes);
+    this.#notesInBackup = this.notes.length;
     if (!this.#store) await this.#leat("backup", "--to", `./${this.options.basin}`, this.options.basin);
   }
 
   async restore(): Promise<void> {
     const { basin, stream } = this.options;
     const former = this.histories.at(-1)!;
-    this.histories.push({ notes: this.#backup, ended: Infinity });
+    // A restore repeats the erasures that have followed the backup.
+    const notes = structuredClone(former.notes.slice(0, this.#notesInBackup));
+    this.histories.push({ notes, ended: Infinity });
     if (this.#store) {
       const store = new MemoryStore();
       const client = store.open(this.options);
-      await client.append(this.#backup.map(({ type, secret }, at) => ({ type, tags: [`at:${at}`], data: secret })));
-      const erased = this.#backup.flatMap((note, at) => (note.erased ? [{ tags: [`at:${at}`] }] : []));
+      await client.append(notes.map(({ type, secret }, at) => ({ type, tags: [`at:${at}`], data: secret })));
+      const erased = notes.flatMap((note, at) => (note.erased ? [{ tags: [`at:${at}`] }] : []));
       if (erased.length > 0) await client.erase(erased);
       this.#store = store;
     } else {
@@ -95,7 +97,7 @@ class World {
     former.ended = this.step;
   }
 
-  /** The values that were erased before this step, and that no restore has brought back. */
+  /** The values that were erased before this step. */
   erasedSecrets(): string[] {
     return this.notes.filter(({ erased }) => erased && erased.done < this.step).map(({ secret }) => secret);
   }
@@ -196,6 +198,8 @@ async function check(world: World, worker: Worker, order: Omit<Order, "id">): Pr
   if (!answer) return false;
   const read = { begun, done: world.step };
   const { version } = worker.setup;
+  // The first fault is long enough.
+  if (world.faults.length > 0) return !answer.code;
   if (answer.code) {
     const isRestoring = world.histories.length > 1 && world.histories[0]!.ended >= begun;
     // Erasures and the rebuilds of others can both keep a build from ending.

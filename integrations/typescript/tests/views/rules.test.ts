@@ -10,9 +10,6 @@ import { changing, inEachPlace, names, pagesOf, PEOPLE, setUpView } from "./supp
 import type { Definition, Hook } from "./support.js";
 
 const DAY_MS = 24 * 3_600_000;
-const trimTo = (position: number) => ({
-  records: [{ headers: [["", "trim"]], body: String.fromCharCode(0, 0, 0, 0, 0, 0, 0, position) }],
-});
 const failingAt = (name: string): Definition["apply"] => {
   return async (db, event) => {
     await PEOPLE.apply(db, event);
@@ -277,19 +274,6 @@ inEachPlace((place) => {
     assert.equal(warn.mock.callCount(), place === "temporary" ? 1 : 0);
   });
 
-  testOfLeat("a view that may go on begins again if a trim has overtaken it", async (context) => {
-    context.mock.method(console, "warn", () => {});
-    const { client, view, add, call, forget } = await setUpView(place, { from: "oldest" });
-    await add("ann", "bob");
-    await names(client, view);
-    await forget("ann", "bob");
-    await call("POST", "/records", trimTo(1));
-    assert.deepEqual(await names(client, view), []);
-    await add("cy", "dan");
-    await call("POST", "/records", trimTo(4));
-    assert.deepEqual(await names(client, view), ["dan"]);
-  });
-
   testOfLeat("a view needs an index, and a client that may read all of its query", async () => {
     const { client, view, open, define, add, call, writer } = await setUpView(place);
     await call("POST", "/records", { records: [{ headers: [["type", "joined"]], body: '"ann"' }] });
@@ -455,3 +439,23 @@ inEachPlace((place) => {
     assert.deepEqual(applied, ["cy"]);
   });
 });
+
+// A trim takes ten seconds, so one place is enough.
+inEachPlace(
+  (place) => {
+    testOfLeat("a view that may go on keeps what is trimmed, and begins again if it has missed events", async () => {
+      const { client, define, add, call, forget, writer } = await setUpView(place, { from: "oldest" });
+      const [overtaken, current] = [define({ name: "overtaken" }), define({ name: "current" })];
+      await add("ann", "bob");
+      await names(client, overtaken);
+      await add("cy", "dan", "eve");
+      await names(client, current);
+      await forget("cy", "dan");
+      await call("POST", "/records", { records: [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x03" }] });
+      while (await writer.read([{ types: ["other"] }]).catch(() => undefined)) await sleep(250);
+      assert.deepEqual(await names(client, overtaken), ["eve"]);
+      assert.deepEqual(await names(client, current), ["ann", "bob", "cy", "eve"]);
+    });
+  },
+  ["folder"],
+);
