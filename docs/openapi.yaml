@@ -45,6 +45,7 @@ info:
     | 409 | `beyond_end` | `after` of the condition is a position that the stream does not have |
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
+    | 409 | `unknown_mark` | the stream does not know what was erased since the mark in `since`; read all events again |
     | 409 | `events_gone` | events that the condition must check were trimmed or have expired |
     | 412 | `condition_failed` | an event matches the condition; read and decide again |
     | 421 | `misdirected_request` | the request is for another host |
@@ -673,6 +674,12 @@ paths:
             Begin after the saved state with this name and the query of this read, if there is a valid one. It cannot be combined with
             `after`, `before`, `backwards`, `wait` or server-sent events
           schema: { type: string }
+        - name: since
+          in: query
+          description: >-
+            The `mark` of an earlier page. The page is then at least as new as that one, and has `erased`. With `wait`, a page with
+            another mark is returned at once. An unknown mark gets 409. It cannot be combined with `state`
+          schema: { type: string }
         - name: backwards
           in: query
           description: Newest first. `1` is true as well
@@ -687,7 +694,7 @@ paths:
           schema: { type: integer, minimum: 0, maximum: 4294967295 }
         - name: last-event-id
           in: header
-          description: For server-sent events, replaces `after` and `history`. A position alone replaces only `after`
+          description: For server-sent events, replaces `after`, `history` and `since`. A position alone replaces only `after`
           schema: { type: string }
         - $ref: '#/components/parameters/MaxAge'
         - $ref: '#/components/parameters/FeedPrefix'
@@ -820,7 +827,7 @@ paths:
     delete:
       operationId: dropStates
       summary: Drop all saved states of a stream
-      description: The `edition` changes, so that running clients drop their states, too. It needs the permission `reconfigure-stream`.
+      description: The `edition` changes, so that running clients drop their states, too. Earlier marks stay known. It needs the permission `reconfigure-stream`.
       tags: [Events]
       responses:
         '204': { description: No state from before this request is valid any more }
@@ -2999,6 +3006,13 @@ components:
         oldest: { type: integer, description: First position that the stream keeps }
         history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
         edition: { type: string, description: 'Changes with erasures, repairs, trims and expiry. Only streams with an index have one' }
+        mark: { type: string, description: Stands for all erasures so far. Each page with an `edition` has one }
+        erased:
+          type: array
+          description: >-
+            With `since`, sorted and disjoint ranges that contain all positions which were erased between `since` and `mark`. They may be
+            too wide, and are not limited to the query or to `after`. A server-sent event has those since the event before it
+          items: { type: array, description: The first and the last position, minItems: 2, maxItems: 2, items: { type: integer } }
         state:
           type: object
           description: The fold of all matches up to `position`, if the read has asked for a state and there is a valid one

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        subset: [everything, streams, damage, events, erasure, erasure_and_tools]
+        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks]
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }

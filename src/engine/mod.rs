@@ -56,7 +56,7 @@ pub(crate) use stream::events::{EventOutcome, Events, Page};
 pub(crate) use stream::index::StreamIndex;
 pub use stream::reader::Reader;
 pub(crate) use stream::registry::InUse;
-pub(crate) use stream::rewrite::Rewrite;
+pub(crate) use stream::rewrite::{EarlierMarks, Rewrite};
 pub use stream::settle::Settled;
 pub(crate) use stream::states::States;
 pub use usage::meter::Meter;

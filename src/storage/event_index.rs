@@ -14,6 +14,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 
 use crate::types::id::ObjectId;
+use crate::types::limits::ERASURE_LIST_BYTES_MAX;
 
 /// Bits of the hash of a term.
 pub(crate) const HASH_BITS: u32 = 40;
@@ -47,6 +48,8 @@ pub(crate) struct Sizes {
     pub(crate) segment_bytes_max: usize,
     /// Size at which a divided segment starts a new block.
     pub(crate) block_bytes_target: usize,
+    /// Size above which the oldest entries in the list of erased positions are joined.
+    pub(crate) erasure_list_bytes_max: usize,
 }
 
 impl Sizes {
@@ -54,11 +57,13 @@ impl Sizes {
         scanned_bytes_max: 1024 * 1024,
         segment_bytes_max: 1024 * 1024,
         block_bytes_target: 64 * 1024,
+        erasure_list_bytes_max: ERASURE_LIST_BYTES_MAX,
     };
     const TINY: Self = Self {
         scanned_bytes_max: 200,
         segment_bytes_max: 136,
         block_bytes_target: 32,
+        erasure_list_bytes_max: 32,
     };
 }
 

@@ -10,6 +10,7 @@
 //! | [`startup`] | opening a store |
 //! | [`identified`] | tells a store that is not there from one that has lost objects |
 //! | `basin_catalog` | adds missing entries to the list of basins |
+//! | `erasure_list` | the erased positions that a manifest remembers |
 //! | `erasures` | loads and saves the records of erasures |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `index_page` | loads index pages |
@@ -19,6 +20,7 @@
 pub(crate) mod basin_catalog;
 pub mod cas;
 pub(crate) mod damaged;
+pub(crate) mod erasure_list;
 pub(crate) mod erasures;
 pub(crate) mod event_index;
 pub(crate) mod feed_marking;

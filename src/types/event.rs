@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::types::error::{Invalid, check_length};
 use crate::types::id::parse_hex_id;
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
+use crate::types::mark::{Mark, Positions};
 use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::state::{Edition, SavedState, StateName};
@@ -326,6 +327,11 @@ pub enum Declined {
         "the stream has another `edition`, or none, so the state was not saved: drop it, and fold the events again when you need it"
     )]
     OtherEdition,
+    /// The stream cannot tell what was erased since a mark.
+    #[error(
+        "the stream does not know what was erased since this `mark`, because it was repaired, restored or changed by an earlier release: drop your copy, and read the events again"
+    )]
+    UnknownMark,
 }
 
 /// Order in which events are read.
@@ -356,6 +362,8 @@ pub struct EventRead {
     pub max_age: Duration,
     /// The read begins after the state with this name, if there is a valid one.
     pub(crate) state: Option<StateName>,
+    /// Each page says what was erased after this mark.
+    pub(crate) since: Option<Mark>,
 }
 
 impl EventRead {
@@ -436,6 +444,10 @@ pub struct EventPage {
     pub(crate) retention_secs: Option<u64>,
     /// That of the version with which the page began; `None` if the stream has no index.
     pub(crate) edition: Option<Edition>,
+    /// That of the same version. Its events may show later erasures, too.
+    pub(crate) mark: Option<Mark>,
+    /// Has all positions that were erased between the `since` of the read and `mark`.
+    pub(crate) erased: Option<Vec<Positions>>,
     /// The fold of all matches before the events of this page.
     pub(crate) state: Option<SavedState>,
 }

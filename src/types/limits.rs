@@ -95,8 +95,10 @@ pub const ROOT_PREFIX_BYTES_MAX: usize = 64;
 pub const RING_COMMITS_MAX: usize = 128;
 /// Encoded size of the records inside a manifest.
 pub const INLINE_BYTES_MAX: usize = 32 * 1024;
-/// Encoded size of the other parts of a manifest, except the durable state.
+/// Encoded size of the other parts of a manifest, except the durable state and the list of erased positions.
 pub const MANIFEST_FIXED_BYTES_MAX: usize = 16 * 1024;
+/// Encoded size of the list of erased positions in a manifest.
+pub(crate) const ERASURE_LIST_BYTES_MAX: usize = 2 * 1024;
 /// Submitted batches in one commit. The manifest keeps their outcomes.
 pub const COMBINED_BATCHES_MAX: usize = 400;
 /// Encoded size of the outcomes of such batches in a manifest.

@@ -5,7 +5,7 @@
 //! | [`record`] | records, positions, and the requests and results of appends and reads |
 //! | [`event`], [`query`] | events, their conditions and reads; queries |
 //! | `event_json` | an event in JSON |
-//! | `state` | saved states, and editions |
+//! | `state`, `mark` | saved states and editions; marks of erasures |
 //! | [`erasure`] | requests to erase records |
 //! | [`name`] | names of basins, buckets and streams |
 //! | [`config`] | configuration of streams and basins |
@@ -39,6 +39,7 @@ pub mod id;
 pub mod limits;
 #[doc(hidden)]
 pub mod machine;
+pub(crate) mod mark;
 pub mod name;
 pub mod query;
 pub mod record;

@@ -919,7 +919,7 @@
       old: 'index.id.as_bytes()'
       new: '&[0; 16]'
     - file: src/storage/format/state.rs
-      old: 'version.collection_epoch.wrapping_sub(version.header.orphan_epochs())'
+      old: 'version.edition_epoch()'
       new: '0'
 
 - name: outdated-state-saved
@@ -976,7 +976,7 @@
   test: *events
   edits:
     - file: src/engine/stream/states.rs
-      old: 'rewrite.begin_edition().await?.is_none()'
+      old: 'rewrite.begin_edition(earlier_marks).await?.is_none()'
       new: 'false'
 
 - name: edition-changes-with-appends
@@ -987,6 +987,78 @@
     - file: src/storage/format/state.rs
       old: 'version.header.history().0'
       new: 'version.header.history().0 ^ version.log.next_seq_num'
+
+- name: erasure-list-too-narrow
+  invariant: I-47
+  description: A commit lists only the first position that it erases in each chunk.
+  test: &marks simulation::seeds_pass_with::marks
+  edits:
+    - file: src/engine/stream/rewrite.rs
+      old: 'chunk.erased.as_slice()'
+      new: 'chunk.erased.get(..1).unwrap_or_default()'
+
+- name: joined-erasures-forgotten
+  invariant: I-47
+  description: A full list drops its oldest entry instead of joining it with the next.
+  test: *marks
+  edits:
+    - file: src/storage/erasure_list.rs
+      old: 'union(oldest.ranges().chain(second.ranges()))'
+      new: 'union(second.ranges())'
+
+- name: erasure-list-ends-with-retention
+  invariant: I-47
+  description: A change of the retention raises the epoch, but does not continue the list.
+  test: *marks
+  edits:
+    - file: src/storage/format/manifest.rs
+      old: 'next.continue_erasure_list(self, &ErasedRanges::default())'
+      new: '()'
+
+- name: erasure-list-ends-with-states
+  invariant: I-47
+  description: Dropping the states of a stream makes its marks unknown.
+  test: *marks
+  edits:
+    - file: src/service/s2/events.rs
+      old: 'EarlierMarks::Kept'
+      new: 'EarlierMarks::Ended'
+
+- name: mark-before-erasure-list
+  invariant: I-47
+  description: A mark counts as known although an earlier release has dropped the entries after it.
+  test: *marks
+  edits:
+    - file: src/storage/erasure_list.rs
+      old: 'epochs.contains(&mark.epoch)'
+      new: '(mark.epoch <= *epochs.end())'
+
+- name: mark-outlasts-repair
+  invariant: I-47
+  description: A mark of another index counts as known.
+  test: *marks
+  edits:
+    - file: src/storage/erasure_list.rs
+      old: 'mark.index != self.index'
+      new: 'false'
+
+- name: version-older-than-mark
+  invariant: I-47
+  description: A read with a maximum age keeps a version that is older than its mark.
+  test: *marks
+  edits:
+    - file: src/service/s2/events.rs
+      old: 'version.doc.erased_since(since).is_none()'
+      new: 'false'
+
+- name: mark-of-last-version
+  invariant: I-47
+  description: A page has the mark of the last version that its read has loaded.
+  test: *marks
+  edits:
+    - file: src/service/s2/event_reader.rs
+      old: 'began.doc.mark()'
+      new: 'manifest.mark()'
 
 - name: state-for-part-of-a-read
   invariant: I-43

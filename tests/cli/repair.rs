@@ -139,11 +139,15 @@ async fn a_repair_ends_the_editions_and_on_request_the_histories_of_intact_strea
         (&["--new-history", "--yes"], 0, [true; 3], "failed"),
     ] {
         let before = ids().await;
+        let mark = get("/streams/bank/events").await["mark"].take();
         let output = leat(folder.path(), &[&["repair"], flags].concat());
         assert_eq!(output.status.code(), Some(code), "{}", text(&output));
         let after = ids().await;
         let changes = [0, 1, 2].map(|index| before[index] != after[index]);
         assert_eq!(changes, has_changed, "{flags:?}");
+        let since = format!("/streams/bank/events?since={}", mark.as_str().unwrap());
+        let is_unknown = client.get(&since).send().await.json()["code"] == "unknown_mark";
+        assert_eq!(is_unknown, has_changed[0], "{flags:?}");
         assert_eq!(get(SUBSCRIPTION).await["status"], status, "{flags:?}");
     }
     let misspelled = leat(folder.path(), &["repair", "--new-history", "demo-bassin"]);

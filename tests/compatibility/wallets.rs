@@ -32,6 +32,24 @@ async fn a_read_begins_with_the_saved_state_of_the_release_also_after_sweeps() {
 }
 
 #[apply(simulated_test!)]
+async fn a_stream_of_the_release_has_a_mark_that_stays_known_through_an_erasure_and_its_cleanup() {
+    for release in releases_with_states() {
+        let store = Upgraded::open(release).await;
+        let client = store.client();
+        let page = get(&client, BALANCE).await.is(200).json();
+        let erase = client.root("POST", "/v1/streams/wallets/erase");
+        let erase = in_basin(erase, WALLETS_BASIN).json(&json!({"positions": [1]}));
+        erase.send().await.is(200);
+        store.clock.advance_ms(2 * DAY_MS);
+        store.sweep(0).await;
+        let mark = page["mark"].as_str().unwrap();
+        let path = format!("/v1/streams/wallets/events?limit=1&since={mark}");
+        let later = get(&client, &path).await.is(200).json();
+        assert_eq!(later["erased"], json!([[1, 1]]));
+    }
+}
+
+#[apply(simulated_test!)]
 async fn a_query_uses_the_fine_segment_of_the_release_instead_of_reading_large_events() {
     for release in releases_with_states() {
         let store = Upgraded::open(release).await;

@@ -102,6 +102,10 @@ async fn a_function_erases_events() {
     let append =
         call("POST", EVENTS).json(&json!({"events": [{"type": "a", "tags": ["x"], "data": 1}]}));
     function.call(Gateway::Url, append).await.is(200);
+    let before = function
+        .call(Gateway::Url, call("GET", EVENTS))
+        .await
+        .json();
     let erase = call("POST", "/streams/s/erase").json(&json!({"query": [{"tags": ["x"]}]}));
     eventually("the erasure", async || {
         function.call(Gateway::Url, erase.clone()).await.json()["is_complete"] == true
@@ -114,4 +118,10 @@ async fn a_function_erases_events() {
             .json()["events"][0]["erased"],
         true
     );
+    let mark = before["mark"].as_str().unwrap();
+    for gateway in GATEWAYS {
+        let poll = call("GET", &format!("{EVENTS}?after=0&since={mark}&wait=60"));
+        let page = function.call(gateway, poll).await.is(200).json();
+        assert_eq!(page["erased"], json!([[0, 0]]), "{gateway:?}");
+    }
 }

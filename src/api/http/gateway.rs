@@ -20,7 +20,7 @@ use crate::types::time::Deadline;
 /// Longest sleep before the deadline is checked again: its wall clock can run ahead of the timer.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reserve in a buffered response for its headers and for the JSON around 1,000 records.
+/// Reserve in a buffered response for its headers, the JSON around 1,000 records, and up to 1,000 ranges of erased positions.
 const OVERHEAD_BYTES: usize = 256 * 1024;
 /// Reserve for the JSON around each further record.
 const BYTES_PER_FURTHER_RECORD: usize = 256;

@@ -69,6 +69,7 @@ impl From<Declined> for DeclinedBody {
             }
             Declined::OtherHistory => ("other_history", BTreeMap::new()),
             Declined::OtherEdition => ("other_edition", BTreeMap::new()),
+            Declined::UnknownMark => ("unknown_mark", BTreeMap::new()),
             Declined::EventsGone { oldest } => ("events_gone", [("oldest", oldest)].into()),
         };
         Self {

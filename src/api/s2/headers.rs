@@ -17,6 +17,7 @@ use crate::api::s2::wire::{Format, config::StreamConfig, events::EventId, object
 use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
 use crate::types::event::History;
+use crate::types::mark::Mark;
 use crate::types::name::{BasinName, RequestToken};
 
 /// Header with the name of the basin.
@@ -155,14 +156,28 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<EventId>> {
     })
 }
 
-/// `last-event-id` in a read of events: a position, and its history unless an earlier release has sent the id.
-pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<(u64, Option<History>)>> {
+/// The id of the last server-sent event in a read of events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LastPosition {
+    pub(crate) position: u64,
+    /// An earlier release has sent none.
+    pub(crate) history: Option<History>,
+    /// Only a read with `since` has one.
+    pub(crate) mark: Option<Mark>,
+}
+
+/// `last-event-id` in a read of events.
+pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<LastPosition>> {
     let Some(id) = text(headers, &LAST_EVENT_ID)?.filter(|id| !id.is_empty()) else {
         return Ok(None);
     };
-    let parsed = match id.split_once(':') {
-        Some((position, history)) => decimal(position).zip(history.parse().ok().map(Some)),
-        None => decimal(id).map(|position| (position, None)),
+    let mut parts = id.splitn(3, ':');
+    let mut parse = || {
+        Some(LastPosition {
+            position: decimal(parts.next()?)?,
+            history: parts.next().map(str::parse).transpose().ok()?,
+            mark: parts.next().map(str::parse).transpose().ok()?,
+        })
     };
     let why = || {
         format!(
@@ -170,7 +185,7 @@ pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<(u64, Option<H
             echo(id)
         )
     };
-    parsed.map(Some).ok_or_else(|| bad(&LAST_EVENT_ID, why()))
+    parse().map(Some).ok_or_else(|| bad(&LAST_EVENT_ID, why()))
 }
 
 fn content_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {

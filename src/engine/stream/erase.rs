@@ -271,9 +271,10 @@ impl<'a> Eraser<'a> {
             .iter()
             .map(|chunk_ref| upload_erased(loader, eraser.clone(), *chunk_ref))
             .collect();
-        let (chunks, erased): (Vec<_>, Vec<u64>) = try_join_all(uploads).await?.into_iter().unzip();
+        let chunks = try_join_all(uploads).await?;
         if Box::pin(rewrite.try_replace(&chunks)).await? {
-            self.part.erased += erased.iter().sum::<u64>();
+            let erased: usize = chunks.iter().map(|chunk| chunk.erased.len()).sum();
+            self.part.erased += erased as u64;
             if let Some(last) = refs.last() {
                 self.found.retain(|position| *position >= last.end_seq());
             }
@@ -282,12 +283,12 @@ impl<'a> Eraser<'a> {
     }
 }
 
-/// Uploads a chunk in the place of another one. Also yields the number of records that are erased in it.
+/// Uploads a chunk in the place of another one.
 async fn upload_erased(
     loader: RunLoader<'_>,
     eraser: Arc<ChunkEraser>,
     old: Ref,
-) -> Result<(Replacement, u64)> {
+) -> Result<Replacement> {
     let RunLoader {
         shared,
         manifest: Manifest { hash, header, .. },
@@ -316,12 +317,10 @@ async fn upload_erased(
         .store
         .put(&new.chunk.key(hash, incarnation), new.bytes)
         .await?;
-    Ok((
-        Replacement {
-            old,
-            new: new.chunk,
-            changes_index: new.had_placeholder,
-        },
-        new.erased,
-    ))
+    Ok(Replacement {
+        old,
+        new: new.chunk,
+        erased: new.erased,
+        changes_index: new.had_placeholder,
+    })
 }

@@ -12,6 +12,7 @@ use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, load_page, put_page};
 use crate::engine::stream::Stream;
 use crate::engine::versions::Updated;
+use crate::storage::erasure_list::ErasedRanges;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
 use crate::storage::key;
@@ -28,12 +29,26 @@ pub(crate) struct Rewrite<'a> {
     context: UploadContext,
     /// The due marker that its commit names (I-14).
     due: String,
+    /// What its commit erases.
+    erased: ErasedRanges,
+    earlier_marks: EarlierMarks,
+}
+
+/// What becomes of the marks that readers have got before a commit (I-47).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlierMarks {
+    /// They stay known.
+    Kept,
+    /// They become unknown, because they may come from versions that were lost.
+    Ended,
 }
 
 /// A chunk, and the uploaded one that takes its place.
 pub(super) struct Replacement {
     pub(super) old: Ref,
     pub(super) new: Ref,
+    /// Positions of the records that are erased in the new chunk only.
+    pub(super) erased: Vec<u64>,
     /// Whether the event index differs for the two (I-34).
     pub(super) changes_index: bool,
 }
@@ -52,6 +67,8 @@ impl<'a> Rewrite<'a> {
             base,
             context: UploadContext::new(base, now_ms),
             due,
+            erased: ErasedRanges::default(),
+            earlier_marks: EarlierMarks::Kept,
         })
     }
 
@@ -62,7 +79,11 @@ impl<'a> Rewrite<'a> {
 
     /// Commits a version of an edition that the stream has never had, not even in versions that were lost (I-43). `None` if the
     /// base is outdated.
-    pub(super) async fn begin_edition(self) -> Result<Option<Box<Manifest>>> {
+    pub(super) async fn begin_edition(
+        mut self,
+        earlier_marks: EarlierMarks,
+    ) -> Result<Option<Box<Manifest>>> {
+        self.earlier_marks = earlier_marks;
         let now_ms = self.stream.shared().clock.now_ms();
         let change = |now: &Manifest| {
             let mut next = now.next();
@@ -96,7 +117,12 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Tries to commit new chunks, and removes the objects that are of no use afterwards. Returns whether it has committed.
-    pub(super) async fn try_replace(self, chunks: &[Replacement]) -> Result<bool> {
+    pub(super) async fn try_replace(mut self, chunks: &[Replacement]) -> Result<bool> {
+        self.erased = chunks
+            .iter()
+            .flat_map(|chunk| chunk.erased.as_slice())
+            .copied()
+            .collect();
         for _ in 0..ATTEMPTS_MAX {
             let newest = self.stream.known_live()?;
             if !self
@@ -182,6 +208,9 @@ impl<'a> Rewrite<'a> {
             }
             former_due = now.has_marker().then(|| now.due.clone());
             next.collection_epoch += 1;
+            if self.earlier_marks == EarlierMarks::Kept {
+                next.continue_erasure_list(now, &self.erased);
+            }
             next.classes_used |= self.context.class.bit();
             next.due.clone_from(&self.due);
             Some(next)

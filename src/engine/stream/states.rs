@@ -11,7 +11,7 @@ use crate::engine::query::SegmentFault;
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
-use crate::engine::stream::rewrite::Rewrite;
+use crate::engine::stream::rewrite::{EarlierMarks, Rewrite};
 use crate::runtime::telemetry::STATES;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::state::{self, StateKeys, StoredState};
@@ -121,14 +121,14 @@ impl States<'_> {
     }
 
     /// Ends the edition, so that no state is valid any more, and removes the states. A sweep removes those for which there is no time.
-    pub(crate) async fn drop_all(self) -> Result<()> {
+    pub(crate) async fn drop_all(self, earlier_marks: EarlierMarks) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             let base = self.0.refresh_live().await?;
             if base.doc.header.event_index().is_none() {
                 return Ok(());
             }
             let rewrite = Rewrite::begin(self.0, &base.doc).await?;
-            if rewrite.begin_edition().await?.is_none() {
+            if rewrite.begin_edition(earlier_marks).await?.is_none() {
                 continue;
             }
             let deadline = Deadline::after(self.0.shared().deadline().remaining() / 4);

@@ -11,6 +11,7 @@ use crate::service::s2::{Events, StreamRef};
 use crate::storage::format::state;
 use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::mark::Mark;
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
 use crate::types::state::{Edition, Fold, StateName};
@@ -51,6 +52,8 @@ pub struct EventReader {
     may_begin_beyond_end: bool,
     /// Edition of the last page.
     edition: Option<Edition>,
+    /// Mark of the last page.
+    mark: Option<Mark>,
 }
 
 /// The most that a page has.
@@ -84,6 +87,7 @@ impl EventReader {
             page_bytes_max: BATCH_METERED_BYTES_MAX,
             may_begin_beyond_end: false,
             edition: None,
+            mark: None,
         }
     }
 
@@ -111,6 +115,13 @@ impl EventReader {
         self.read.after = bookmark.after;
         self.read.before = bookmark.before;
         self.read.state = bookmark.state;
+    }
+
+    /// Leaves the erasures that this page reports out of later pages.
+    pub(crate) fn confirm_erasures(&mut self, page: &EventPage) {
+        if page.erased.is_some() {
+            self.read.since = page.mark;
+        }
     }
 
     /// Whether the stream is a feed.
@@ -185,6 +196,7 @@ impl EventReader {
         self.read.state = None;
         if let Ok(page) = &page {
             self.edition = page.edition;
+            self.mark = page.mark;
         }
         Ok(page)
     }
@@ -246,6 +258,9 @@ impl EventReader {
     ) -> Result<std::result::Result<EventPage, Declined>> {
         let Self { read, opened, .. } = self;
         let Some(opened) = opened else {
+            if read.since.is_some() {
+                return Ok(Err(Declined::UnknownMark));
+            }
             return Ok(Ok(EventPage {
                 next: read.after,
                 ..EventPage::default()
@@ -274,6 +289,10 @@ impl EventReader {
         if asks_for_removed && has_reached_them {
             return Ok(Err(Declined::EventsGone { oldest }));
         }
+        let erased = read.since.and_then(|since| began.doc.erased_since(since));
+        if read.since.is_some() && erased.is_none() {
+            return Ok(Err(Declined::UnknownMark));
+        }
         let end = range.end.min(manifest.log.next_seq_num);
         let (head, next) = match read.direction {
             Direction::Forwards => {
@@ -299,6 +318,8 @@ impl EventReader {
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
             edition: state::edition(&began.doc, oldest),
+            mark: began.doc.mark(),
+            erased,
             state: None,
         }))
     }
@@ -329,6 +350,10 @@ impl EventReader {
         };
         if let Some(feed) = feed {
             feed.follow();
+        }
+        // The search of a feed may have moved on to a version with further erasures.
+        if self.mark.is_some() && self.mark != reader.manifest().mark() {
+            return Ok(true);
         }
         let changed = reader.wait_for_change(longest).await;
         if changed.map_err(|error| stream_error(&self.target.name, error))? {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use metrics::counter;
 
 use crate::engine::{
-    self, EventOutcome, Limit, ManifestVersion, Reader, States, Stream, StreamIndex,
+    self, EarlierMarks, EventOutcome, Limit, ManifestVersion, Reader, States, Stream, StreamIndex,
 };
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Denial, Error, Result, stream_error};
@@ -336,7 +336,7 @@ impl Events {
     ) -> Result<()> {
         let (stream, version) = self.0.live_stream(basin, name).await?;
         self.0.feeds.view().check(&version.doc)?;
-        Box::pin(States(&stream).drop_all())
+        Box::pin(States(&stream).drop_all(EarlierMarks::Kept))
             .await
             .map_err(|error| stream_error(name, error))
     }
@@ -418,14 +418,17 @@ fn decline_without_events(condition: &Condition) -> Option<Declined> {
     Some(Declined::BeyondEnd { after, events: 0 })
 }
 
-/// Whether the bounds or the history of a read come from a later version than this one.
+/// Whether the bounds, the history or the mark of a read may come from a later version than this one.
 fn knows_later_version(read: &EventRead, version: &ManifestVersion) -> bool {
     let tail = version.doc.log.next_seq_num;
     let has_later_end = read.before.is_some_and(|before| before > tail);
     let has_other_history = read
         .history
         .is_some_and(|history| history != version.doc.header.history());
-    read.first_position() > tail || has_later_end || has_other_history
+    let has_unknown_mark = read
+        .since
+        .is_some_and(|since| version.doc.erased_since(since).is_none());
+    read.first_position() > tail || has_later_end || has_other_history || has_unknown_mark
 }
 
 async fn last_bare_reference(

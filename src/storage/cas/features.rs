@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::storage::erasure_list::ErasureList;
 use crate::storage::event_index::EventIndex;
 use crate::storage::feed_role::FeedRole;
 use crate::storage::frame::{INDEXED_WRITER, PROTECTED_WRITER, WRITER};
@@ -37,6 +38,8 @@ pub(super) struct Features {
     pub(super) has_default_retention: bool,
     /// Times that a sweep has raised the collection epoch of a stream with an index, only to remove orphans.
     pub(super) orphan_epochs: u64,
+    /// Where events of a stream with an index were erased.
+    pub(super) erasure_list: Option<Arc<ErasureList>>,
 }
 
 impl Features {
@@ -55,6 +58,7 @@ impl Features {
             event_index: None,
             has_default_retention: false,
             orphan_epochs: 0,
+            erasure_list: None,
         }
     }
 

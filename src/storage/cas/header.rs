@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::storage::cas::features::Features;
+use crate::storage::erasure_list::ErasureList;
 use crate::storage::event_index::{EventIndex, EventIndexProto};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::frame::{Damaged, WRITER};
@@ -123,6 +124,9 @@ pub struct DocumentHeaderProto {
     /// Earlier releases drop it, which only begins another edition.
     #[prost(uint64, tag = "13")]
     orphan_epochs: u64,
+    /// Earlier releases drop it, which only makes earlier marks unknown.
+    #[prost(message, optional, tag = "16")]
+    erasure_list: Option<ErasureList>,
 }
 
 impl DocumentHeader {
@@ -257,6 +261,15 @@ impl DocumentHeader {
         }
     }
 
+    /// The stored list, which may be outdated.
+    pub(crate) fn erasure_list(&self) -> Option<&ErasureList> {
+        self.features.erasure_list.as_deref()
+    }
+
+    pub(crate) fn set_erasure_list(&mut self, list: ErasureList) {
+        self.features.erasure_list = Some(Arc::new(list));
+    }
+
     pub(crate) fn event_index(&self) -> Option<EventIndex> {
         self.features.event_index
     }
@@ -364,6 +377,7 @@ impl DocumentHeader {
         if let Some(index) = &mut features.event_index {
             index.is_incomplete = false;
         }
+        features.erasure_list = None;
         Self {
             version: 1,
             ring: vec![CommitId::from_bytes([0; CommitId::BYTES])],
@@ -447,6 +461,7 @@ impl DocumentHeader {
             shortenings: self.features.shortenings,
             has_default_retention: self.features.has_default_retention,
             orphan_epochs: self.features.orphan_epochs,
+            erasure_list: self.erasure_list().cloned(),
             lineage: self
                 .features
                 .lineage
@@ -476,6 +491,7 @@ impl DocumentHeader {
             shortenings,
             has_default_retention,
             orphan_epochs,
+            erasure_list,
         } = proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring
             .chunks(CommitId::BYTES)
@@ -510,6 +526,7 @@ impl DocumentHeader {
             event_index,
             has_default_retention: *has_default_retention,
             orphan_epochs: *orphan_epochs,
+            erasure_list: erasure_list.clone().map(Arc::new),
         };
         Ok(Self {
             version: *version,
@@ -574,10 +591,12 @@ mod tests {
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,
             orphan_epochs: 3,
+            erasure_list: Some(Arc::default()),
             ..of_incarnation
         };
         let mut live = DocumentHeader::first(Incarnation::fresh(), State::Live);
         live.features = all.clone();
+        assert_eq!(live.without_history().erasure_list(), None);
 
         for state in [State::Live, State::Deleting] {
             let next = live.next(live.incarnation, state);

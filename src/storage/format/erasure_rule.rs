@@ -313,8 +313,8 @@ pub(crate) struct ChunkEraser {
 pub(crate) struct Rewritten {
     pub(crate) chunk: Ref,
     pub(crate) bytes: Bytes,
-    /// Number of records that were erased.
-    pub(crate) erased: u64,
+    /// Positions of the records that were erased.
+    pub(crate) erased: Vec<u64>,
     /// Whether a placeholder is among them.
     pub(crate) had_placeholder: bool,
 }
@@ -343,7 +343,7 @@ impl ChunkEraser {
         let (new_incarnation, new_class) = self.into;
         let mut writer = ChunkWriter::new(new_incarnation);
         let mut seq_num = old.base_seq;
-        let mut erased = 0;
+        let mut erased = Vec::new();
         let mut had_placeholder = false;
         let mut metered_bytes = 0;
         read_records(object, old, incarnation, |arrival_ms, stamped| {
@@ -352,7 +352,7 @@ impl ChunkEraser {
             if let Some(left) = self.erase(&record, arrival_ms) {
                 had_placeholder |= self.form.matches_every_query(&record);
                 record = left;
-                erased += 1;
+                erased.push(seq_num);
             }
             writer.continue_at(arrival_ms);
             writer.push(timestamp, &record.headers, &record.body);

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::erasure_list::{ErasedRanges, ErasureList};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::encrypted_record;
@@ -23,7 +24,8 @@ use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::types::config::{RetentionPolicy, StreamConfig};
 use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, Lineage, StreamHash};
-use crate::types::limits::INDEX_LEVELS_MAX;
+use crate::types::limits::{ERASURE_LIST_BYTES_MAX, INDEX_LEVELS_MAX};
+use crate::types::mark::{Mark, Positions};
 use crate::types::name::StreamName;
 use crate::types::query::Source;
 use crate::types::record::{FencingToken, SequencedRecord, StreamPosition};
@@ -304,7 +306,7 @@ impl Manifest {
             to: self.log.next_seq_num,
             since_ms: self.maintenance.copy.map_or(now_ms, |copy| copy.since_ms),
         });
-        Self {
+        let mut next = Self {
             config,
             // Uploads that are under way must be repeated, in the new class.
             collection_epoch: self.collection_epoch + u64::from(new_class != old_class),
@@ -317,6 +319,43 @@ impl Manifest {
                 ..self.maintenance
             },
             ..self.next()
+        };
+        next.continue_erasure_list(self, &ErasedRanges::default());
+        next
+    }
+
+    /// The mark of this version; `None` if the stream has no index (I-47).
+    pub(crate) fn mark(&self) -> Option<Mark> {
+        let history = self.header.history().0.to_le_bytes();
+        let index = self.header.event_index()?;
+        Some(Mark {
+            index: key::short_hash(&[&history, index.id.as_bytes()]),
+            epoch: self.edition_epoch(),
+        })
+    }
+
+    /// The collection epoch, without the steps that have only removed orphans. Most streams that get appends have orphans every
+    /// week. Each other step may be that of an erasure.
+    pub(super) fn edition_epoch(&self) -> u64 {
+        self.collection_epoch
+            .wrapping_sub(self.header.orphan_epochs())
+    }
+
+    /// Ranges with all positions that were erased between a mark and this version; `None` if the mark is unknown.
+    pub(crate) fn erased_since(&self, mark: Mark) -> Option<Vec<Positions>> {
+        ErasureList::at(self.mark()?, self.header.erasure_list()).since(mark)
+    }
+
+    /// Notes what this version erases, so that the marks which the previous one knows stay known. Call it when the epoch is final.
+    pub(crate) fn continue_erasure_list(&mut self, previous: &Self, erased: &ErasedRanges) {
+        if let Some(from) = previous.mark()
+            && let Some(to) = self.mark()
+            && to != from
+            && let Some(index) = self.header.event_index()
+        {
+            let mut list = ErasureList::at(from, previous.header.erasure_list());
+            list.push(to.epoch, erased, index.sizes().erasure_list_bytes_max);
+            self.header.set_erasure_list(list);
         }
     }
 
@@ -503,8 +542,11 @@ impl Manifest {
         if bytes > limits.inline_bytes_max {
             return Err(format!("the inline tail has {bytes} bytes"));
         }
-        let allowed =
+        let mut allowed =
             limits.manifest_bytes_max(self.log.durable.is_some(), !self.inbox.closed.is_empty());
+        if self.header.erasure_list().is_some() {
+            allowed += ERASURE_LIST_BYTES_MAX;
+        }
         debug_assert!(
             self.encode().len() <= allowed,
             "I-6: {} bytes, {allowed} allowed",

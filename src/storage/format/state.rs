@@ -23,10 +23,7 @@ pub(super) const FOLDER_ID: ObjectId = ObjectId::from_bytes(*b"the saved states"
 /// The edition of a version whose events begin at `oldest`; `None` if the stream has no index (I-43).
 pub(crate) fn edition(version: &Manifest, oldest: u64) -> Option<Edition> {
     let index = version.header.event_index()?;
-    // Most streams that get appends have orphans every week. Each other epoch may be that of an erasure.
-    let epoch = version
-        .collection_epoch
-        .wrapping_sub(version.header.orphan_epochs());
+    let epoch = version.edition_epoch();
     Some(Edition(key::short_hash(&[
         &version.header.history().0.to_le_bytes(),
         index.id.as_bytes(),

@@ -4,7 +4,7 @@
 
 use futures::{StreamExt, TryStreamExt};
 
-use crate::engine::{self, Engine, States};
+use crate::engine::{self, EarlierMarks, Engine, States};
 use crate::storage::format::{feed_position::after_loss, manifest::Manifest};
 use crate::tools::inspect::Result;
 use crate::tools::walk::{self, Container, Found, FoundStream, Names};
@@ -16,7 +16,7 @@ const STREAMS_AT_ONCE: usize = 32;
 /// What a stream begins anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewal {
-    /// Its edition, so that models fold its events again.
+    /// Its edition, so that models fold its events again. Its marks become unknown, so that views are built again.
     Edition,
     /// Its history, so that no position that was read earlier is valid.
     History,
@@ -70,7 +70,7 @@ async fn renew(
     let stream = engine.stream(&found.identity);
     let outcome = match renewal {
         Renewal::Edition if version.doc.header.event_index().is_none() => return Ok(0),
-        Renewal::Edition => Box::pin(States(&stream).drop_all()).await,
+        Renewal::Edition => Box::pin(States(&stream).drop_all(EarlierMarks::Ended)).await,
         Renewal::History => {
             let change = |now: &Manifest| Some(next_history(now, names));
             Box::pin(stream.update(change)).await.map(drop)

@@ -231,6 +231,32 @@ pub(super) fn erasure_and_tools() -> Plan {
     plan
 }
 
+/// Readers with marks beside erasures. Half of the seeds also have an earlier release, lost chunks, or repairs and restores.
+pub(super) fn marks() -> Plan {
+    use EventJob::*;
+    let mut plan = races::erasures_during_reads(Plan::mixed());
+    plan.actions = [
+        vec![Events(AdvanceCopy); 12],
+        vec![Append, Append, EraseTag, ErasePositions, ErasePositions],
+        subset(&[Events(DropStates), TrimOrSnapshot, ConfigureOrFork]),
+    ]
+    .concat();
+    plan.calls = 30..45;
+    plan.bursts = 2..4;
+    // The longer pause has the cleanups of the erasures.
+    plan.pauses_ms = &[SECOND, SECOND, 2 * DAY];
+    match fastrand::u8(..6) {
+        0 => plan.actions.extend([Events(ChangeRelease); 2]),
+        1 => {
+            plan.incidents = vec![HarmEvents(EventHarm::LoseChunk)];
+            plan.has_small_manifests = true;
+        }
+        2 => return with_damage(plan),
+        _ => {}
+    }
+    plan
+}
+
 /// Subscriptions of all types. In a quarter of the seeds, only receivers and workers fail.
 pub(super) fn subscriptions() -> Plan {
     let mut plan = Plan::random();
@@ -274,7 +300,9 @@ fn with_events(plan: Plan) -> Plan {
     let mut jobs = [Decide, Decide, Decide, Guess, Repeat, Read].repeat(3);
     jobs.extend([NextPage; 5]);
     jobs.push(Crowd);
-    jobs.extend(plan.erases().then_some(Watch));
+    if plan.erases() {
+        jobs.extend([Watch, AdvanceCopy, AdvanceCopy]);
+    }
     jobs.extend(one_in(2).then_some(Index));
     if !one_in(3) {
         jobs.extend([Fold; 6]);

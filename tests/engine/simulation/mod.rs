@@ -132,6 +132,7 @@ subsets! {
     events: 0..60,
     erasure: 0..60,
     erasure_and_tools: 0..30,
+    marks: 0..8,
     subscriptions: 0..8,
 }
 

@@ -296,6 +296,11 @@ impl Store for Connection {
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         let what = (Operation::Replace, key);
+        let bytes = if self.host.state.lock().is_earlier_release {
+            super::events::without_erasure_list(bytes)
+        } else {
+            bytes
+        };
         let etag = etag.clone();
         self.send(what, ETag::as_str, |store, key| async move {
             store.replace(&key, bytes, &etag).await

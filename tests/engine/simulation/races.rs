@@ -70,7 +70,7 @@ fn expiring_states(plan: Plan) -> Plan {
 }
 
 /// Erasures change a stream and its feed while they are being read. No append makes a reader of the feed search again.
-fn erasures_during_reads(mut plan: Plan) -> Plan {
+pub(super) fn erasures_during_reads(mut plan: Plan) -> Plan {
     plan.roles.truncate(2);
     plan.incidents.retain(|incident| *incident != Backup);
     Plan {

@@ -184,6 +184,7 @@ impl Scenario {
                     | EventJob::Fold
                     | EventJob::SaveState
                     | EventJob::Watch
+                    | EventJob::AdvanceCopy
             ),
             _ => false,
         };
@@ -406,6 +407,14 @@ impl Scenario {
                     .workload(events::STREAM, |workload| workload.scanned.unwrap_or(0));
                 self.run_job(process, events::STREAM, Job::Events(job, tail));
             }
+        }
+        if self
+            .plan
+            .actions
+            .contains(&Action::Events(EventJob::AdvanceCopy))
+        {
+            let copies = Job::Events(EventJob::AdvanceAllCopies, 0);
+            self.run_job(self.site.any_process(), events::STREAM, copies);
         }
         let crowd = Job::Events(EventJob::CalmCrowd, 0);
         self.run_job(self.site.any_process(), events::STREAM, crowd);

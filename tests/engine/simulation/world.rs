@@ -80,6 +80,8 @@ pub(super) struct HostState {
     pub(super) congested_ms: u64,
     /// Their responses wait until this time.
     pub(super) held_ms: u64,
+    /// Whether its commits drop the list of erased positions.
+    pub(super) is_earlier_release: bool,
 }
 
 impl Host {

@@ -59,6 +59,7 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
     let erased = page(&other, "").await;
     assert_ne!(erased["edition"], expected["edition"]);
     expected["edition"] = erased["edition"].clone();
+    expected["mark"] = erased["mark"].clone();
     assert_eq!(erased, expected);
     assert_eq!(
         (

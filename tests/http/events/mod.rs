@@ -14,6 +14,7 @@ mod permitted;
 mod random_access;
 mod read;
 mod retention;
+mod since;
 mod states;
 mod tenants;
 mod tolerance;

@@ -40,13 +40,14 @@ const TAGS: [&str; 5] = [
 /// A part of all data that the credentials must not see.
 const SECRET: &str = "secret";
 /// Fields of answers that depend on the clock or on random numbers.
-const VARYING: [&str; 8] = [
+const VARYING: [&str; 9] = [
     "access_token",
     "access_tokens",
     "edition",
     "expires_at",
     "history",
     "link",
+    "mark",
     "metadata",
     "timestamp",
 ];

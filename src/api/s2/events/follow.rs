@@ -5,6 +5,7 @@
 //! id: <head>:<history>    data: {"timestamp": ms}    data: <error>
 //! data: <page>
 //! ```
+//! In a read with `since`, the id ends in `:<mark>`.
 
 use std::{panic::AssertUnwindSafe, time::Duration};
 
@@ -120,7 +121,9 @@ impl Follow {
     async fn next_event(&mut self) -> Result<Bytes> {
         let (event, has_records) = match self.end.wait_for(self.follower.next()).await?? {
             Step::Page(page) => {
-                let has_records = !page.events.is_empty();
+                let has_erasures = page.erased.as_ref().is_some_and(|all| !all.is_empty());
+                // A buffered response must not hold erasures back any longer than events.
+                let has_records = !page.events.is_empty() || has_erasures;
                 (
                     self.follower.pages.encode(page, page_event).await?,
                     has_records,
@@ -207,6 +210,8 @@ impl Follower {
     }
 
     fn send(&mut self, page: EventPage) -> Step {
+        // A page that is put aside can be replaced, so its erasures count as reported only now.
+        self.pages.confirm_erasures(&page);
         self.progress = None;
         self.progress_at = Deadline::after(PROGRESS_INTERVAL);
         Step::Page(page)

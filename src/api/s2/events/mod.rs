@@ -35,6 +35,7 @@ use crate::api::state::Api;
 use crate::runtime::cpu;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
+use crate::types::event::EventPage;
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::state::Fold;
@@ -176,7 +177,10 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
     let wait_max = Duration::from_secs(UNARY_WAIT_SECS_MAX.into());
     let until = Deadline::after(request.params.wait.unwrap_or_default().min(wait_max));
     let mut page = pages.next().await?;
-    while page.events.is_empty() && !until.has_passed() {
+    let since = request.params.read.since;
+    let has_news =
+        |page: &EventPage| !page.events.is_empty() || since.is_some() && page.mark != since;
+    while !has_news(&page) && !until.has_passed() {
         let later = tokio::select! {
             biased;
             () = api.end_of_wait(request.gateway) => None,

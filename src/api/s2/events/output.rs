@@ -9,6 +9,7 @@ use crate::api::http::respond::{json, write_json};
 use crate::types::display::duration;
 use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
 use crate::types::event_json::{EventJson, join_lines};
+use crate::types::mark::Positions;
 
 /// Header of the response to an append that an earlier request has stored.
 pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
@@ -16,6 +17,8 @@ pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
 pub(crate) const HISTORY: HeaderName = HeaderName::from_static("leat-history");
 /// Size of an event besides its content. A page needs twice as much.
 const FIELDS_BYTES: usize = 128;
+/// Size of a range of erased positions.
+const RANGE_BYTES: usize = 24;
 
 #[derive(Serialize)]
 struct Page<'a> {
@@ -29,6 +32,10 @@ struct Page<'a> {
     history: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     edition: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mark: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erased: Option<Vec<[u64; 2]>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -50,6 +57,8 @@ impl<'a> From<&'a EventPage> for Page<'a> {
             history,
             retention_secs,
             edition,
+            mark,
+            erased,
             state,
         }: &'a EventPage,
     ) -> Self {
@@ -59,6 +68,10 @@ impl<'a> From<&'a EventPage> for Page<'a> {
                 data: serde_json::from_str(state.data()).expect("a state is JSON"),
             }),
             edition: edition.map(|edition| edition.to_string()),
+            mark: mark.map(|mark| mark.to_string()),
+            erased: erased
+                .as_ref()
+                .map(|all| all.iter().map(first_and_last).collect()),
             events: events.iter().map(EventJson::from).collect(),
             head: *head,
             next: *next,
@@ -70,11 +83,16 @@ impl<'a> From<&'a EventPage> for Page<'a> {
     }
 }
 
+fn first_and_last(range: &Positions) -> [u64; 2] {
+    [*range.start(), *range.end()]
+}
+
 /// Size of a page in memory or as JSON, about.
 pub(super) fn page_bytes(page: &EventPage) -> usize {
     let state_bytes = page.state.as_ref().map_or(0, |state| state.data().len());
     let event_bytes: usize = page.events.iter().map(approximate_bytes).sum();
-    state_bytes + event_bytes + (page.events.len() + 2) * FIELDS_BYTES
+    let range_bytes = page.erased.as_ref().map_or(0, Vec::len) * RANGE_BYTES;
+    state_bytes + event_bytes + range_bytes + (page.events.len() + 2) * FIELDS_BYTES
 }
 
 fn approximate_bytes(event: &StoredEvent) -> usize {
@@ -98,10 +116,12 @@ pub(super) fn page_json(page: &EventPage) -> Vec<u8> {
     json
 }
 
-/// A page as a server-sent event. Its id has the position and the history in which the read continues.
+/// A page as a server-sent event. Its id has the position, the history and any `since` with which the read continues.
 pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
-    let id = match (page.next, page.history) {
-        (Some(next), Some(history)) => format!("id: {next}:{history}\n"),
+    let since = page.mark.filter(|_| page.erased.is_some());
+    let id = match (page.next, page.history, since) {
+        (Some(next), Some(history), Some(since)) => format!("id: {next}:{history}:{since}\n"),
+        (Some(next), Some(history), None) => format!("id: {next}:{history}\n"),
         _ => String::new(),
     };
     let mut event = format!("event: batch\n{id}data: ").into_bytes();

@@ -172,6 +172,11 @@ impl Pages {
         self.next().await.map(Some)
     }
 
+    /// Notes that the client gets this page, so that later ones need not repeat its erasures.
+    pub(super) fn confirm_erasures(&mut self, page: &EventPage) {
+        self.reader.confirm_erasures(page);
+    }
+
     /// Whether the read has reached the end of the stream, or its own bound.
     pub(super) fn is_at_end(&self) -> bool {
         !self.has_more

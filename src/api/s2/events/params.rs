@@ -10,10 +10,12 @@ use crate::api::http::feed_filter;
 use crate::api::http::uri::{Query, echo};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::input::parse_query;
+use crate::api::s2::headers::LastPosition;
 use crate::api::s2::read_params::max_age;
 use crate::types::error::Invalid;
 use crate::types::event::{Direction, EventRead, History};
 use crate::types::limits::BATCH_RECORDS_MAX;
+use crate::types::mark::Mark;
 use crate::types::query::{self, QueryItem};
 use crate::types::state::StateName;
 
@@ -21,7 +23,7 @@ use crate::types::state::StateName;
 pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
 /// Parameters that replace headers.
 const COMMON: [&str; 2] = ["basin", "link"];
-const READ: [&str; 12] = [
+const READ: [&str; 13] = [
     "tag",
     "type",
     "stream",
@@ -34,6 +36,7 @@ const READ: [&str; 12] = [
     "wait",
     "max_age_ms",
     "state",
+    "since",
 ];
 
 /// Parameters of a read.
@@ -72,6 +75,7 @@ impl Params {
             ));
         }
         let history = history(query)?;
+        let since = since(query)?;
         let wait = query
             .u32("wait")?
             .map(|secs| Duration::from_secs(secs.into()));
@@ -84,10 +88,11 @@ impl Params {
                 direction: direction(query)?,
                 max_age: max_age(query)?,
                 state: state(query)?,
+                since,
             },
             limit: limit.unwrap_or(BATCH_RECORDS_MAX),
             wait,
-            is_slice: limit.is_some() && history.is_none() && wait.is_none(),
+            is_slice: limit.is_some() && history.is_none() && since.is_none() && wait.is_none(),
             needs_feed: filter
                 .is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
         };
@@ -103,7 +108,7 @@ impl Params {
     }
 
     /// Adapts them to server-sent events, which continue after the id of the last one.
-    pub(super) fn follow(&mut self, last_id: Option<(u64, Option<History>)>) -> Result<()> {
+    pub(super) fn follow(&mut self, last_id: Option<LastPosition>) -> Result<()> {
         if self.read.direction == Direction::Backwards {
             return Err(Error::invalid(
                 "server-sent events cannot go `backwards`: read pages instead",
@@ -116,9 +121,10 @@ impl Params {
         }
         self.is_slice = false;
         self.limit = self.limit.min(BATCH_RECORDS_MAX);
-        if let Some((position, history)) = last_id {
-            self.read.after = Some(position);
-            self.read.history = history.or(self.read.history);
+        if let Some(last) = last_id {
+            self.read.after = Some(last.position);
+            self.read.history = last.history.or(self.read.history);
+            self.read.since = last.mark.or(self.read.since);
         }
         Ok(())
     }
@@ -172,6 +178,23 @@ fn history(query: &Query) -> Result<Option<History>> {
 fn state(query: &Query) -> Result<Option<StateName>> {
     let name = query.text("state")?.map(StateName::new).transpose();
     name.map_err(|Invalid(why)| Error::invalid(why))
+}
+
+fn since(query: &Query) -> Result<Option<Mark>> {
+    let Some(text) = query.text("since")? else {
+        return Ok(None);
+    };
+    if query.text("state")?.is_some() {
+        return Err(Error::new(
+            Code::BadQuery,
+            "`since` cannot be combined with `state`: continue with the `mark` of the page that has the state",
+        ));
+    }
+    let malformed = |Invalid(why)| {
+        let message = format!("query parameter `since` {why}, got `{}`", echo(&text));
+        Error::new(Code::BadQuery, message)
+    };
+    text.parse().map(Some).map_err(malformed)
 }
 
 fn direction(query: &Query) -> Result<Direction> {

@@ -9,6 +9,7 @@ use leat::{Appended, Condition, Declined, Direction, EventRead, NewEvent, Query,
 
 use super::STREAM;
 use super::check::matches;
+use super::copies::{Copier, Copies};
 use super::editions::Editions;
 use super::folds::{Folded, Folder};
 use crate::cluster;
@@ -46,6 +47,11 @@ pub(in crate::simulation) enum EventJob {
     DropStates,
     /// Reads the stream or the feed several times in a row.
     Watch,
+    /// Advances a copy of events by its mark, or begins one.
+    AdvanceCopy,
+    AdvanceAllCopies,
+    /// The process begins or ends to write manifests as an earlier release does.
+    ChangeRelease,
     Index,
     /// Gives the feed an index, and reads it by a query.
     QueryFeed,
@@ -83,6 +89,7 @@ pub(in crate::simulation) struct Answers {
     /// States that a later job saves.
     pub(super) unsaved: Vec<Folded>,
     pub(super) editions: Editions,
+    pub(super) copies: Copies,
     /// Whether all damage is repaired.
     pub(in crate::simulation) has_recovered: bool,
     /// Whether there are no faults any more.
@@ -234,6 +241,9 @@ impl EventJob {
             Self::SaveState => Folder::new(client).save_earlier().await,
             Self::Watch => _ = Box::pin(Folder::new(client).watch()).await,
             Self::DropStates => Folder::new(client).drop_states().await,
+            Self::AdvanceCopy => Box::pin(Copier::new(client).advance_any()).await,
+            Self::AdvanceAllCopies => Box::pin(Copier::new(client).advance_all()).await,
+            Self::ChangeRelease => Copier::new(client).change_release(),
             Self::Index => drop(client.service.events().index(&calls.target).await),
             Self::QueryFeed => {
                 drop(client.service.events().index(&feed).await);

@@ -66,7 +66,7 @@ impl<'a> Folder<'a> {
         Self { client, router }
     }
 
-    async fn call(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    pub(super) async fn call(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let request = http::Request::builder()
             .method(method)
             .uri(format!("/v1/streams/{path}"))
@@ -126,7 +126,7 @@ impl<'a> Folder<'a> {
     }
 
     /// The stream of events, or once in so many times the feed.
-    fn any_stream(&self, feed_once_in: u32) -> String {
+    pub(super) fn any_stream(&self, feed_once_in: u32) -> String {
         if self.client.plan.feed.is_some() && one_in(feed_once_in) {
             "$all".to_owned()
         } else {

@@ -4,18 +4,21 @@
 //! |---|---|
 //! | `clients` | the calls, and what they have sent and received |
 //! | `folds` | the calls with saved states, and their checks |
+//! | `copies` | readers that keep events and follow erasures by marks, and their checks |
 //! | `editions` | the check of the editions that pages have |
 //! | `observer` | scans the stream between calls, and harms it |
 //! | `check` | the checks |
 
 mod check;
 mod clients;
+mod copies;
 mod editions;
 mod folds;
 mod observer;
 
 pub(super) use self::check::{check, check_segments};
 pub(super) use self::clients::{Answers, EventJob};
+pub(super) use self::copies::without_erasure_list;
 pub(super) use self::observer::{EventHarm, Observer};
 use super::ledger::Soundness;
 use super::site::Site;
