@@ -673,3 +673,22 @@ pub fn data_class(config: &StreamConfig) -> DataClass {
         RetentionPolicy::Infinite => DataClass::for_age_secs(None),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_frozen_example_of_a_manifest_with_erasures_knows_its_marks() {
+        let frozen = include_bytes!("../../../tests/fixtures/manifest-1-erasures.bin");
+        let frozen = Bytes::from_static(frozen);
+        let manifest = Manifest::decode_any(&frozen).unwrap();
+        assert_eq!(manifest.encode(), frozen);
+
+        let mark = |epoch: u64| format!("e153b63d7d4b3fab{epoch:016x}").parse().unwrap();
+        assert_eq!(manifest.mark(), Some(mark(3)));
+        let all = vec![1..=2, 4..=4, 7..=7];
+        assert_eq!(manifest.erased_since(mark(0)), Some(all));
+        assert_eq!(manifest.erased_since(mark(2)), Some(vec![4..=4]));
+    }
+}
