@@ -21,7 +21,7 @@ check filter:
 tidy:
     cargo test --test tidy
 
-# Run a range of seeds of the simulation, or replay one seed with its trace; docs/simulation.md names the subsets
+# Run a range of seeds of the simulation, or replay one seed with its trace; docs/design/simulation.md names the subsets
 simulate seeds='0..2000' subset='everything':
     LEAT_SEEDS={{seeds}} cargo test --test engine -- --nocapture --exact simulation::seeds_pass_with::{{subset}}
 
