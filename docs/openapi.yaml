@@ -861,6 +861,11 @@ paths:
               schema: { $ref: '#/components/schemas/Erased' }
         '400': { $ref: '#/components/responses/Malformed' }
         '404': { $ref: '#/components/responses/NotFound' }
+        '409':
+          description: The stream has another `history`
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsDeclined' }
         '422': { $ref: '#/components/responses/Invalid' }
         default: { $ref: '#/components/responses/Error' }
 
@@ -2931,7 +2936,7 @@ components:
       additionalProperties: false
       properties:
         positions: { type: [array, 'null'], maxItems: 1000, items: { $ref: '#/components/schemas/Number' } }
-        history: { type: [string, 'null'], description: 'The `history` in which the positions were read. In another one, the request gets 422' }
+        history: { type: [string, 'null'], description: 'The `history` in which the positions were read. In another one, the request gets 409 `other_history`' }
         query: { $ref: '#/components/schemas/EventQuery' }
         dry_run: { type: [boolean, 'null'], description: Only count }
         confirm_all: { type: [boolean, 'null'], description: Allows a query that matches every event }

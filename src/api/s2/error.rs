@@ -179,6 +179,7 @@ impl From<service::Error> for Error {
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
             E::Invalid(_) if error.denial().is_some() => Self::new(Code::PermissionDenied, message),
+            E::Invalid(_) if error.is_other_history() => Declined::OtherHistory.into(),
             E::Invalid(_) => Self::new(Code::Invalid, message),
             E::InvalidKey { .. } => Self::new(
                 Code::BadHeader,

@@ -116,9 +116,7 @@ impl<'a> Erasures<'a> {
         let version = Box::pin(self.feeds.caught_up(version)).await?;
         let history = version.doc.header.history();
         if request.history.is_some_and(|given| given != history) {
-            let why = "nothing was erased, because the stream has another `history`, \
-                       in which the positions may belong to other events: read them again";
-            return Err(Error::invalid(why.to_owned()));
+            return Err(Error::other_history());
         }
         check_selector(&request.selector, name, &version.doc)?;
         Ok(self.plan(container, &stream, &version.doc, &request.selector))

@@ -11,6 +11,7 @@ pub(crate) use denial::Denial;
 
 use crate::storage::placement::is_lost;
 use crate::types::encryption::Cipher;
+use crate::types::event::Declined;
 use crate::types::name::StreamName;
 use crate::types::record::{Rejection, StreamPosition};
 use crate::{engine, storage, store};
@@ -142,6 +143,16 @@ impl Error {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         matches!(self.denial(), Some(Denial::ReadOnly(_)))
+    }
+
+    /// Whether the call has named a history that its stream does not have.
+    pub(crate) fn is_other_history(&self) -> bool {
+        matches!(self, Self::Invalid(message) if *message == Declined::OtherHistory.to_string())
+    }
+
+    /// The error for which [`Error::is_other_history`] is true. This public type cannot get another variant.
+    pub(crate) fn other_history() -> Self {
+        Self::Invalid(Declined::OtherHistory.to_string())
     }
 
     pub(crate) fn session_ended() -> Self {

@@ -180,7 +180,7 @@ async fn positions_of_another_history_are_not_erased() {
     };
     erase(former)
         .await
-        .refused(422, "invalid", "another `history`");
+        .refused(409, "other_history", "another `history`");
     let mut current = page(&client, "").await;
     assert_eq!(current["events"][0].get("erased"), None);
     assert_eq!(
