@@ -164,7 +164,12 @@ impl<'a> Erasures<'a> {
         let end = if is_live { 0 } else { u64::MAX };
         erasure.origin.tail = end;
         erasure.origin.last_timestamp = end;
-        Box::pin(self.run(erasure)).await
+        let erased = Box::pin(self.run(erasure.clone())).await?;
+        if erased.is_complete {
+            let checked = check_not_revived(&stream, &erasure).await;
+            checked.map_err(interrupted)?;
+        }
+        Ok(erased)
     }
 
     /// Fails during a restore, which applies only the erasures that the store had when it began.
@@ -358,6 +363,18 @@ impl<'a> Erasures<'a> {
         let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(deadline)).await;
         done.map_err(|error| stream_error(&stream.identity.name, error))
     }
+}
+
+/// Fails if a repair has brought back another stream of the name since an erasure was planned. That repair may have looked for
+/// erasures before this one was stored.
+async fn check_not_revived(stream: &Stream, erasure: &Erasure) -> Result<()> {
+    let name = &stream.identity.name;
+    let current = stream.reload().await;
+    let current = current.map_err(|error| stream_error(name, error))?;
+    if current.is_some_and(|current| erasure.misses_revived(&current.doc)) {
+        return Err(Error::TransactionConflict(name.to_string()));
+    }
+    Ok(())
 }
 
 /// Fails unless a request can be applied to this stream.

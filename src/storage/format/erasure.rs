@@ -422,6 +422,14 @@ impl Erasure {
         Some(erasure)
     }
 
+    /// Whether a version of its name may come from a repair, and has older records that this erasure does not reach.
+    pub(crate) fn misses_revived(&self, version: &Manifest) -> bool {
+        version.header.is_live()
+            && !version.header.is_without_losses()
+            && version.header.incarnation != self.own().incarnation()
+            && self.for_revived(version).is_some()
+    }
+
     /// Whether both come from one request, and work in the same incarnation.
     pub(crate) fn is_same_as(&self, other: &Self) -> bool {
         self.started_ms == other.started_ms && self.key_prefix() == other.key_prefix()

@@ -125,9 +125,11 @@ impl Rule {
                 });
             }
             let has_older_records = first_arrival_ms(saved)? <= erasure.started_ms;
+            // A repair lies between two histories of one incarnation. A restore keeps the positions.
+            let may_be_renumbered = saved.header.incarnation == erasure.own().incarnation();
             return has_older_records.then_some(Self {
                 extent: Extent::EMPTY,
-                may_be_renumbered: false,
+                may_be_renumbered,
                 ..rule
             });
         }

@@ -1,7 +1,7 @@
 //! The erasures of a basin or bucket, as backups and restores need them.
 //!
 //! The row of a basin lists its erasures as they were before its streams were saved. So a generation can have the content of
-//! exactly those erasures that its row lacks, or shows as unfinished.
+//! those erasures that its row lacks, or shows as unfinished. In a repaired stream, it can have that of any before its cleanup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -157,8 +157,11 @@ impl Erasures {
         // The history depends on the version, which only the row has.
         let mut header = saved.header.clone();
         header.version = row.version;
+        // A repair can bring content back, and erases it only afterwards.
+        let may_be_repaired = !header.is_without_losses();
         let is_later = |key: &str, erasure: &Erasure| {
             !self.finished.contains(key)
+                || may_be_repaired && !self.clean.contains(key)
                 || may_be_older && Some(saved.log.last_arrival_ms) <= erasure.finished_ms
         };
         self.all
@@ -214,20 +217,28 @@ pub(super) async fn begun_since(
 }
 
 /// The positions that were erased in an encrypted stream. They look like the placeholders of lost records.
+///
+/// Each has the time until which its record had arrived. After a restore or a repair, a later record can have the same position.
 pub(super) async fn erased_positions(
     store: &dyn Store,
     row_key: &str,
     saved: &Manifest,
-) -> Result<BTreeSet<u64>> {
+) -> Result<BTreeMap<u64, u64>> {
+    let mut erased = BTreeMap::new();
     let Ok(Subject::Stream(container, name)) = Subject::parse(row_key) else {
-        return Ok(BTreeSet::new());
+        return Ok(erased);
     };
     let mut erasures = StoredErasure::list(store, key::erasures(&container, Some(&name)))
         .await?
         .erasures;
     erasures.retain(|stored| stored.doc.origin.created_at_ms == saved.created_at_ms);
-    Ok(erasures
-        .into_iter()
-        .flat_map(|stored| stored.doc.positions.into_keys())
-        .collect())
+    for StoredErasure { doc, .. } in erasures {
+        // Without the history, the time of the request may lie before the last arrival.
+        let until_ms = doc.origin.history.map_or(u64::MAX, |_| doc.started_ms);
+        for position in doc.positions.into_keys() {
+            let latest_ms = erased.entry(position).or_insert(until_ms);
+            *latest_ms = until_ms.max(*latest_ms);
+        }
+    }
+    Ok(erased)
 }

@@ -3,7 +3,7 @@
 //! The records themselves are compared, so it does not matter what has replaced them: a new stream of that name, a repair, or an old
 //! copy of the manifest. Chunks that both states share are not read, nor saved chunks whose size and times are found in the later state.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
@@ -44,8 +44,8 @@ pub(super) struct StreamState<'a> {
     store: &'a dyn Store,
     /// Its manifest, which names all chunks directly, without index pages.
     pub(super) manifest: Manifest,
-    /// In an encrypted stream, the positions that were erased.
-    erased: BTreeSet<u64>,
+    /// In an encrypted stream, the positions that were erased, each with the time until which its record had arrived.
+    erased: BTreeMap<u64, u64>,
     /// Its chunks with records, oldest first, and their keys.
     chunks: Vec<(Ref, String)>,
     last_read: ReadRecords,
@@ -80,7 +80,7 @@ impl<'a> StreamState<'a> {
             archive,
             store: &*archive.store,
             manifest,
-            erased: BTreeSet::new(),
+            erased: BTreeMap::new(),
             chunks,
             last_read: ReadRecords::default(),
         }
@@ -100,7 +100,7 @@ impl<'a> StreamState<'a> {
             archive,
             store,
             manifest,
-            erased: BTreeSet::new(),
+            erased: BTreeMap::new(),
             chunks,
             last_read: ReadRecords::default(),
         })
@@ -195,7 +195,9 @@ impl<'a> StreamState<'a> {
 
     /// Whether one of its records differs from a saved one only because one of the two is erased.
     async fn is_erased_in_one(&mut self, seq_num: u64, saved: Summary) -> Result<bool> {
-        let is_possible = self.manifest.cipher.is_none() || self.erased.contains(&seq_num);
+        let erased_until_ms = self.erased.get(&seq_num);
+        let is_possible = self.manifest.cipher.is_none()
+            || erased_until_ms.is_some_and(|until_ms| saved.arrival_ms <= *until_ms);
         Ok(self.record(seq_num).await?.is_some_and(|own| {
             is_possible && (own.digest == saved.erased || own.erased == saved.digest)
         }))

@@ -61,7 +61,8 @@ pub(super) async fn warn_of_revival(
     Ok(())
 }
 
-/// Makes the erasures of a name reach a stream that gets a new manifest. This comes before the commit of that manifest.
+/// Makes the erasures of a name reach a stream that gets a new manifest. This comes before the commit of that manifest, and
+/// again after it, for a request that has not seen the manifest yet.
 ///
 /// An erasure may have begun in another incarnation, or in none: without chunks, a lost stream looks like an interrupted
 /// creation. Such an erasure is stored again for this incarnation. `since_ms` is the time at which the incarnation has begun.

@@ -398,7 +398,8 @@ async fn rebuild(
     work.loses_from(next.log.next_seq_num);
     erasures::extend_to(work, identity, &next, since_ms).await?;
     if work.may_commit()? {
-        found.replace(next, work.now_ms()).await?;
+        found.replace(next.clone(), work.now_ms()).await?;
+        erasures::extend_to(work, identity, &next, since_ms).await?;
     }
     Ok(())
 }

@@ -1,6 +1,11 @@
 //! Erasures of streams without chunks, whose loss looks like an interrupted creation.
 
+use std::sync::Arc;
+
+use leat::repair::Repairer;
+
 use super::*;
+use crate::faulty::Faulty;
 
 /// A store in which `s` has lost its manifest. The secrets 0 to 3 are only in a journal, or in the express store.
 async fn with_lost_short_stream(is_express: bool) -> Cluster {
@@ -26,6 +31,17 @@ async fn with_lost_short_stream(is_express: bool) -> Cluster {
     cluster
 }
 
+/// A repairer, and its connection to the store.
+fn repairer(cluster: &Cluster) -> (Repairer, Faulty) {
+    let store = cluster.process().faults;
+    let repairer = Repairer::new(
+        Arc::new(store.clone()),
+        cluster.clock.clone(),
+        cluster.options.clone(),
+    );
+    (repairer, store)
+}
+
 #[apply(simulated_test!)]
 async fn a_repair_erases_the_short_stream_that_an_erasure_could_not_see() {
     for is_express in [false, true] {
@@ -49,12 +65,7 @@ async fn sweeps_erase_a_revived_stream_wherever_its_repair_stops() {
     for requests in 0.. {
         let cluster = with_lost_short_stream(false).await;
         delete_and_erase(&cluster.process()).await.expect("erased");
-        let store = cluster.process().faults;
-        let repairer = leat::repair::Repairer::new(
-            std::sync::Arc::new(store.clone()),
-            cluster.clock.clone(),
-            cluster.options.clone(),
-        );
+        let (repairer, store) = repairer(&cluster);
         let plan = repairer.plan(None, None).await.expect("planned");
         store.die_after(requests, Fault::DropAfterApply);
         let ended = tokio::time::timeout(Duration::from_secs(60), repairer.apply(&plan)).await;
@@ -67,6 +78,56 @@ async fn sweeps_erase_a_revived_stream_wherever_its_repair_stops() {
             return assert_eq!(process.tail("s").await.expect("repaired"), 7);
         }
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_applies_an_erasure_that_comes_just_before_its_manifest() {
+    let cluster = with_lost_short_stream(false).await;
+    let (repairer, store) = repairer(&cluster);
+    let plan = repairer.plan(None, None).await.expect("planned");
+    store.hold(Operation::Create, "manifest/");
+    let erase = async {
+        store.seen(1, Operation::Create, "manifest/").await;
+        let erased = delete_and_erase(&cluster.process()).await;
+        assert!(erased.expect("erased").is_complete);
+        store.release();
+    };
+    let (problems, ()) = tokio::join!(repairer.apply(&plan), erase);
+    assert!(problems.is_empty(), "{problems:?}");
+    assert_eq!(cluster.process().bodies("s").await, [""; 7]);
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_that_a_repair_has_overtaken_must_be_repeated() {
+    let cluster = with_lost_short_stream(false).await;
+    let slow = cluster.process();
+    slow.faults.hold(Operation::Create, "meta/erasures/");
+    let overtake = async {
+        let faults = &slow.faults;
+        faults.seen(1, Operation::Create, "meta/erasures/").await;
+        repair(&cluster).await;
+        faults.release();
+    };
+    let (erased, ()) = tokio::join!(delete_and_erase(&slow), overtake);
+    assert!(erased.expect_err("the records are back").is_indefinite());
+    assert!(delete_and_erase(&slow).await.expect("erased").is_complete);
+    clean_up(&cluster).await;
+    assert!(secrets(&slow).await.is_empty());
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_erases_what_a_backup_has_saved_between_a_repair_and_its_erasure() {
+    let cluster = with_lost_short_stream(false).await;
+    delete_and_erase(&cluster.process()).await.expect("erased");
+    let (repairer, store) = repairer(&cluster);
+    let plan = repairer.plan(None, None).await.expect("planned");
+    store.inject(Operation::Put, "data/", usize::MAX, Fault::Refused);
+    repairer.apply(&plan).await;
+    let process = cluster.process();
+    assert!(process.bodies("s").await.concat().contains(&secret(3)));
+    let saved = process.save().await;
+    let (copy, _) = process.copy(Some(&saved)).await;
+    assert_eq!(copy.bodies("s").await, [""; 7]);
 }
 
 #[apply(simulated_test!)]

@@ -6,6 +6,7 @@ use leat::types::feed::{EventKind, FeedEvent};
 
 use super::*;
 use crate::events::read;
+use crate::restores::restore;
 
 /// A store whose feed has lost its first events by retention, so that a repair gives the others lower positions.
 async fn with_shortened_feed() -> (Cluster, Process) {
@@ -41,6 +42,17 @@ async fn add_copy(process: &Process, number: usize) {
     append_later(process, note(number, 1_100)).await;
     delete(process).await;
     collect(process).await;
+}
+
+/// Repairs the store. Its erasure stays as it is, with the positions of the former history.
+async fn repair_without_erasure(cluster: &Cluster) {
+    let mut listed = cluster.process().service_list("meta/erasures/").await;
+    let key = listed.remove(0).key;
+    let stored = cluster.store.get(&key).await.expect("read");
+    cluster.store.delete(&key).await.expect("deleted");
+    repair(cluster).await;
+    let written = cluster.store.put(&key, stored.expect("listed").bytes).await;
+    written.expect("written");
 }
 
 async fn erase_in_feed(process: &Process, request: &Erase) -> Result<Erased, Error> {
@@ -91,16 +103,7 @@ async fn a_restore_keeps_the_newer_copies_in_a_feed_that_was_numbered_anew() {
     add_copy(&process, 3).await;
     add_copy(&process, 5).await;
     lose_manifest(&cluster, "$all").await;
-
-    // The erasure stays as it is, with its position in the lost feed.
-    let stored = process.service_list("meta/erasures/").await.remove(0).key;
-    let unfinished = cluster.store.get(&stored).await.expect("read");
-    cluster.store.delete(&stored).await.expect("deleted");
-    repair(&cluster).await;
-    let unfinished = unfinished.expect("listed").bytes;
-    let written = cluster.store.put(&stored, unfinished).await;
-    written.expect("written");
-
+    repair_without_erasure(&cluster).await;
     let process = cluster.process();
     let saved = process.save().await;
     let (copy, _) = process.copy(Some(&saved)).await;
@@ -133,8 +136,8 @@ async fn the_copies_of_a_later_stream_stay_if_the_feed_was_damaged_at_the_reques
     assert_eq!(copies.trim(), secret(3));
 }
 
-#[apply(simulated_test!)]
-async fn the_position_of_a_trimmed_record_selects_nothing_in_a_stream_that_is_numbered_anew() {
+/// A store in which the positions of trimmed records were erased. Then their stream has lost its manifest.
+async fn with_erased_trimmed_positions() -> Cluster {
     let cluster = small();
     let process = keeping(&cluster).await;
     fill(&process, &[1_100; 3]).await;
@@ -146,10 +149,68 @@ async fn the_position_of_a_trimmed_record_selects_nothing_in_a_stream_that_is_nu
     let erased = erase(&process, &Erase::positions([0, 1, 2])).await;
     assert_eq!(erased.expect("erased").records, 0);
     lose_manifest(&cluster, "s").await;
+    cluster
+}
+
+#[apply(simulated_test!)]
+async fn the_position_of_a_trimmed_record_selects_nothing_in_a_stream_that_is_numbered_anew() {
+    let cluster = with_erased_trimmed_positions().await;
     repair(&cluster).await;
     let process = cluster.process();
     assert!(process.tail("s").await.expect("repaired") <= 3);
     assert!(process.bodies("s").await.concat().contains(&secret(5)));
+}
+
+#[apply(simulated_test!)]
+async fn the_position_of_a_trimmed_record_selects_nothing_in_the_backup_of_a_repaired_stream() {
+    let cluster = with_erased_trimmed_positions().await;
+    repair_without_erasure(&cluster).await;
+    let process = cluster.process();
+    let saved = process.save().await;
+    let (copy, _) = process.copy(Some(&saved)).await;
+    assert_eq!(secrets(&copy).await, [5]);
+}
+
+#[apply(simulated_test!)]
+async fn a_backup_notices_the_loss_of_an_encrypted_record_at_a_position_that_was_once_erased() {
+    let cluster = small();
+    let process = cluster.process();
+    let config = BasinConfig {
+        stream_cipher: Some(Cipher::Aegis256),
+        ..BasinConfig::event_store()
+    };
+    let created = process.service.ensure_basin(&basin(), config).await;
+    created.expect("created");
+    let stream = StreamRef {
+        key: EncryptionKey::new(&BASE64_STANDARD.encode([7; 32])).ok(),
+        ..target("s")
+    };
+    let append = async |number| {
+        process.clock.advance_ms(10);
+        let input = batch(vec![note(number, 1_100)]);
+        let ack = process.service.append(&stream, input).boxed().await;
+        ack.expect("appended").start.seq_num
+    };
+    append(0).await;
+    process.save().await;
+    assert_eq!(append(1).await, 1);
+    let erased = erase(&process, &Erase::positions([1])).await;
+    assert_eq!(erased.expect("erased").records, 1);
+    delete(&process).await;
+    let selection = Selection::Stream((&basin()).into(), name("s"));
+    let restored = restore(&process, selection, Expired::Remove).await;
+    restored.expect("restored");
+
+    let earlier = process.service_list("data/").await;
+    assert_eq!(append(2).await, 1);
+    assert_eq!(process.save().await.generation.damage.count, 0);
+    for chunk in process.service_list("data/").await {
+        if earlier.iter().all(|known| known.key != chunk.key) {
+            cluster.store.delete(&chunk.key).await.expect("deleted");
+        }
+    }
+    repair(&cluster).await;
+    assert_eq!(cluster.process().save().await.generation.damage.count, 1);
 }
 
 #[apply(simulated_test!)]
