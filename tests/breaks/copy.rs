@@ -12,13 +12,11 @@ use crate::root;
 pub(crate) const SWITCH: &str = "LEAT_BREAK";
 /// Cargo would store the artefacts of a copy with the same name in the place of those of the original.
 const PACKAGE: &str = "leat-with-breaks";
-/// What the library and the engine tests are built from.
-const SOURCES: [&str; 7] = [
+/// What the library and the engine tests are built from, apart from the files that they include.
+const SOURCES: [&str; 5] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
-    "docs/library.md",
-    "infra/bucket-policy.yaml",
     "tests/engine",
     "tests/support",
 ];
@@ -41,7 +39,7 @@ pub(crate) fn build(breaks: &[Break], build: Build) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     // Cargo sets these for a test. A build script that watches them would run again.
     for (name, _) in std::env::vars() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
             .iter()
             .any(|prefix| name.starts_with(prefix))
         {
@@ -106,7 +104,11 @@ fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
         }
     } else if path != "src/main.rs" {
         let content = match String::from_utf8(fs::read(root().join(path)).expect("readable")) {
-            Ok(text) => adapt(path, with_switches(path, text, breaks), breaks).into_bytes(),
+            Ok(text) => {
+                let text = with_switches(path, text, breaks);
+                let text = with_original_includes(path, text);
+                adapt(path, text, breaks).into_bytes()
+            }
             Err(binary) => binary.into_bytes(),
         };
         let target = copy.join(path);
@@ -133,6 +135,16 @@ fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
     insertions.sort_by_key(|(at, length, _)| (Reverse(*at), *length));
     for (at, _, inserted) in insertions {
         text.insert_str(at, &inserted);
+    }
+    text
+}
+
+/// Lets a source include the files of the original, so that the copy needs none of them.
+fn with_original_includes(path: &Path, mut text: String) -> String {
+    let folder = root().join(path.parent().expect("a folder"));
+    let folder = folder.to_string_lossy();
+    for start in ["include_str!(\"", "include_bytes!(\""] {
+        text = text.replace(start, &format!("{start}{}/", folder.escape_default()));
     }
     text
 }
