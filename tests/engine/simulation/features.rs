@@ -6,10 +6,9 @@ use leat::types::feed::FeedConfig;
 use super::events::{EventHarm, EventJob};
 use super::plan::Action::{self, *};
 use super::plan::Incident::*;
-use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
+use super::plan::{FirstPause, Kind, Plan, RETENTIONS};
 use super::subscriptions::SubscriptionJob;
-use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset};
-use crate::journals::eager;
+use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset, tool_races};
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
 
@@ -86,7 +85,7 @@ pub(super) fn damage() -> Plan {
     }
 }
 
-/// One stream with many appends and reads of events. In a fifth of the seeds, its edition changes during reads.
+/// One stream with many appends and reads of events. Two fifths of the seeds are narrowed down to one kind of race.
 pub(super) fn events() -> Plan {
     let mut plan = Plan::mixed();
     if one_in(5) {
@@ -130,7 +129,11 @@ pub(super) fn events() -> Plan {
             .extend([Events(EventJob::CrowdBesidePlaceholders); 3]);
     }
     plan.calls_per_incident = pick(&[2, 3, 10]);
-    plan
+    match fastrand::u32(..8) {
+        0 => races::crowded_inbox(plan),
+        1 => races::late_saves(plan),
+        _ => plan,
+    }
 }
 
 /// Erasures beside appends, rolls, merges, journals, collections and backups.
@@ -171,7 +174,7 @@ pub(super) fn erasure() -> Plan {
         plan.calls = 45..55;
         plan.gap_ms_max = 1_000;
         plan.first_pause = FirstPause::WithoutSweeps;
-        plan.opening = vec![Erase, Sweep];
+        plan.opening = vec![Act(EraseTag), Sweep];
     }
     with_erasure(plan)
 }
@@ -200,35 +203,12 @@ pub(super) fn erasure_and_tools() -> Plan {
     plan.first_pause = FirstPause::UntilRemoval;
     // Until a repair, every sweep has work. So further long pauses would take long to simulate.
     plan.pauses_ms = &[SECOND, HOUR];
-    let mut plan = with_erasure(plan);
-    if one_in(5) {
-        // Unchanged rows make it worthwhile for generations to share a pack.
-        plan.idle_streams = 20;
-        plan.streams = vec![KEPT; 1 + plan.idle_streams];
-        plan.actions.push(ReplaceFeed);
-        plan.record_sizes = &[20, 100];
-        plan.calls = 5..15;
-        plan.opening = vec![EraseBetweenBackups];
-        return plan;
+    match fastrand::u32(..4) {
+        0 => with_erasure(tool_races::erasure_between_backups(plan)),
+        1 => tool_races::loss_after_erasure(plan),
+        2 => tool_races::erasure_after_loss(plan),
+        _ => with_erasure(tool_races::many_losses(plan)),
     }
-    // Index pages would keep the numbers of the records.
-    plan.has_many_refs = !one_in(4);
-    plan.record_sizes = pick(&[&[20][..], &[20, 1_200]]);
-    if one_in(2) {
-        plan.roles[0] = Role::Server;
-        plan.journal = Some(eager());
-    }
-    if one_in(2) {
-        plan.faults.clear();
-    }
-    plan.requests_per_fault = 300;
-    plan.incidents = subset(&plan.incidents);
-    plan.incidents.extend([LoseManifest; 4]);
-    plan.incidents.push(Repair);
-    plan.incidents.extend(subset(&[HarmStore, Backup, Restore]));
-    plan.calls_per_incident = 6;
-    plan.begins_with_appends = true;
-    plan
 }
 
 /// Readers with marks beside erasures. Half of the seeds also have an earlier release, lost chunks, or repairs and restores.
@@ -337,7 +317,7 @@ fn with_erasure(mut plan: Plan) -> Plan {
         .extend(plan.cipher.is_none().then_some(EraseTag));
     plan.actions.extend(one_in(3).then_some(DeleteAndErase));
     if plan.cipher.is_some() {
-        plan.opening.retain(|incident| *incident != Erase);
+        plan.opening.retain(|incident| *incident != Act(EraseTag));
     }
     plan
 }

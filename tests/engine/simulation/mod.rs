@@ -4,7 +4,7 @@
 //!
 //! | files | content |
 //! |---|---|
-//! | `plan`, `features`, `races` | the features and faults that a seed enables |
+//! | `plan`, `features`, `races`, `tool_races` | the features and faults that a seed enables |
 //! | `scenario`, `workload` | what happens when: calls, incidents, pauses, and the checks at the end |
 //! | `site`, `world`, `network` | processes with their own clocks, and their requests to the store |
 //! | `client`, `s2`, `durable`, `history` | clients, and what they have sent and received |
@@ -34,6 +34,7 @@ mod scenario;
 mod sightings;
 mod site;
 mod subscriptions;
+mod tool_races;
 mod workload;
 mod world;
 

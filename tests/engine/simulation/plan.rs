@@ -117,8 +117,8 @@ pub(super) enum Incident {
     HeldResponses,
     ClockStep,
     Sweep,
-    /// A client of it erases a tag.
-    Erase,
+    /// A client does this.
+    Act(Action),
     Backup,
     Prune,
     Verify,
@@ -126,8 +126,9 @@ pub(super) enum Incident {
     Restore,
     /// An object of the store vanishes or flips a bit.
     HarmStore,
-    /// A manifest vanishes. An erasure and a repair may follow at once.
     LoseManifest,
+    /// A manifest vanishes. An erasure and a repair may follow at once.
+    LoseAndRepair,
     /// Between two backups, a stream is erased whose copies may have left the store.
     EraseBetweenBackups,
     HarmBackup,
@@ -210,6 +211,8 @@ pub(super) struct Plan {
     pub(super) first_pause: FirstPause,
     /// What happens to one process when the second burst begins.
     pub(super) opening: Vec<Incident>,
+    /// What happens after the last burst, with a moment or some seconds before each step.
+    pub(super) closing: Vec<Incident>,
     pub(super) faults: Vec<Fault>,
     pub(super) requests_per_fault: u32,
     /// Requests for keys that contain this text have more faults.
@@ -430,6 +433,7 @@ impl Plan {
             incident_ms: None,
             first_pause: FirstPause::Usual,
             opening: Vec::new(),
+            closing: Vec::new(),
             faults: if one_in(5) {
                 Vec::new()
             } else {
@@ -472,6 +476,8 @@ impl Plan {
 
     pub(super) fn erases(&self) -> bool {
         self.actions.contains(&Action::ErasePositions)
+            || self.has(Incident::Act(Action::EraseTag))
+            || self.has(Incident::Act(Action::DeleteAndErase))
     }
 
     /// Whether an S2 stream has a finite retention, or can get one.
@@ -481,7 +487,12 @@ impl Plan {
     }
 
     pub(super) fn has_damage(&self) -> bool {
-        self.incidents.contains(&Incident::Repair)
+        self.has(Incident::Repair)
+    }
+
+    fn has(&self, incident: Incident) -> bool {
+        let lists = [&self.incidents, &self.opening, &self.closing];
+        lists.iter().any(|list| list.contains(&incident))
     }
 
     pub(super) fn has_only_failing_receivers(&self) -> bool {

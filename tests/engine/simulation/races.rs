@@ -5,7 +5,7 @@
 use leat::types::config::RetentionPolicy;
 use leat::types::feed::FeedConfig;
 
-use super::events::EventJob::{Decide, Fold, SaveState, Watch};
+use super::events::EventJob::{Crowd, Decide, DropStates, Fold, Index, SaveState, Watch};
 use super::plan::Action::*;
 use super::plan::Fault::*;
 use super::plan::Incident::*;
@@ -44,6 +44,44 @@ pub(super) fn of_editions(plan: Plan) -> Plan {
 
 pub(super) fn of_erasures(plan: Plan) -> Plan {
     pick::<fn(Plan) -> Plan>(&[quiet_owner, erasures_during_reads])(plan)
+}
+
+/// Appends with tolerances wait in the inbox, so that other processes judge them.
+pub(super) fn crowded_inbox(plan: Plan) -> Plan {
+    Plan {
+        roles: vec![Role::Function; 4],
+        conflicts_before_inbox: 0,
+        actions: [vec![Events(Crowd); 3], vec![Events(Decide), Append]].concat(),
+        appends_per_stray: 1,
+        bursts: 1..2,
+        begins_with_appends: false,
+        calls: 25..35,
+        gap_ms_max: pick(&[100, 200]),
+        calls_per_incident: 20,
+        ..plan
+    }
+}
+
+/// States arrive at processes that have not noticed the end of their edition.
+pub(super) fn late_saves(plan: Plan) -> Plan {
+    let jobs = [
+        vec![SaveState; 5],
+        vec![Fold; 3],
+        vec![DropStates, DropStates, Decide],
+    ];
+    Plan {
+        has_caches: true,
+        actions: jobs.concat().into_iter().map(Events).collect(),
+        bursts: 2..3,
+        begins_with_appends: true,
+        calls: 25..35,
+        gap_ms_max: 800,
+        calls_per_incident: 20,
+        pauses_ms: &[SECOND],
+        first_pause: FirstPause::Usual,
+        opening: vec![Act(Events(Index))],
+        ..plan
+    }
 }
 
 /// Events expire one by one, while readers wait for their states.

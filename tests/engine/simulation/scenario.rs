@@ -38,8 +38,9 @@ impl Scenario {
     pub(super) fn run(mut self) {
         self.set_up();
         self.site.set_faults(true);
-        for round in 0..fastrand::u32(self.plan.bursts.clone()) {
-            self.round(round);
+        let rounds = fastrand::u32(self.plan.bursts.clone());
+        for round in 0..rounds {
+            self.round(round, rounds);
         }
         self.site.history.lock().deliveries.is_calm = true;
         self.end_faults();
@@ -101,7 +102,7 @@ impl Scenario {
     }
 
     /// A burst of calls, and the pause after it.
-    fn round(&mut self, round: u32) {
+    fn round(&mut self, round: u32, rounds: u32) {
         let pause_ms = fastrand::u64(..pick(self.plan.pauses_ms));
         if round == 1 {
             let process = self.site.any_process();
@@ -116,6 +117,13 @@ impl Scenario {
             }
         } else {
             self.burst(pause_ms);
+        }
+        if round + 1 == rounds {
+            for incident in self.plan.closing.clone() {
+                let gap_ms_max = pick(&[SECOND, 10 * SECOND]);
+                self.site.advance(fastrand::u64(..gap_ms_max));
+                self.inject(self.site.any_process(), incident, pause_ms);
+            }
         }
         if let Some(observer) = &mut self.site.observer {
             observer.return_chunks(&self.site.world);
@@ -236,7 +244,7 @@ impl Scenario {
             site.world.processes[process].host.name
         ));
         match incident {
-            Incident::Erase => drop(self.start_job(Action::EraseTag)),
+            Incident::Act(action) => drop(self.start_job(action)),
             Incident::Backup => operations.command(site, process, Command::any_backup()),
             Incident::Prune => operations.command(site, process, Command::any_pruning()),
             Incident::Verify => {
@@ -245,7 +253,8 @@ impl Scenario {
             Incident::Repair => operations.command(site, process, Command::Repair),
             Incident::Restore => operations.restore(site, process),
             Incident::HarmStore => operations.harm_store(site),
-            Incident::LoseManifest => chains::lose_manifest(operations, site),
+            Incident::LoseManifest => operations.lose_manifest(site),
+            Incident::LoseAndRepair => chains::lose_and_repair(operations, site),
             Incident::EraseBetweenBackups => chains::erase_between_backups(operations, site),
             Incident::HarmBackup => operations.harm_backup(site),
             Incident::Unmount => operations.unmount(site),

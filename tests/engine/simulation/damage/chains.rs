@@ -2,7 +2,6 @@
 
 use leat::backup::Copies;
 
-use super::harm::Harm;
 use super::{Command, Operations};
 use crate::simulation::feed::FeedJob;
 use crate::simulation::history::Request;
@@ -15,11 +14,8 @@ use crate::simulation::{DAY, SECOND, one_in, pick};
 const STREAM: usize = 0;
 
 /// A manifest is lost. An erasure may meet the loss, before a client takes the name or an operator repairs the store.
-pub(in crate::simulation) fn lose_manifest(operations: &mut Operations, site: &mut Site) {
-    let Some(harm) = Harm::lost_manifest(&site.world.network.store) else {
-        return;
-    };
-    operations.inflict(site, &harm);
+pub(in crate::simulation) fn lose_and_repair(operations: &mut Operations, site: &mut Site) {
+    operations.lose_manifest(site);
     if one_in(2) {
         let action = pick(&[
             Action::DeleteAndErase,

@@ -252,8 +252,14 @@ impl Operations {
         }
     }
 
+    pub(in crate::simulation) fn lose_manifest(&mut self, site: &mut Site) {
+        if let Some(harm) = Harm::lost_manifest(&site.world.network.store) {
+            self.inflict(site, &harm);
+        }
+    }
+
     /// Harms the store, and checks that a verification finds the loss.
-    pub(super) fn inflict(&mut self, site: &mut Site, harm: &Harm) {
+    fn inflict(&mut self, site: &mut Site, harm: &Harm) {
         let store = site.world.network.store.clone();
         site.suffer(Soundness::Damaged);
         let before = self.check_store(site);

@@ -86,8 +86,8 @@ pub(in crate::simulation) struct Answers {
     pub(super) pages: Vec<Page>,
     /// Reads that have further pages, with the bounds of the next one.
     unfinished: Vec<EventRead>,
-    /// States that a later job saves.
-    pub(super) unsaved: Vec<Folded>,
+    /// States that later jobs may save.
+    pub(super) folds: Vec<Folded>,
     pub(super) editions: Editions,
     pub(super) copies: Copies,
     /// Whether all damage is repaired.

@@ -161,7 +161,7 @@ impl<'a> Folder<'a> {
         }
     }
 
-    /// Folds from a state, compares that with the fold of all events, and saves it now or leaves that to a later job.
+    /// Folds from a state, compares that with the fold of all events, and mostly saves it. A later job may save it, too.
     pub(super) async fn fold(&self) -> Option<()> {
         let empty = Folded {
             stream: self.any_stream(4),
@@ -183,14 +183,9 @@ impl<'a> Folder<'a> {
         if !may_be_old {
             self.assert_nothing_erased(&folded, began_ms, "a later read");
         }
-        if one_in(3) {
-            self.client
-                .history
-                .lock()
-                .answers
-                .unsaved
-                .push(folded.clone());
-        } else {
+        let history = &self.client.history;
+        history.lock().answers.folds.push(folded.clone());
+        if !one_in(3) {
             self.save(&folded).await;
         }
 
@@ -213,11 +208,12 @@ impl<'a> Folder<'a> {
         Some(())
     }
 
-    /// Saves a state that any process has folded, perhaps long ago.
+    /// Saves a state that any process has folded: mostly the newest, or else one from long ago.
     pub(super) async fn save_earlier(&self) {
         let earlier = {
-            let unsaved = &mut self.client.history.lock().answers.unsaved;
-            (!unsaved.is_empty()).then(|| unsaved.swap_remove(fastrand::usize(..unsaved.len())))
+            let folds = &self.client.history.lock().answers.folds;
+            let any = fastrand::usize(..=folds.len());
+            folds.iter().nth_back(pick(&[0, 0, any])).cloned()
         };
         if let Some(folded) = earlier {
             self.save(&folded).await;
