@@ -1,6 +1,6 @@
 //! Deterministic simulation: servers, functions and sweepers on one store, with faults, over months.
 //!
-//! One seed decides everything. `docs/simulation.md` says how to run and replay seeds.
+//! One seed decides everything. `docs/design/simulation.md` says how to run and replay seeds.
 //!
 //! | files | content |
 //! |---|---|
