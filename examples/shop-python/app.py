@@ -13,6 +13,7 @@ from models import seats_of
 from pages import PROGRAMME, link_to, orders_of
 from reactions import reactions
 from services import send_mail, shop
+from views import Rows, best_customers, revenue_of_shows, search_customers
 
 ID = r"^[A-Za-z0-9_-]{1,64}$"
 Id = Annotated[str, Path(pattern=ID)]
@@ -38,6 +39,21 @@ async def shows() -> list[dict[str, object]]:
         seats = await shop.state(seats_of(show))
         listed.append({"show": show, "free": seats.free, **vars(price)})
     return listed
+
+
+@app.get("/revenue")
+async def revenue() -> Rows:
+    return await revenue_of_shows(shop)
+
+
+@app.get("/best-customers")
+async def best() -> Rows:
+    return await best_customers(shop)
+
+
+@app.get("/customers")
+async def customers(search: Annotated[str, Query(max_length=254)] = "") -> Rows:
+    return await search_customers(shop, search)
 
 
 @app.put("/customers/{customer}", status_code=204)

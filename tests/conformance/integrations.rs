@@ -42,6 +42,14 @@ fn the_python_handlers_and_shop_work_in_frameworks() {
 }
 
 #[test]
+fn views_in_python_work_in_sqlite_and_postgres() {
+    test(
+        "python-views",
+        &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))],
+    );
+}
+
+#[test]
 fn the_typescript_client_works_with_a_server() {
     test("typescript", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }

@@ -231,6 +231,12 @@ def shop() -> None:
     subprocess.run([ROOT / "integrations/test", "shop"], env=variables, check=True)
 
 
+@step("the views of the shop in Python follow its events, and forget a customer")
+def python_shop_views() -> None:
+    variables = os.environ | {"LEAT_TEST_URL": leat.url, "LEAT_TEST_TOKEN": leat.token()}
+    subprocess.run([ROOT / "integrations/test", "python-shop-views"], env=variables, check=True)
+
+
 @step("events are appended on a condition, and found through the index")
 def events() -> None:
     path = f"/streams/{leat.append('first')}/events"
