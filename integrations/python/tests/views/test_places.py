@@ -170,7 +170,12 @@ class Copies(ViewCase):
 @in_places("temporary", "folder")
 class Files(ViewCase):
     def test_erased_values_leave_the_files_also_of_a_new_build_and_a_stopped_view(self):
-        views = [self.view(schema=SEARCHABLE), self.view("built", schema=SEARCHABLE, erase=None)]
+        def erase(db, event):
+            # Only some builds of SQLite overwrite what is deleted.
+            db.execute("PRAGMA secure_delete = OFF")
+            forget(db, event)
+
+        views = [self.view(schema=SEARCHABLE, erase=erase), self.view("built", schema=SEARCHABLE, erase=None)]
         self.stream.append(joined(*NAMES))
         self.assertEqual(*map(self.names, views))
         self.assertIn(b"07x", bytes_in(self.folder))

@@ -111,8 +111,10 @@ class World:
 
     def faults(self):
         random = self.random
-        at_answer = [["lose"], ["erase", random.randrange(self.end)], ["append", self.new_secret()]]
-        faults = {("answer", random.randint(1, 3)): random.choice(at_answer) for _ in range(random.randint(0, 2))}
+        faults = {}
+        for _ in range(random.randint(0, 2)):
+            kinds = [["lose"], ["erase", random.randrange(self.end)], ["append", self.new_secret()]]
+            faults["answer", random.randint(1, 3)] = random.choice(kinds)
         if random.random() < 0.2:
             faults[random.choice(["answer", "before commit", "after commit"]), random.randint(1, 2)] = ["kill"]
         return faults
@@ -125,7 +127,7 @@ class World:
         after = self.stream.read(QUERY).events
         for one, answer in zip(workers, answers, strict=True):
             if isinstance(answer, str):
-                self.case.assertEqual((one.code, answer), ("second", "erase_needed"))
+                self.case.assertRegex(f"{one.code} {answer}", "^second erase_needed")
             elif answer:
                 self.check(one.code, *answer, before, after)
 

@@ -1,6 +1,7 @@
 """The rules of views, in each place."""
 
 import logging
+import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from queue import Queue
@@ -23,6 +24,11 @@ class Joined:
 
 def join_in_capitals(db, event):
     db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data.upper()}')")
+
+
+def count(db, _):
+    """Unlike `join`, it does not fail if it gets an event twice."""
+    db.execute("UPDATE counts SET applied = applied + 1")
 
 
 def once(condition, action):
@@ -192,21 +198,6 @@ class Reads(ViewCase):
         call("PUT", f"streams/shop/index?basin={self.basin}")
         self.assertEqual(self.names(view), ["ann"])
 
-    @needs_leat
-    def test_events_that_are_gone_empty_a_view_unless_it_does_without_them(self):
-        strict, lenient = self.view(), self.view("lenient", from_="oldest")
-        self.stream.append(joined("ann", "bob"))
-        self.assertEqual(self.names(strict), self.names(lenient))
-        trim = {"headers": [["", "trim"]], "body": "\0" * 7 + "\1"}
-        self.post("shop", "records", {"records": [trim]})
-        self.assert_fails("events_gone", self.names, strict)
-        self.assertEqual(self.stored_names(strict), "")
-        self.stream.append(joined(*"abcdefghijkl"))
-        self.stream.erase(positions=[1])
-        with recorded_requests() as requests:
-            self.assertEqual(self.names(lenient)[:2], ["ann", "a"])
-        self.assertNotIn("PUT", methods(requests))
-
     def test_a_lost_event_stops_a_view_unless_the_client_skips_it(self):
         def lose_second(page):
             lost = {"position": 1, "timestamp": 0, "type": None, "tags": [], "lost": True}
@@ -220,6 +211,29 @@ class Reads(ViewCase):
             self.assert_fails("event_lost", self.names, view)
 
 
+class Trims(ViewCase):
+    def test_events_that_are_gone_empty_a_view_unless_it_does_without_them(self):
+        strict, lenient, behind = self.view(), self.view("lenient", from_="oldest"), self.view("late", from_="oldest")
+        self.stream.append(joined("ann"))
+        self.names(behind)
+        self.stream.append(joined("bob", "eve"))
+        self.assertEqual(self.names(strict), self.names(lenient))
+        self.post("shop", "records", {"records": [{"headers": [["", "trim"]], "body": (2).to_bytes(8).decode()}]})
+        # A trim takes effect after ten seconds.
+        with self.assertRaisesRegex(LeatError, "trimmed"):
+            for _ in range(WAIT_SECONDS):
+                self.stream.read()
+                time.sleep(1)
+        self.assert_fails("events_gone", self.names, strict)
+        self.assertEqual(self.stored_names(strict), "")
+        self.stream.append(joined(*"abcdefghijkl"))
+        self.stream.erase(positions=[2])
+        with recorded_requests() as requests, self.assertLogs("leat_events", logging.WARNING):
+            self.assertEqual(self.names(lenient)[:3], ["ann", "bob", "a"])
+            self.assertEqual(self.names(behind)[0], "a")
+        self.assertNotIn("PUT", methods(requests))
+
+
 @in_places("temporary", "folder", "postgres")
 class Erasing(ViewCase):
     def test_erase_runs_once_for_each_event_also_in_ranges_that_are_too_wide(self):
@@ -229,9 +243,9 @@ class Erasing(ViewCase):
         self.stream.erase(positions=[3])
         self.assertEqual(self.counts(view), (7, 1))
         with self.change_pages(lambda page: page | ({"erased": [[0, 99]]} if page.get("erased") else {})):
-            for count, position in enumerate([7, 0], 2):
+            for erased, position in enumerate([7, 0], 2):
                 self.stream.erase(positions=[position])
-                self.assertEqual(self.counts(view), (7, count))
+                self.assertEqual(self.counts(view), (7, erased))
         self.assertEqual(self.names(view), [*"bcefg"])
 
     def test_many_erasures_between_two_reads_all_arrive(self):
@@ -391,7 +405,7 @@ class Mistakes(ViewCase):
 @in_places("folder", "postgres")
 class Sharing(ViewCase):
     def test_a_page_is_dropped_if_another_client_has_advanced_the_tables(self):
-        view = self.view()
+        view = self.view(apply=count)
         self.stream.append(joined("ann"))
         self.names(view)
         self.stream.append(joined("bob"))
@@ -402,7 +416,7 @@ class Sharing(ViewCase):
 
     def test_clients_that_begin_at_once_apply_each_event_once(self):
         self.small_pages(5)
-        view = self.view()
+        view = self.view(apply=count)
         self.stream.append(joined(*range(30)))
         start = Barrier(4)
 

@@ -1,5 +1,6 @@
 """A process of the random test. It reads a view on request, and suffers the faults that come with each request."""
 
+import logging
 import os
 import signal
 import tempfile
@@ -94,6 +95,8 @@ def inject_faults():
 
 
 def serve(pipe, url, basin, folder, place, code, is_async):
+    # The warning about the unchanged version is expected.
+    logging.disable(logging.WARNING)
     tempfile.tempdir = folder
     pages.LARGE_PAGE_EVENTS = 6
     inject_faults()
@@ -112,4 +115,4 @@ def serve(pipe, url, basin, folder, place, code, is_async):
         try:
             pipe.send(stream.select(view, adapted(read)))
         except LeatError as error:
-            pipe.send(error.code)
+            pipe.send(f"{error.code}: {error}")
