@@ -8,7 +8,9 @@ import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
 import { subscribe } from "./reactions.ts";
 import { shop } from "./services.ts";
-import { bestCustomers, revenueOfShows, search } from "./views.ts";
+
+/** The other commands start faster without the query builder. */
+const loadViews = () => import("./views.ts");
 
 /** The commands, each under its usage. */
 const COMMANDS: Record<string, (...words: string[]) => Promise<void>> = {
@@ -33,13 +35,16 @@ const COMMANDS: Record<string, (...words: string[]) => Promise<void>> = {
     for (const { type, data } of events) if (type === "ordered") console.log(`${data.order}: ${data.show}`);
   },
   async "search TEXT"(text) {
+    const { search } = await loadViews();
     const found = await search(shop, text);
     console.log(found.map(({ customer, email }) => `${customer}: ${email}`).join("\n") || "nobody");
   },
   async best() {
+    const { bestCustomers } = await loadViews();
     for (const row of await bestCustomers(shop, "EUR")) console.log(`${row.customer}: ${textOf(row)}`);
   },
   async revenue() {
+    const { revenueOfShows } = await loadViews();
     for (const row of await revenueOfShows(shop)) console.log(`${row.show}: ${row.tickets} paid, ${textOf(row)}`);
   },
 };

@@ -10,6 +10,9 @@ import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Checkpoint } from "./tables.js";
 
+/** Reading this many positions costs about as much as another request. */
+const GAP_POSITIONS_MAX = 1_000;
+
 /** A page that was requested for a checkpoint. Its failure counts only if somebody awaits it. */
 export type Requested = { after: Checkpoint; atMs: number; page: Promise<Page> };
 
@@ -31,7 +34,7 @@ export class Source {
 
   /** Yields the erased events of the view in the ranges of a page, up to a position. Their marks are of no use. */
   async *erased(page: Page, upTo: number, limits: Limits): AsyncGenerator<Found[], void> {
-    for (const [first, last] of page.erased ?? []) {
+    for (const [first, last] of joined(page.erased ?? [])) {
       const before = Math.min(last, upTo) + 1;
       let next = Math.max(first, page.oldest);
       while (next < before) {
@@ -88,4 +91,15 @@ export class Source {
     const fact = `${titleOf(this.#view)} cannot notice erasures with this release of Leat.`;
     return new LeatError("marks_unsupported", `${fact} Upgrade it to 0.1.5 or later.`);
   }
+}
+
+/** Joins sorted ranges that are close to each other. */
+function joined(ranges: readonly [number, number][]): [number, number][] {
+  const result: [number, number][] = [];
+  for (const [first, last] of ranges) {
+    const previous = result.at(-1);
+    if (previous && first - previous[1] <= GAP_POSITIONS_MAX) previous[1] = last;
+    else result.push([first, last]);
+  }
+  return result;
 }

@@ -323,7 +323,7 @@ inEachPlace((place) => {
   });
 
   test("erase runs once for each event, also where ranges are too wide, and starts no build", async () => {
-    const { client, view, add, forget, applied, erased } = await setUpView(place);
+    const { client, view, add, forget, applied, erased, requests } = await setUpView(place);
     const all = range(40).map((number) => `${number}`.padEnd(3, "x"));
     await add(...all);
     await forget(all[5]!);
@@ -332,7 +332,9 @@ inEachPlace((place) => {
     await names(client, view);
     await forget(...all.filter((_, position) => position % 2 === 0));
     const left = all.filter((_, position) => position % 2 === 1 && position !== 5 && position !== 7);
+    requests.length = 0;
     assert.deepEqual(await names(client, view), left);
+    assert.equal(requests.filter((method) => method === "GET").length, 2);
     assert.deepEqual(erased, [5, 7, ...range(20).map((half) => 2 * half)]);
     assert.equal(applied.length, 39);
     await client.checkView(view);
