@@ -194,7 +194,7 @@ class CatchUp:
     def _stopped(self, error: FunctionError) -> LeatError:
         cause = error.__cause__
         fact = f"The view {self._view.name!r} has stopped at position {error.position} of {self._routes.name!r}"
-        message = f"{fact}, because apply or erase has raised {type(cause).__name__}: {cause}"
+        message = f"{fact}, because apply or erase has failed with {type(cause).__name__}: {cause}"
         stopped = LeatError(message, answer={"position": error.position}, code="view_stopped")
         stopped.__cause__ = cause
         return stopped

@@ -10,6 +10,9 @@ from ..routes import Routes, count_up_to, cursor_of
 from .definition import View
 from .tables import Checkpoint
 
+# Reading this many positions in vain costs less than another request.
+GAP_POSITIONS_MAX = 500
+
 
 class Fetched(NamedTuple):
     """The answer to a request, which is good only for tables that are still at the checkpoint."""
@@ -37,7 +40,7 @@ class Pages:
     async def erased_before(self, checkpoint: Checkpoint, page: Json) -> list[Json]:
         """Reads the ranges of a page again. The marks of these reads cover nothing else, so nobody gets them."""
         erased: list[Json] = []
-        for first, last in page.get("erased", ()):
+        for first, last in without_small_gaps(page.get("erased", [])):
             start = max(first, page["oldest"])
             before = min(last + 1, checkpoint.end)
             cursor = Cursor(start - 1 if start else None, page["history"])
@@ -69,6 +72,16 @@ class Pages:
             fact = f"The view {self._view.name!r} needs an index of {self._routes.name!r} to learn of erasures"
             raise LeatError(f"{fact}. Start one with PUT /v1/streams/{{stream}}/index", code="no_index")
         return page
+
+
+def without_small_gaps(ranges: list[list[int]]) -> list[list[int]]:
+    joined: list[list[int]] = []
+    for first, last in ranges:
+        if joined and first - joined[-1][1] <= GAP_POSITIONS_MAX:
+            joined[-1][1] = last
+        else:
+            joined.append([first, last])
+    return joined
 
 
 def marks_unsupported() -> LeatError:

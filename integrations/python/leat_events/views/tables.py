@@ -65,7 +65,7 @@ class Step(NamedTuple):
 
 
 class FunctionError(Exception):
-    """`apply` or `erase` has raised the cause of this error."""
+    """`apply` or `erase` has raised the cause of this error, or has broken a deferred constraint."""
 
     def __init__(self, position: int) -> None:
         self.position = position
@@ -115,15 +115,25 @@ class Tables:
         await self.database.run(self.name, "write", work)
 
     async def take(self, step: Step) -> None:
+        has_applied = False
+
         async def work(transaction: Transaction) -> None:
+            nonlocal has_applied
             await move_cursor(transaction, step.before, step.after)
             if step.erased or step.events:
                 with running(APPLYING):
                     async with transaction.lend() as db:
                         await self._erase(transaction, db, step.erased)
                         await self._apply(transaction, db, step.events)
+                        has_applied = True
 
-        await self.database.run(self.name, "write", work)
+        try:
+            await self.database.run(self.name, "write", work)
+        except Exception as error:
+            if not has_applied or self.database.is_outage(error):
+                raise
+            error.add_note("The commit has failed, so a later event of the same page can be the cause")
+            raise FunctionError((step.events or step.erased)[0]["position"]) from error
 
     async def select(self, tables_id: str, read: Callable[[Any], object]) -> Any:
         async def work(transaction: Transaction) -> Any:

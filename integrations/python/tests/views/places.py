@@ -1,6 +1,7 @@
 """Runs the same tests on each place of a view. PostgreSQL is the one that the variables `PG…` name."""
 
 import asyncio
+import atexit
 import os
 import tempfile
 import time
@@ -52,7 +53,9 @@ def joined(*names):
 
 @cache
 def blocking_pool():
-    return ConnectionPool(min_size=2, max_size=8, open=True)
+    pool = ConnectionPool(min_size=2, max_size=8, open=True)
+    atexit.register(pool.close)
+    return pool
 
 
 @cache
@@ -62,6 +65,7 @@ def async_pool():
     async def opened():
         pool = AsyncConnectionPool(min_size=2, max_size=8, open=False, kwargs=settings)
         await pool.open()
+        atexit.register(lambda: in_loop(pool.close()))
         return pool
 
     settings = {"autocommit": True, "row_factory": dict_row}

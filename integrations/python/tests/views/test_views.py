@@ -255,7 +255,9 @@ class Erasing(ViewCase):
         for position in range(0, 40, 3):
             self.stream.erase(positions=[position])
         self.stream.drop_states()
-        self.assertEqual(self.names(view), [str(number) for number in range(40) if number % 3])
+        with recorded_requests() as requests:
+            self.assertEqual(self.names(view), [str(number) for number in range(40) if number % 3])
+        self.assertEqual(methods(requests).count("GET"), 2)
         self.assertEqual(self.counts(view), (40, 14))
 
     def test_an_erasure_between_a_page_and_the_read_of_its_ranges_is_not_missed(self):
@@ -310,6 +312,21 @@ class Erasing(ViewCase):
         self.stream.append(joined(["wrong", "ann"], []))
         self.assertEqual(self.assert_fails("view_stopped", self.names, view).position, 1)
         self.assertIn("ann", self.stored_names(view))
+
+    def test_a_view_whose_commit_fails_stops_and_still_takes_erasures(self):
+        def apply(db, event):
+            join(db, event)
+            if event.data == "eve":
+                db.execute("INSERT INTO notes VALUES (99)")
+
+        notes = "CREATE TABLE notes (at BIGINT REFERENCES people DEFERRABLE INITIALLY DEFERRED)"
+        view = self.view(schema=f"{SCHEMA}; {notes}", apply=apply)
+        self.stream.append(joined("ann", "bob"))
+        self.names(view)
+        self.stream.append(joined("eve"))
+        self.stream.erase(positions=[0])
+        self.assertEqual(self.assert_fails("view_stopped", self.names, view).position, 2)
+        self.assertRegex(self.stored_names(view), "^[^a]*bob[^e]*$")
 
     def test_tables_that_erase_fails_to_clean_are_dropped(self):
         views = [self.view(erase=lambda *_: 1 / 0), self.view("misspelt", erase=lambda *_: "rebuilt")]

@@ -46,12 +46,13 @@ FAULTS = Faults()
 
 
 def note(db, event):
+    """It shows an event that comes twice, which no constraint must hide."""
     db.execute(f"UPDATE trail SET events = events + 1, positions = positions || '{event.position} '")
 
 
 def apply_first(db, event):
     note(db, event)
-    db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}')")
+    db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}') ON CONFLICT DO NOTHING")
 
 
 def erase_first(db, event):
@@ -67,7 +68,7 @@ def erase_first(db, event):
 def apply_second(db, event):
     """This code has the same version, other rows, and no `erase`."""
     note(db, event)
-    db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}!')")
+    db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}!') ON CONFLICT DO NOTHING")
 
 
 def read(db):
