@@ -78,7 +78,9 @@ export class OpenViews {
     const known = this.#views.get(key) ?? { view, opened: view.open(this.#client) };
     // Functions with the same text can have captured other values, and would share their tables.
     if (known.view !== view) {
-      throw new TypeError(`Two views have the name ${key}. Call view() once for each, and give each its own name.`);
+      const remedy = "Give each its own name, and call view() outside of functions.";
+      const reload = "With hot reload, create the client in the module of its views, so that both are replaced.";
+      throw new TypeError(`Two views have the name ${key}. ${remedy} ${reload}`);
     }
     this.#views.set(key, known);
     return known.opened as OpenView<Db>;

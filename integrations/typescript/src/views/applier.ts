@@ -46,12 +46,14 @@ export class Applier<Db> {
       let outcome: unknown;
       try {
         outcome = await this.#call(event);
+        if (typeof outcome === "string" && outcome !== "rebuild") {
+          throw new TypeError(`erase may return "rebuild", but has returned ${JSON.stringify(outcome)}.`);
+        }
       } catch (cause) {
         throw this.#place.isOutage(cause) ? cause : new NotErasable("", { cause: this.#stopped(event, cause) });
       }
       if (outcome === "rebuild") throw new NotErasable();
     }
-    if (erasures.length > 0) this.#session.noteErasure?.();
   }
 
   async #apply(events: readonly Found[]): Promise<number> {

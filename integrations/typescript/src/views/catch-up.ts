@@ -8,8 +8,9 @@ import { NotErasable } from "./applier.js";
 import type { Copies } from "./copies.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
+import type { Moment } from "./moments.js";
 import type { Requested, Source } from "./source.js";
-import { textOf } from "./tables.js";
+import { continues, textOf } from "./tables.js";
 import type { Checkpoint, Tables } from "./tables.js";
 
 export const RESTARTS_MAX = 3;
@@ -22,6 +23,7 @@ const OUTDATED_CODES = [
   "no_index",
   "stream_not_found",
   "basin_not_found",
+  "basin_deletion_pending",
 ];
 
 export type Parts<Db> = { definition: Definition<Db>; source: Source; tables: Tables<Db>; copies?: Copies };
@@ -33,8 +35,8 @@ export type CatchUpOptions = Limits & {
   ahead?: Requested;
 };
 
-/** Tables that have this checkpoint or a later one have all that was stored at the time `atMs`. */
-export type Reached = { checkpoint: Checkpoint; atMs: number };
+/** Tables that have this checkpoint or a later one have all that was stored at the moment `at`, if that is known. */
+export type Reached = { checkpoint: Checkpoint; at?: Moment };
 
 export class CatchUp<Db> {
   readonly #parts: Parts<Db>;
@@ -76,7 +78,7 @@ export class CatchUp<Db> {
     for (;;) {
       const checkpoint = await tables.load();
       if (this.#goal && covers(checkpoint, this.#goal.checkpoint)) return this.#goal;
-      if ((checkpoint.position ?? -1) >= (this.#options.before ?? Infinity)) return { checkpoint, atMs: -Infinity };
+      if ((checkpoint.position ?? -1) >= (this.#options.before ?? Infinity)) return { checkpoint };
       builds.add(checkpoint.id);
       if (builds.size > 1 + RESTARTS_MAX) throw reason ?? eraseNeeded(definition);
       try {
@@ -109,7 +111,7 @@ export class CatchUp<Db> {
       // The request must leave before `apply` takes the processor.
       await setImmediate();
     } else {
-      this.#goal = { checkpoint: to, atMs: requested.atMs };
+      this.#goal = { checkpoint: to, at: requested.at };
     }
     if (textOf(from) !== textOf(to) && !(await this.#commit(from, to, page))) return;
     if (to.position === null) return;
@@ -170,6 +172,6 @@ export function eraseNeeded(view: { name: string }): LeatError {
 }
 
 function covers(checkpoint: Checkpoint, goal: Checkpoint): boolean {
-  if (checkpoint.id !== goal.id) return false;
+  if (!continues(checkpoint, goal)) return false;
   return goal.position === null || (checkpoint.mark === goal.mark && (checkpoint.position ?? -1) >= goal.position);
 }

@@ -61,7 +61,8 @@ export class Copies {
       this.#last = { edition, bytes: data.length };
       this.#unsavedEvents = 0;
       return true;
-    } catch {
+    } catch (error) {
+      this.#warn(`its copy cannot be used (${messageOf(error)})`);
       this.#last = undefined;
       return false;
     }
@@ -76,12 +77,14 @@ export class Copies {
       const obstacle = await this.#save(page, signal);
       if (obstacle) this.#warn(obstacle);
     } catch (error) {
-      if (!hasCode(error, "other_edition") && !signal?.aborted) this.#warn(messageOf(error).replace(/\.$/, ""));
+      if (!hasCode(error, "other_edition") && !signal?.aborted) this.#warn(messageOf(error));
     }
   }
 
   #isDue({ has_more, edition }: Page): boolean {
     if (has_more) {
+      // Tables that are too large will hardly shrink during their build.
+      if (this.#last && this.#last.bytes > STATE_BYTES_MAX) return false;
       this.#buildingSinceMs ??= performance.now();
       return performance.now() - this.#buildingSinceMs >= SAVE_AFTER_MS;
     }
@@ -113,8 +116,8 @@ export class Copies {
   }
 
   #warn(reason: string): void {
-    const fact = `${titleOf(this.#view)} has no current copy, so new processes read more of its events: ${reason}.`;
+    const fact = `${titleOf(this.#view)} has no current copy, so new processes read more of its events`;
     const remedy = "If that lasts, give it a folder, or use leat-events/postgres.";
-    this.#client.warnings.once(`no copy of ${this.#view.name}`, `${fact} ${remedy}`);
+    this.#client.warnings.once(`no copy of ${this.#view.name}`, `${fact}: ${reason.replace(/\.$/, "")}. ${remedy}`);
   }
 }

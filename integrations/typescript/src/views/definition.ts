@@ -2,7 +2,7 @@
 
 import { checkOptions } from "../errors.js";
 import { hash } from "../identity.js";
-import { isQuery, itemsOf } from "../models.js";
+import { isQuery, itemsOf, matchesEverything } from "../models.js";
 import { withoutCopiedTag } from "../tags.js";
 import type { AnyEvent, Options } from "../types.js";
 import type { ViewDefinition } from "../view.js";
@@ -11,6 +11,11 @@ import { checkSchema } from "./guards.js";
 const FIELDS = ["name", "version", "query", "schema", "apply", "erase", "from", "onProgress"];
 /** PostgreSQL cuts names after 63 bytes. */
 const READABLE_CHARACTERS_MAX = 20;
+/**
+ * Leat narrows a query for all events to those that a link or token permits, so shared tables would lack the others.
+ * With this redundant item, it refuses such a client instead.
+ */
+const ALL_EVENTS = { types: ["leat-all-events"] };
 
 export type Definition<Db> = ViewDefinition<AnyEvent, Db>;
 
@@ -47,8 +52,8 @@ export function checkDefinition<E extends AnyEvent, Db>(
     throw invalid(`from must be "start" or "oldest", but is ${JSON.stringify(from)}`);
   }
   checkSchema(schema);
-  // Without an item, the query would stand for that of a link, and the tables would lack the other events.
   const items = structuredClone(itemsOf(query).map(withoutCopiedTag));
+  if (matchesEverything(items)) items.push(ALL_EVENTS);
   return { name, version, query: items, schema, apply, erase, from, onProgress };
 }
 

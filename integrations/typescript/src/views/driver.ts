@@ -20,6 +20,8 @@ export type Place<Db> = {
   throwaway(): Place<Db>;
   /** Removes erased bytes from the files, if that is due. */
   scrub?(): Promise<void>;
+  /** Removes the file if it has no tables, and nobody else has it open. */
+  removeIfEmpty?(): void;
   close?(): void;
 };
 

@@ -15,12 +15,13 @@ import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Place, Session } from "./driver.js";
 import { Lease } from "./guards.js";
+import { isRecent, thisMoment } from "./moments.js";
 import { Source } from "./source.js";
 import type { Requested } from "./source.js";
 import { Tables } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
+import { Upkeep } from "./upkeep.js";
 
-const SWEEP_EVERY_MS = 3_600_000;
 const OUTAGE_PAUSE_MS = 1_000;
 
 type Setup<Db> = { client: Client; definition: Definition<Db>; identity: Identity; place: Place<Db>; copies?: Copies };
@@ -29,16 +30,17 @@ export class Engine<Db> implements OpenView<Db> {
   readonly #client: Client;
   readonly #identity: Identity;
   readonly #parts: Parts<Db>;
+  readonly #upkeep: Upkeep<Db>;
   /** Ends with the last catch-up that has asked for its turn. It never fails. */
   #queue: Promise<unknown> = Promise.resolve();
   #reached: Reached | undefined;
-  #swept: { mark: string; atMs: number } | undefined;
 
   constructor({ client, definition, identity, place, copies }: Setup<Db>) {
     this.#client = client;
     this.#identity = identity;
     const tables = new Tables(place, definition, identity);
     this.#parts = { definition, source: new Source(client, definition), tables, copies };
+    this.#upkeep = new Upkeep({ warnings: client.warnings, definition, identity, tables });
   }
 
   select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result> {
@@ -98,21 +100,21 @@ export class Engine<Db> implements OpenView<Db> {
     { maxAgeMs = 0, signal }: SelectOptions,
     work: (session: Session<Db>, checkpoint: Checkpoint) => Promise<Result>,
   ): Promise<Result> {
-    const calledMs = performance.now();
-    let replacedId: string | undefined;
+    const called = thisMoment();
+    let outdated: Checkpoint | undefined;
     // Calls share a catch-up only if its last request has begun after them.
     const recent = () => {
       const reached = this.#reached;
-      if (!reached || reached.checkpoint.id === replacedId) return undefined;
-      return reached.atMs > calledMs - maxAgeMs ? reached : undefined;
+      if (!reached?.at || reached.checkpoint === outdated) return undefined;
+      return isRecent(reached.at, called, maxAgeMs) ? reached : undefined;
     };
-    const catchUp = async () => recent() ?? this.#catchUp({ signal, waitedMs: performance.now() - calledMs });
+    const catchUp = async () => recent() ?? this.#catchUp({ signal, waitedMs: performance.now() - called.monotonicMs });
     for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
       signal?.throwIfAborted();
       const { checkpoint } = recent() ?? (await this.#inTurn(signal, catchUp));
-      const found = await untilAborted(this.#parts.tables.read(checkpoint.id, work), signal);
+      const found = await untilAborted(this.#parts.tables.read(checkpoint, work), signal);
       if (found) return found.result;
-      replacedId = checkpoint.id;
+      outdated = checkpoint;
     }
     throw eraseNeeded(this.#parts.definition);
   }
@@ -131,10 +133,10 @@ export class Engine<Db> implements OpenView<Db> {
     try {
       const reached = await this.#advance(options);
       this.#reached = reached;
-      await this.#cleanUp(() => this.#sweep(reached.checkpoint));
+      await this.#upkeep.sweepIfDue(reached.checkpoint);
       return reached;
     } finally {
-      await this.#cleanUp(() => this.#parts.tables.place.scrub?.());
+      await this.#upkeep.scrub();
     }
   }
 
@@ -150,31 +152,9 @@ export class Engine<Db> implements OpenView<Db> {
     }
   }
 
-  async #sweep({ mark }: Checkpoint): Promise<void> {
-    const { definition, tables } = this.#parts;
-    if (mark === null || (this.#swept?.mark === mark && Date.now() - this.#swept.atMs < SWEEP_EVERY_MS)) return;
-    this.#swept = { mark, atMs: Date.now() };
-    const hasOtherCode = await tables.sweepNeighbours(mark);
-    if (!hasOtherCode || !tables.hasCreated) return;
-    const fact = `${titleOf(definition)} was built again, because its code has changed although its version has not.`;
-    const remedy = "Change version with the code, because the client does not notice changes in what that code calls.";
-    this.#client.warnings.once(`same version of ${definition.name}`, `${fact} ${remedy}`);
-  }
-
   #isOutage(error: unknown): boolean {
     if (!(error instanceof LeatError)) return this.#parts.tables.place.isOutage(error);
     return error.status === undefined ? ["no_answer", "marks_unsupported"].includes(error.code) : isTemporary(error);
-  }
-
-  /** The tables are right without this work, so its failure must not fail a read. */
-  async #cleanUp(work: () => Promise<void> | undefined): Promise<void> {
-    const { definition } = this.#parts;
-    try {
-      await work();
-    } catch (error) {
-      const fact = `${titleOf(definition)} could not remove erased bytes or unused tables, and will try again`;
-      this.#client.warnings.once(`cleanup of ${definition.name}`, `${fact}: ${messageOf(error)}`);
-    }
   }
 
   /** Builds the view in another place, up to a checkpoint. */
@@ -185,7 +165,7 @@ export class Engine<Db> implements OpenView<Db> {
     try {
       const before = (position ?? -1) + 1;
       const { checkpoint } = await new CatchUp({ definition, source, tables }, { signal, before }).run();
-      const found = await tables.read(checkpoint.id, contentsOf);
+      const found = await tables.read(checkpoint, contentsOf);
       return found?.result;
     } finally {
       await place.transaction("schema", (session) => session.drop());

@@ -36,7 +36,8 @@ export class Lease {
   check(): void {
     if (this.isOpen) return;
     const fact = `The db of a view, or a statement of it, was used after ${this.callback} had returned.`;
-    this.misuse = new TypeError(`${fact} Await each promise there, and return rows instead of iterators.`);
+    const remedy = "Prepare statements in each call, await each promise, and return rows instead of iterators.";
+    this.misuse = new TypeError(`${fact} ${remedy}`);
     throw this.misuse;
   }
 }

@@ -1,6 +1,7 @@
 // The schema of PostgreSQL that has the tables of one view.
 
 import { randomBytes } from "node:crypto";
+import { messageOf } from "../errors.js";
 import { quoted } from "./driver.js";
 import type { Mode, Place, Row, Session } from "./driver.js";
 import { checkStatements } from "./guards.js";
@@ -27,7 +28,11 @@ type Connection = Db & {
 const WRITE = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '60s'";
 const READ = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
 const BEGIN: Record<Mode, string> = { read: READ, write: WRITE, schema: WRITE };
+/** A backup locks all tables for hours, and no read must wait for that on behalf of another view. */
+const NEIGHBOUR_SETTINGS = "SET LOCAL lock_timeout = '1s'";
 const UNDEFINED_TABLE = "42P01";
+/** A schema that the role may not use is skipped in the search path, so its tables seem to be missing. */
+const DENIED_STATES = ["42501", UNDEFINED_TABLE];
 /** The states for connections, deadlocks, resources, locks, operators and damage. */
 const OUTAGE_STATES = /^(08|25P03|40|53|55P03|57|58|XX)/;
 
@@ -37,10 +42,13 @@ const outages = new WeakSet<object>();
 export class PostgresSchema implements Place<Db> {
   readonly #pool: Pool;
   readonly #name: string;
+  readonly #settings: string;
 
-  constructor(pool: Pool, name: string) {
+  constructor(pool: Pool, name: string, moreSettings = "") {
     this.#pool = pool;
     this.#name = name;
+    // With `public` in the path, a dropped view would read the application's table of the same name.
+    this.#settings = `SET LOCAL search_path = ${quoted(name)}, pg_temp; ${moreSettings}`;
   }
 
   async transaction<Result>(mode: Mode, work: (session: Session<Db>) => Promise<Result>): Promise<Result> {
@@ -50,15 +58,14 @@ export class PostgresSchema implements Place<Db> {
     const noteBreak = () => (session.isBroken = true);
     connection.on("error", noteBreak);
     try {
-      // With `public` in the path, a dropped view would read the application's table of the same name.
-      await session.query(`${BEGIN[mode]}; SET LOCAL search_path = ${quoted(this.#name)}, pg_temp`);
+      await session.query(`${BEGIN[mode]}; ${this.#settings}`);
       if (mode === "schema") await session.query("SELECT pg_advisory_xact_lock(hashtext($1))", this.#name);
       const result = await work(session);
       await session.query("COMMIT");
       return result;
     } catch (error) {
       await connection.query("ROLLBACK").catch(noteBreak);
-      throw error;
+      throw mode === "schema" && DENIED_STATES.includes(stateOf(error)) ? this.#denied(error) : error;
     } finally {
       connection.release(session.isBroken);
       connection.off("error", noteBreak);
@@ -78,13 +85,19 @@ export class PostgresSchema implements Place<Db> {
     const sql = `SELECT nspname FROM pg_namespace
       WHERE starts_with(nspname, $1) AND nspname != $2 AND pg_has_role(nspowner, 'USAGE')`;
     const rows = await this.transaction("read", (session) => session.query(sql, prefix, this.#name));
-    return rows.map(({ nspname }) => new PostgresSchema(this.#pool, String(nspname)));
+    return rows.map(({ nspname }) => new PostgresSchema(this.#pool, String(nspname), NEIGHBOUR_SETTINGS));
   }
 
   /** Its name has the same prefix, so that it is dropped like any unused view if the process dies. */
   throwaway(): PostgresSchema {
     const suffix = randomBytes(12).toString("hex");
     return new PostgresSchema(this.#pool, this.#name.slice(0, -suffix.length) + suffix);
+  }
+
+  #denied(cause: unknown): Error {
+    const fact = `The role of the pool cannot create or use the schema ${this.#name} of a view: ${messageOf(cause)}.`;
+    const remedy = "Grant it CREATE on the database, and use the same role in all processes.";
+    return Object.assign(new Error(`${fact} ${remedy}`, { cause }), { code: stateOf(cause) });
   }
 
   async #connect(): Promise<Connection> {

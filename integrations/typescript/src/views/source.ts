@@ -8,13 +8,15 @@ import type { Found, Page, PageOptions } from "../reader.js";
 import type { Cursor } from "../types.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
+import { thisMoment } from "./moments.js";
+import type { Moment } from "./moments.js";
 import type { Checkpoint } from "./tables.js";
 
 /** Reading this many positions costs about as much as another request. */
 const GAP_POSITIONS_MAX = 1_000;
 
 /** A page that was requested for a checkpoint. Its failure counts only if somebody awaits it. */
-export type Requested = { after: Checkpoint; atMs: number; page: Promise<Page> };
+export type Requested = { after: Checkpoint; at: Moment; page: Promise<Page> };
 
 export class Source {
   readonly #client: Client;
@@ -26,10 +28,10 @@ export class Source {
   }
 
   request(after: Checkpoint, options: PageOptions): Requested {
-    const atMs = performance.now();
+    const at = thisMoment();
     const page = this.#page(after, { ...options, since: after.mark ?? undefined });
     page.catch(() => undefined);
-    return { after, atMs, page };
+    return { after, at, page };
   }
 
   /** Yields the erased events of the view in the ranges of a page, up to a position. Their marks are of no use. */

@@ -1,6 +1,6 @@
 // The file of SQLite that has the tables of one view.
 
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import type { DatabaseSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
@@ -21,8 +21,9 @@ const LOCK_WAIT_MS = 60_000;
 const READERS_WAIT_MS = 250;
 const IDLE_CONNECTIONS_MAX = 2;
 const BUSY = 5;
+const DAMAGE_CODES = [11, 26];
 /** The result codes for locks, memory, disks and damage. */
-const OUTAGE_CODES = [BUSY, 7, 10, 11, 13, 14, 15];
+const OUTAGE_CODES = [BUSY, 7, 10, 13, 14, 15, ...DAMAGE_CODES];
 const BEGIN: Record<Mode, string> = {
   read: "PRAGMA query_only = ON; BEGIN",
   write: "PRAGMA foreign_keys = ON; BEGIN IMMEDIATE",
@@ -36,6 +37,8 @@ export class SqliteFile implements Place<DatabaseSync> {
   readonly #isTemporary: boolean;
   /** Connections that are in use return to the list from which they came, or close if it was replaced. */
   #idle: DatabaseSync[] = [];
+  /** Identifies the file that the idle connections have open. */
+  #inode: bigint | undefined;
 
   /** Without a path, the file is temporary, and `close` removes it. */
   constructor(path?: string) {
@@ -54,7 +57,8 @@ export class SqliteFile implements Place<DatabaseSync> {
   }
 
   isMissingTable(error: unknown): boolean {
-    return resultCodeOf(error) !== undefined && messageOf(error).startsWith("no such table: leat_");
+    // In the sandbox of a test runner, the errors of Node are no instances of `Error`, and their text has a prefix.
+    return resultCodeOf(error) !== undefined && messageOf(error).includes("no such table: leat_");
   }
 
   isOutage(error: unknown): boolean {
@@ -77,6 +81,8 @@ export class SqliteFile implements Place<DatabaseSync> {
       const { last, sinceMs } = unscrubbedIn(connection);
       if (last === null) return;
       if (bytesOf(connection) > SMALL_BYTES_MAX && Date.now() - sinceMs < SCRUB_AFTER_MS) return;
+      // While a reader is in the way, each attempt would add the whole file to the log.
+      if (!(await truncateLog(connection))) return;
       optimizeSearchTables(connection);
       connection.exec("VACUUM");
       if (await truncateLog(connection)) connection.prepare(`DELETE FROM ${UNSCRUBBED} WHERE id <= ?`).run(last);
@@ -105,7 +111,7 @@ export class SqliteFile implements Place<DatabaseSync> {
     const path = temporaryPath();
     try {
       writeFileSync(path, bytes);
-      if (schemaIn(path) !== schema) throw new Error("The copy has other tables.");
+      if (schemaIn(path) !== schema) throw new Error("it has other tables or indexes than the schema creates");
       adopt(path, checkpoint);
     } catch (error) {
       remove(path);
@@ -115,16 +121,36 @@ export class SqliteFile implements Place<DatabaseSync> {
     this.#path = path;
   }
 
+  removeIfEmpty(): void {
+    this.#closeIdle();
+    const connection = connect(this.#path);
+    try {
+      // Only the sole connection can leave the write-ahead log, whose files a new database must not find.
+      connection.exec("PRAGMA journal_mode = DELETE; BEGIN EXCLUSIVE");
+      if (!connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'leat_view'").get()) rmSync(this.#path);
+    } catch (error) {
+      if (resultCodeOf(error) !== BUSY) throw error;
+    } finally {
+      connection.close();
+    }
+  }
+
   close(): void {
-    for (const connection of this.#idle) connection.close();
-    this.#idle = [];
+    this.#closeIdle();
     if (this.#isTemporary) remove(this.#path);
   }
 
-  #withConnection<Result>(work: (connection: DatabaseSync) => Promise<Result>): Promise<Result> {
+  #closeIdle(): void {
+    for (const connection of this.#idle) connection.close();
+    this.#idle = [];
+  }
+
+  async #withConnection<Result>(work: (connection: DatabaseSync) => Promise<Result>): Promise<Result> {
     const attempt = async () => {
-      // Somebody may have cleaned the folder.
-      if (!existsSync(this.#path)) this.close();
+      // Somebody may have removed the file, and another process may have created it again.
+      const inode = statSync(this.#path, { bigint: true, throwIfNoEntry: false })?.ino;
+      if (inode === undefined || inode !== this.#inode) this.#closeIdle();
+      this.#inode = inode;
       const idle = this.#idle;
       const connection = idle.pop() ?? connect(this.#path);
       let isReusable = false;
@@ -138,7 +164,11 @@ export class SqliteFile implements Place<DatabaseSync> {
         else connection.close();
       }
     };
-    return retry(attempt, { timeoutMs: LOCK_WAIT_MS, mayRepeat: (error) => resultCodeOf(error) === BUSY });
+    try {
+      return await retry(attempt, { timeoutMs: LOCK_WAIT_MS, mayRepeat: (error) => resultCodeOf(error) === BUSY });
+    } catch (error) {
+      throw this.isOutage(error) ? explained(error, this.#path) : error;
+    }
   }
 }
 
@@ -159,6 +189,16 @@ function connect(path: string): DatabaseSync {
   }
 }
 
+/** SQLite does not say which file has failed. */
+function explained(cause: unknown, path: string): Error {
+  const errcode = resultCodeOf(cause) ?? 0;
+  const remedy = DAMAGE_CODES.includes(errcode)
+    ? "Stop the processes that use it, and delete it. The view is then built again."
+    : "It needs a local disk with free space.";
+  const error = new Error(`The file ${path} of a view has failed: ${messageOf(cause)}. ${remedy}`, { cause });
+  return Object.assign(error, { errcode });
+}
+
 function schemaIn(path: string): string {
   const connection = connect(path);
   try {
@@ -175,7 +215,7 @@ function adopt(path: string, checkpoint: Checkpoint): void {
     const isWhole = connection.prepare("PRAGMA quick_check").get()?.quick_check === "ok";
     const stored: Checkpoint = JSON.parse(String(connection.prepare("SELECT * FROM leat_view").get()?.checkpoint));
     const fits = stored.position === checkpoint.position && stored.mark === checkpoint.mark;
-    if (!isWhole || !fits) throw new Error("The copy is damaged.");
+    if (!isWhole || !fits) throw new Error("it is damaged");
     connection.prepare("UPDATE leat_view SET checkpoint = ?").run(textOf(checkpoint));
   } finally {
     connection.close();

@@ -10,10 +10,11 @@ import type { Definition, Identity } from "./definition.js";
 import type { Mode, Place, Session } from "./driver.js";
 
 const OWN_SCHEMA = `
-  CREATE TABLE leat_view (checkpoint TEXT NOT NULL, label TEXT NOT NULL, code TEXT NOT NULL, behind_since_ms BIGINT);
+  CREATE TABLE leat_view (
+    checkpoint TEXT NOT NULL, label TEXT NOT NULL, code TEXT NOT NULL, used_at_ms BIGINT NOT NULL
+  );
   CREATE TABLE leat_erased (position BIGINT PRIMARY KEY);`;
-/** Tables that are unused and behind the mark for this long are dropped. */
-const BEHIND_MS_MAX = 24 * 3_600_000;
+const NOTE_USE_EVERY_MS = 3_600_000;
 
 /** The tables have the events up to `position`, and the erasures up to `mark`. Each new build has another `id`. */
 export type Checkpoint = Cursor & { id: string; mark: string | null };
@@ -21,12 +22,12 @@ export type Checkpoint = Cursor & { id: string; mark: string | null };
 /** What one page changes. `erasures` are events up to the position of `from` that the tables still have. */
 export type Change = { from: Checkpoint; to: Checkpoint; erasures: readonly Found[]; events: readonly Found[] };
 
-type Stored = { checkpoint: Checkpoint; label: string; code: string; behindSinceMs: number | undefined };
+type Status = { checkpoint: Checkpoint; label: string; code: string; usedAtMs: number };
 
 export class Tables<Db> {
   readonly place: Place<Db>;
-  /** Whether this object has begun a build. */
-  hasCreated = false;
+  /** Whether this object has found no tables, and has created them. */
+  isNew = false;
   readonly #definition: Definition<Db>;
   readonly #identity: Identity;
 
@@ -36,14 +37,14 @@ export class Tables<Db> {
     this.#identity = identity;
   }
 
+  status(): Promise<Status | undefined> {
+    return this.#inTables("read", statusIn);
+  }
+
   /** Returns the checkpoint, and creates the tables if they are missing. */
   async load(): Promise<Checkpoint> {
-    const stored = await this.#inTables("read", storedIn);
-    if (!stored) return this.#replace(() => false);
-    if (stored.behindSinceMs !== undefined) {
-      await this.#inTables("write", (session) => session.query("UPDATE leat_view SET behind_since_ms = NULL"));
-    }
-    return stored.checkpoint;
+    const status = await this.status();
+    return status?.checkpoint ?? this.#replace(() => false);
   }
 
   /** Replaces the tables with empty ones. With a checkpoint, it does so only if they still have that. */
@@ -53,15 +54,15 @@ export class Tables<Db> {
     await this.place.scrub?.().catch(() => undefined);
   }
 
-  /** Runs the work on one snapshot. It returns nothing if the tables are no longer those with this id. */
+  /** Runs the work on one snapshot. It returns nothing unless the tables continue this checkpoint. */
   async read<Result>(
-    id: string,
+    reached: Checkpoint,
     work: (session: Session<Db>, checkpoint: Checkpoint) => Promise<Result>,
   ): Promise<{ result: Result } | undefined> {
     return this.place.transaction("read", async (session) => {
-      const stored = await storedIn(session).catch((error: unknown) => this.#ignoreMissing(error));
-      if (stored?.checkpoint.id !== id) return undefined;
-      return { result: await work(session, stored.checkpoint) };
+      const status = await statusIn(session).catch((error: unknown) => this.#ignoreMissing(error));
+      if (!status || !continues(status.checkpoint, reached)) return undefined;
+      return { result: await work(session, status.checkpoint) };
     });
   }
 
@@ -89,7 +90,11 @@ export class Tables<Db> {
       const count = await applier.run(erasures, events);
       const erased = [...erasures, ...events.slice(0, count).filter((event) => event.erased)];
       const values = erased.map(({ position }) => `(${Number(position)})`);
-      if (values.length > 0) await session.query(`INSERT INTO leat_erased VALUES ${values.join()}`);
+      if (values.length > 0) {
+        await session.query(`INSERT INTO leat_erased VALUES ${values.join()}`);
+        // A transaction that was rolled back can have left the bytes of an event that the tables have never had.
+        session.noteErasure?.();
+      }
       const next = events[count];
       const reached = next ? { ...to, position: next.position - 1 } : to;
       if (next) await move(session, to, reached);
@@ -108,49 +113,30 @@ export class Tables<Db> {
     }
   }
 
-  /**
-   * Drops the tables of other views of the stream that no erasure reaches, because nobody uses them. It returns whether
-   * some have the name and version of this view, but other code.
-   */
-  async sweepNeighbours(mark: string): Promise<boolean> {
-    const { prefix, label, code } = this.#identity;
-    const failures: unknown[] = [];
-    let hasOtherCode = false;
-    for (const place of await this.place.neighbours(prefix)) {
-      try {
-        const stored = await new Tables(place, this.#definition, this.#identity).#dropIfAbandoned(mark);
-        hasOtherCode ||= stored?.label === label && stored.code !== code;
-        await place.scrub?.();
-      } catch (error) {
-        failures.push(error);
-      }
-      place.close?.();
-    }
-    if (failures.length > 0) throw failures[0];
-    return hasOtherCode;
+  /** Each commit notes this, too. */
+  async noteUse(): Promise<void> {
+    const status = await this.status();
+    if (!status || Date.now() - status.usedAtMs < NOTE_USE_EVERY_MS) return;
+    await this.#inTables("write", (session) => session.query("UPDATE leat_view SET used_at_ms = $1", Date.now()));
   }
 
-  async #dropIfAbandoned(mark: string): Promise<Stored | undefined> {
-    const stored = await this.#inTables("read", storedIn);
-    if (!stored || stored.checkpoint.mark === mark) return stored;
-    if (stored.behindSinceMs === undefined) {
-      const sql = "UPDATE leat_view SET behind_since_ms = $1 WHERE checkpoint = $2";
-      await this.#inTables("write", (session) => session.query(sql, Date.now(), textOf(stored.checkpoint)));
-    } else if (Date.now() - stored.behindSinceMs >= BEHIND_MS_MAX) {
-      await this.#inTables("schema", async (session) => {
-        const current = await storedIn(session);
-        if (current?.behindSinceMs === stored.behindSinceMs) await session.drop();
-      });
-    }
-    return stored;
+  /** Returns whether it has dropped the tables. */
+  async dropIfUnusedSince(usedAtMs: number): Promise<boolean> {
+    const isDropped = await this.#inTables("schema", async (session) => {
+      const status = await statusIn(session);
+      if (status?.usedAtMs !== usedAtMs) return false;
+      await session.drop();
+      return true;
+    });
+    return isDropped ?? false;
   }
 
   /** Creates the tables if they are missing or outdated, and returns their checkpoint. */
   #replace(isOutdated: (checkpoint: Checkpoint) => boolean): Promise<Checkpoint> {
     return this.place.transaction("schema", async (session) => {
       const names = await session.tableNames();
-      const stored = names.includes("leat_view") ? await storedIn(session) : undefined;
-      if (stored && !isOutdated(stored.checkpoint)) return stored.checkpoint;
+      const status = names.includes("leat_view") ? await statusIn(session) : undefined;
+      if (status && !isOutdated(status.checkpoint)) return status.checkpoint;
       await session.drop();
       await session.create(OWN_SCHEMA);
       await session.create(this.#definition.schema).catch((cause: unknown) => {
@@ -159,8 +145,8 @@ export class Tables<Db> {
       });
       const checkpoint = { id: randomUUID(), position: null, history: null, mark: null };
       const { label, code } = this.#identity;
-      await session.query("INSERT INTO leat_view VALUES ($1, $2, $3, NULL)", textOf(checkpoint), label, code);
-      this.hasCreated = true;
+      await session.query("INSERT INTO leat_view VALUES ($1, $2, $3, $4)", textOf(checkpoint), label, code, Date.now());
+      this.isNew ||= !status;
       return checkpoint;
     });
   }
@@ -181,20 +167,25 @@ export function textOf({ id, position, history, mark }: Checkpoint): string {
   return JSON.stringify({ id, position, history, mark });
 }
 
-async function storedIn<Db>(session: Session<Db>): Promise<Stored | undefined> {
-  const [row] = await session.query("SELECT checkpoint, label, code, behind_since_ms FROM leat_view");
+/** Empty tables have no history yet, so another process can still fill them from one that has ended. */
+export function continues(checkpoint: Checkpoint, earlier: Checkpoint): boolean {
+  return checkpoint.id === earlier.id && (earlier.position !== null || checkpoint.position === null);
+}
+
+async function statusIn<Db>(session: Session<Db>): Promise<Status | undefined> {
+  const [row] = await session.query("SELECT checkpoint, label, code, used_at_ms FROM leat_view");
   if (!row) return undefined;
   return {
     checkpoint: JSON.parse(String(row.checkpoint)),
     label: String(row.label),
     code: String(row.code),
-    behindSinceMs: row.behind_since_ms === null ? undefined : Number(row.behind_since_ms),
+    usedAtMs: Number(row.used_at_ms),
   };
 }
 
 /** Returns whether the tables were at `from`. */
 async function move<Db>(session: Session<Db>, from: Checkpoint, to: Checkpoint): Promise<boolean> {
-  const sql = "UPDATE leat_view SET checkpoint = $1 WHERE checkpoint = $2 RETURNING 1";
-  const rows = await session.query(sql, textOf(to), textOf(from));
+  const sql = "UPDATE leat_view SET checkpoint = $1, used_at_ms = $2 WHERE checkpoint = $3 RETURNING 1";
+  const rows = await session.query(sql, textOf(to), Date.now(), textOf(from));
   return rows.length > 0;
 }

@@ -2,8 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { View } from "leat-events";
 import { view as postgresView } from "leat-events/postgres";
 import pg from "pg";
+import { gate } from "../support.js";
 import { pool, sql } from "./places.js";
 import { inEachPlace, names, PEOPLE, setUpView } from "./support.js";
 import type { Definition, Joined } from "./support.js";
@@ -89,6 +91,15 @@ inEachPlace(
       assert.deepEqual(await names(client, view, { maxAgeMs: 3_600_000 }), []);
     });
 
+    test("a misspelt request for a new build does not count as an erasure", async () => {
+      const { client, view, add, forget } = await setUpView(place, { erase: () => "Rebuild" });
+      await add("ann", "bob");
+      await names(client, view);
+      await forget("ann");
+      await assert.rejects(names(client, view), { code: "view_stopped", message: /has returned "Rebuild"/ });
+      assert.deepEqual(await names(client, view), ["bob"]);
+    });
+
     test("select and commands cannot be nested", async () => {
       let nested = async (): Promise<unknown> => undefined;
       const { client, view, add } = await setUpView(place, { apply: () => Promise.resolve().then(nested) });
@@ -139,6 +150,35 @@ inEachPlace(() => {
     isBroken = false;
     assert.deepEqual(await names(client, view), ["bob"]);
     assert.deepEqual(applied, ["ann", "bob"]);
+  });
+
+  test("a role without rights is told what it needs", async () => {
+    const { open } = await setUpView("postgres");
+    const role = `guest_${process.pid}`;
+    await pool?.query(`CREATE ROLE ${role}`);
+    const guest = new pg.Pool({ options: `-c role=${role}`, allowExitOnIdle: true });
+    const read = (pool: pg.Pool) => names(open(), postgresView<Joined>({ ...PEOPLE, pool }) as View<Joined, unknown>);
+    await assert.rejects(read(guest), /schema leat_\w+ of a view: permission denied.*Grant it CREATE/);
+    await read(pool!);
+    await assert.rejects(read(guest), /use the same role/);
+  });
+
+  test("no read waits while a backup has locked the tables of a former version", async (context) => {
+    const warn = context.mock.method(console, "warn", () => {});
+    const { client, open, view, define } = await setUpView("postgres");
+    const [locked, released] = [gate(), gate()];
+    const backup = client.select(view, () => {
+      locked.open();
+      return released.opened;
+    });
+    context.after(released.open);
+    await locked.opened;
+    const laterMs = Date.now() + 31 * 24 * 3_600_000;
+    context.mock.method(Date, "now", () => laterMs);
+    await names(open(), define({ version: 2 }), { signal: AbortSignal.timeout(30_000) });
+    assert.match(String(warn.mock.calls[0]?.arguments), /will try again.*lock timeout/);
+    released.open();
+    await backup;
   });
 
   test("a view does not see the tables of the application", async () => {

@@ -25,6 +25,8 @@ import type { Answer, Order, Setup } from "./worker.js";
 
 const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
 const STEPS = 80;
+/** Optimizing the code of Node would take longer than the little work of a process. */
+const WORKER_FLAGS = ["--liftoff-only", "--no-opt"];
 
 /** The times are the steps at which a request has begun, and at which it was answered. */
 type Span = { begun: number; done: number };
@@ -139,7 +141,8 @@ class Worker {
     this.setup = setup;
     const env = { ...process.env, TMPDIR: setup.folder, LEAT_TEST_PLACES: setup.place };
     // A lost answer causes a warning about the copy.
-    this.#child = fork(new URL("worker.js", import.meta.url), [JSON.stringify(setup)], { env, stdio: "ignore" });
+    const options = { env, execArgv: WORKER_FLAGS, stdio: "ignore" } as const;
+    this.#child = fork(new URL("worker.js", import.meta.url), [JSON.stringify(setup)], options);
     this.exited = once(this.#child, "exit");
     this.ready = Promise.race([once(this.#child, "message"), this.exited]);
     this.#child.on("message", (answer: Answer) => this.#waiting.get(answer.id)?.(answer));

@@ -77,7 +77,7 @@ inEachPlace((place) => {
     assert.deepEqual(await other, ["ann"]);
   });
 
-  test("a maximum age spares the request", async () => {
+  test("a maximum age spares the request, and also passes while the process is frozen", async (context) => {
     const { client, view, add } = await setUpView(place);
     await add("ann");
     assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), ["ann"]);
@@ -85,6 +85,10 @@ inEachPlace((place) => {
     assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), ["ann"]);
     await sleep(5);
     assert.deepEqual(await names(client, view, { maxAgeMs: 1 }), ["ann", "bob"]);
+    await add("cy");
+    const laterMs = Date.now() + 2 * DAY_MS;
+    context.mock.method(Date, "now", () => laterMs);
+    assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), ["ann", "bob", "cy"]);
   });
 
   test("a read sees one snapshot while the view advances", async () => {
@@ -194,7 +198,7 @@ inEachPlace((place) => {
     await assert.rejects(client.checkView(view), { code: "view_differs", message: /has the row .*bob/ });
   });
 
-  for (const code of ["other_history", "unknown_mark"]) {
+  for (const code of ["other_history", "unknown_mark", "basin_deletion_pending"]) {
     test(`${code} builds the view again`, async () => {
       const { open, view, add, writer, applied } = await setUpView(place);
       const faults: (() => Promise<Response>)[] = [];
@@ -275,13 +279,21 @@ inEachPlace((place) => {
   });
 
   testOfLeat("a view needs an index, and a client that may read all of its query", async () => {
-    const { client, view, open, define, add, call, writer } = await setUpView(place);
+    const { client, view, open, define, add, call, writer, options } = await setUpView(place);
     await call("POST", "/records", { records: [{ headers: [["type", "joined"]], body: '"ann"' }] });
     await assert.rejects(names(client, view), { code: "no_index" });
     await add("bob");
     const limited = open(undefined, { ...(await writer.link([{ tags: ["name:bob"] }])), accessToken: undefined });
     await assert.rejects(names(limited, view), { code: "permission_denied" });
-    await assert.rejects(names(limited, define({ name: "all", query: [] })), { code: "permission_denied" });
+    const scope = { basins: { prefix: "" }, streams: { prefix: "" }, ops: ["read", "append"] };
+    const body = JSON.stringify({ id: options.basin, scope: { ...scope, only_events: [{ tags: ["name:bob"] }] } });
+    const headers = { authorization: `Bearer ${options.accessToken}`, "content-type": "application/json" };
+    const issued = await fetch(`${options.url}/v1/access-tokens`, { method: "POST", headers, body });
+    const tenant = open(undefined, { accessToken: (await issued.json()).access_token });
+    const all = define({ name: "all", query: [] });
+    for (const each of [limited, tenant]) await assert.rejects(names(each, all), { code: "permission_denied" });
+    assert.deepEqual(await names(tenant, define({ name: "own", query: [{ tags: ["name:bob"] }] })), ["bob"]);
+    assert.deepEqual(await names(client, all), ["ann", "bob"]);
   });
 
   test("a build reports its progress, and keeps it when it fails", async () => {
@@ -412,6 +424,22 @@ inEachPlace((place) => {
     assert.deepEqual(applied, ["ann", "bob", "cy"]);
   });
 
+  test("a read of an empty stream does not see the page that another process has from before", async () => {
+    const { open, view, add } = await setUpView(place);
+    const { hook, arrived, release } = delayFirst();
+    await add("ann");
+    const slow = names(open(hook), view);
+    await arrived;
+    // This client sees the stream after its deletion.
+    const afterDeletion: Hook = async (url) => {
+      release();
+      await slow;
+      if (url.searchParams.has("since")) return refuse(409, "unknown_mark")();
+      return Response.json({ events: [], head: null, has_more: false, oldest: 0, history: null });
+    };
+    assert.deepEqual(await names(open(afterDeletion), view), []);
+  });
+
   test("a read does not use tables that another process has just begun again", async () => {
     const { client, open, view, add } = await setUpView(place);
     await add("ann");
@@ -427,7 +455,6 @@ inEachPlace((place) => {
     await add("ann", "bob", "cy");
     for (const view of [unused, used]) await names(open(), view);
     await forget("ann");
-    await names(open(), current);
     const startMs = Date.now();
     const clock = context.mock.method(Date, "now", () => startMs + DAY_MS / 2);
     await names(open(), used);
@@ -439,6 +466,21 @@ inEachPlace((place) => {
     assert.deepEqual(applied, []);
     assert.deepEqual(await names(open(), unused), ["cy"]);
     assert.deepEqual(applied, ["cy"]);
+  });
+
+  test("tables that have missed no erasure are dropped when nobody has read them for 30 days", async (context) => {
+    const { open, define, add, applied } = await setUpView(place);
+    const [unused, used, current] = [define({ version: 1 }), define({ version: 2 }), define({ version: 3 })];
+    await add("ann");
+    for (const view of [unused, used]) await names(open(), view);
+    const startMs = Date.now();
+    const clock = context.mock.method(Date, "now", () => startMs + 29 * DAY_MS);
+    for (const view of [current, used]) await names(open(), view);
+    clock.mock.mockImplementation(() => startMs + 31 * DAY_MS);
+    for (const view of [current, used]) await names(open(), view);
+    assert.equal(applied.length, 3);
+    await names(open(), unused);
+    assert.equal(applied.length, 4);
   });
 });
 

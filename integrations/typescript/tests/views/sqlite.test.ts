@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { DatabaseSync } from "node:sqlite";
 import { test } from "node:test";
 import { brotliCompressSync } from "node:zlib";
 import { view as sqliteView } from "leat-events/sqlite";
@@ -78,7 +79,21 @@ test("a long build saves its progress in the copy", async (context) => {
   assert.equal(applied.length, 5);
 });
 
-test("a copy that cannot be opened counts as missing", async () => {
+test("a build that has outgrown its copy makes no further one until it ends", async (context) => {
+  context.mock.method(console, "warn", () => {});
+  const now = performance.now.bind(performance);
+  let extraMs = 0;
+  context.mock.method(performance, "now", () => now() + extraMs);
+  const prepare = context.mock.method(DatabaseSync.prototype, "prepare");
+  const changes = { ...withFiller(1 << 20), onProgress: () => (extraMs += 6_000) };
+  const { open, view, add } = await setUpView("temporary", changes);
+  await add(...range(6).map(String));
+  await names(open(pagesOf(1)), view);
+  assert.equal(prepare.mock.calls.filter(({ arguments: [text] }) => text.startsWith("VACUUM INTO")).length, 1);
+});
+
+test("a copy that cannot be opened counts as missing", async (context) => {
+  context.mock.method(console, "warn", () => {});
   const { client, open, view, add } = await setUpView("temporary");
   await add("ann");
   await names(client, view);
@@ -89,7 +104,8 @@ test("a copy that cannot be opened counts as missing", async () => {
   }
 });
 
-test("a copy with other tables counts as missing", async () => {
+test("a copy with other tables counts as missing, with a warning", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
   const apply: Definition["apply"] = (db, event) => {
     (db as Db).exec("CREATE TRIGGER IF NOT EXISTS other BEFORE DELETE ON people BEGIN SELECT RAISE(IGNORE); END");
     applied.push(event.data);
@@ -98,6 +114,7 @@ test("a copy with other tables counts as missing", async () => {
   await add("ann");
   for (const client of [open(), open()]) await names(client, view);
   assert.deepEqual(applied, ["ann", "ann"]);
+  assert.match(String(warn.mock.calls[0]?.arguments), /its copy cannot be used \(it has other tables/);
 });
 
 test("a view says once why it has no copy", async (context) => {
@@ -144,7 +161,8 @@ for (const place of ["temporary", "folder"] as const) {
   }
 }
 
-test("while a reader keeps erased bytes in the files, no copy is saved", async () => {
+test("while a reader keeps erased bytes in a file, it is not rewritten, and no copy is saved", async (context) => {
+  const exec = context.mock.method(DatabaseSync.prototype, "exec");
   const { open, view, add, forget } = await setUpView("temporary");
   const copies: string[] = [];
   const client = open(savingTo(copies));
@@ -159,6 +177,7 @@ test("while a reader keeps erased bytes in the files, no copy is saved", async (
   await forget("zed");
   assert.deepEqual(await names(client, view), ["bob"]);
   assert.equal(copies.length, 1);
+  assert.ok(!exec.mock.calls.some(({ arguments: [text] }) => text === "VACUUM"));
   released.open();
   await reader;
   await names(client, view);
@@ -182,13 +201,75 @@ test("a large file, and one that nobody uses, lose erased bytes after a day", as
   assert.ok(!hasBytes(secret));
 });
 
-test("a view is built again if its folder was removed", async () => {
-  const { client, view, add, folder, applied } = await setUpView("folder");
+test("the bytes of an event that has stopped a view leave the files, too", async () => {
+  const apply: Definition["apply"] = (db, event) => {
+    PEOPLE.apply(db, event);
+    if (event.data === "ann") return;
+    // This is more than SQLite keeps in memory until the commit.
+    (db as Db).prepare("INSERT INTO people VALUES (0, ?)").run(`${event.data} `.repeat(120_000));
+    throw new Error("no such person");
+  };
+  const { client, open, view, add, forget } = await setUpView("folder", { apply });
+  const secret = randomBytes(12).toString("hex");
+  await add("ann");
+  await names(client, view);
+  await add(`zed${secret}`);
+  await assert.rejects(names(open(), view), { code: "view_stopped" });
+  assert.ok(hasBytes(secret));
+  await forget("zed");
+  assert.deepEqual(await names(client, view), ["ann"]);
+  assert.ok(!hasBytes(secret));
+});
+
+test("the file of a dropped view is removed, unless a process has it open", async (context) => {
+  const { client, open, view, define, add, folder } = await setUpView("folder");
+  await add("ann");
+  await names(client, view);
+  const [name = ""] = readdirSync(folder);
+  const left = join(folder, name.replace(".", "_left."));
+  const connection = new DatabaseSync(join(folder, name));
+  connection.prepare("VACUUM INTO ?").run(left);
+  connection.close();
+  const laterMs = Date.now() + 31 * DAY_MS;
+  context.mock.method(Date, "now", () => laterMs);
+  await names(open(), define({ version: 2 }));
+  assert.doesNotMatch(readdirSync(folder).join(), /_left/);
+  assert.ok(readdirSync(folder).includes(name));
+  assert.deepEqual(await names(client, view), ["ann"]);
+});
+
+test("a damaged file is named, with the remedy", async (context) => {
+  context.mock.method(console, "warn", () => {});
+  const { client, open, view, folder } = await setUpView("folder");
+  await names(client, view);
+  const [name = ""] = readdirSync(folder);
+  rmSync(folder, { recursive: true });
+  mkdirSync(folder);
+  writeFileSync(join(folder, name), "no database ".repeat(1_000));
+  await assert.rejects(names(open(), view), new RegExp(`${name} of a view has failed: file is not a.*delete it`));
+});
+
+test("a view works in a sandbox, where the errors of SQLite are no instances of Error", async (context) => {
+  const { client, view } = await setUpView("temporary");
+  function isInstance(this: unknown, value: unknown): boolean {
+    return !("errcode" in Object(value)) && Function.prototype[Symbol.hasInstance].call(this, value);
+  }
+  Object.defineProperty(Error, Symbol.hasInstance, { value: isInstance, configurable: true });
+  context.after(() => Reflect.deleteProperty(Error, Symbol.hasInstance));
+  assert.deepEqual(await names(client, view), []);
+});
+
+test("a view is built again if its folder was removed, and all processes use the new file", async () => {
+  const { client, open, view, add, folder, applied } = await setUpView("folder");
   await add("ann");
   await names(client, view);
   rmSync(folder, { recursive: true });
   assert.deepEqual(await names(client, view), ["ann"]);
   assert.deepEqual(applied, ["ann", "ann"]);
+  rmSync(folder, { recursive: true });
+  await add("bob");
+  for (const each of [open(), client]) assert.deepEqual(await names(each, view), ["ann", "bob"]);
+  assert.deepEqual(applied, ["ann", "ann", "ann", "bob"]);
 });
 
 test("a start removes the temporary folders of dead processes, and only those", () => {

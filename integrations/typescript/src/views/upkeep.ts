@@ -1,0 +1,76 @@
+// Removes erased bytes and unused tables after a catch-up.
+
+import { messageOf } from "../errors.js";
+import type { Warnings } from "../warnings.js";
+import { titleOf } from "./definition.js";
+import type { Definition, Identity } from "./definition.js";
+import type { Place } from "./driver.js";
+import { Tables } from "./tables.js";
+import type { Checkpoint } from "./tables.js";
+
+const SWEEP_EVERY_MS = 3_600_000;
+const DAY_MS = 24 * 3_600_000;
+/** Until then, a former program can return without a build. */
+const UNUSED_MS_MAX = 30 * DAY_MS;
+
+type Setup<Db> = { warnings: Warnings; definition: Definition<Db>; identity: Identity; tables: Tables<Db> };
+
+/** The tables are right without this work, so its failures are only warnings. */
+export class Upkeep<Db> {
+  readonly #setup: Setup<Db>;
+  #sweptAtMs = -Infinity;
+
+  constructor(setup: Setup<Db>) {
+    this.#setup = setup;
+  }
+
+  scrub(): Promise<void> {
+    return this.#attempt(async () => this.#setup.tables.place.scrub?.());
+  }
+
+  /** Notes that this view is in use, and looks after the other tables of its stream. */
+  async sweepIfDue(current: Checkpoint): Promise<void> {
+    const { identity, tables } = this.#setup;
+    if (Math.abs(Date.now() - this.#sweptAtMs) < SWEEP_EVERY_MS) return;
+    this.#sweptAtMs = Date.now();
+    await this.#attempt(async () => {
+      await tables.noteUse();
+      for (const place of await tables.place.neighbours(identity.prefix)) {
+        await this.#attempt(() => this.#sweep(place, current));
+        place.close?.();
+      }
+    });
+  }
+
+  async #sweep(place: Place<Db>, current: Checkpoint): Promise<void> {
+    const { definition, identity, tables } = this.#setup;
+    const other = new Tables(place, definition, identity);
+    const status = await other.status();
+    // A process can have ended between a drop and its scrub.
+    if (!status) return place.scrub?.();
+    if (tables.isNew && status.label === identity.label && status.code !== identity.code) this.#warnOfOtherCode();
+    const unusedMs = Date.now() - status.usedAtMs;
+    if (unusedMs < DAY_MS) return;
+    const isAbandoned = status.checkpoint.mark !== current.mark || unusedMs >= UNUSED_MS_MAX;
+    const isDropped = isAbandoned && (await other.dropIfUnusedSince(status.usedAtMs));
+    await place.scrub?.();
+    if (isDropped) place.removeIfEmpty?.();
+  }
+
+  #warnOfOtherCode(): void {
+    const { definition, warnings } = this.#setup;
+    const fact = `${titleOf(definition)} was built again, because its code has changed although its version has not.`;
+    const remedy = "Change version with the code, because the client does not notice changes in what that code calls.";
+    warnings.once(`same version of ${definition.name}`, `${fact} ${remedy}`);
+  }
+
+  async #attempt(work: () => Promise<void>): Promise<void> {
+    const { definition, warnings } = this.#setup;
+    try {
+      await work();
+    } catch (error) {
+      const fact = `${titleOf(definition)} could not remove erased bytes or unused tables, and will try again`;
+      warnings.once(`cleanup of ${definition.name}`, `${fact}: ${messageOf(error)}`);
+    }
+  }
+}
