@@ -73,6 +73,9 @@ def view(
         raise ValueError(f"{fact}. Give it a max_size of at least 2")
     if isinstance(pool, ConnectionPool) and (iscoroutinefunction(apply) or iscoroutinefunction(erase)):
         raise TypeError(f"The functions of the view {name!r} are asynchronous, so it needs an AsyncConnectionPool")
+    place = PostgresPlace(pool)
+    # A server such as Gunicorn can import the program, and thereby open the pool, before it forks.
+    place.note_owner()
     return View(
         name,
         version=version,
@@ -82,5 +85,5 @@ def view(
         erase=erase,
         from_=from_,
         on_progress=on_progress,
-        place=PostgresPlace(pool),
+        place=place,
     )

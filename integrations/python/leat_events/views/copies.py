@@ -7,7 +7,7 @@ from typing import Any
 from ..api import Json, compact
 from ..events import START
 from ..folding import SAVE_AFTER_EVENTS, SAVE_AFTER_SECONDS, STATE_BYTES_MAX
-from ..routes import Routes, log
+from ..routes import Routes
 from .database import Copier
 from .definition import View
 from .tables import SELECT_STATUS, Checkpoint, new_checkpoint, now, status_of
@@ -53,15 +53,16 @@ class Copies:
             copy = b64decode(page["state"]["data"])
             await self._copier.install(self._name, copy, ADOPT, compact(checkpoint), now(), end, self._view.code)
         except Exception as error:  # noqa: BLE001 (any writer can have saved anything)
-            log.info("The copy of the view %r cannot be opened: %s", self._view.name, error)
+            self._warn(f"cannot be opened ({error})")
             self.distrust()
             return None
         self._note_saved(checkpoint)
         return checkpoint
 
-    async def save_progress(self, checkpoint: Checkpoint) -> None:
-        if time.monotonic() - self._saved_at > SAVE_AFTER_SECONDS:
-            await self.save_if_due(checkpoint)
+    def is_progress_due(self) -> bool:
+        """Whether a build that has not ended should try to save a copy."""
+        can_save = not self._is_too_large and not self.has_gone_events
+        return can_save and time.monotonic() - self._saved_at > SAVE_AFTER_SECONDS
 
     async def save_if_due(self, checkpoint: Checkpoint) -> None:
         if checkpoint.end == 0 or self._is_too_large:
@@ -82,15 +83,17 @@ class Copies:
                 self._warn(f"was not saved ({error})")
 
     async def _save(self) -> None:
-        copy, row = await self._copier.export(self._name, SELECT_STATUS)
+        # Base64 turns three bytes into four.
+        exported = await self._copier.export(self._name, SELECT_STATUS, STATE_BYTES_MAX // 4 * 3)
+        if exported is None:
+            self._give_up("is too large for a saved state")
+            return
+        copy, row = exported
         # The tables may have changed since the caller has seen them.
         checkpoint, _, _, dirty_since = status_of(row)
         if dirty_since is not None or checkpoint.end == 0:
             return
         data = b64encode(copy).decode()
-        if len(data) > STATE_BYTES_MAX:
-            self._give_up("is too large for a saved state")
-            return
         question = {"name": self._name, "query": self._view.query}
         answer = {"position": checkpoint.end - 1, "edition": checkpoint.edition, "data": data}
         refusal = await self._routes.save_state(question | answer)

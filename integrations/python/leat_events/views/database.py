@@ -5,7 +5,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 T = TypeVar("T")
-Mode = Literal["read", "write"]
+# A cleanup is a write that nobody needs, so it hardly waits for locks.
+Mode = Literal["read", "write", "cleanup"]
 Row = tuple[Any, ...]
 
 ENDED_TRANSACTION = "The functions of a view must not end its transaction, which also stores how far the view has got"
@@ -17,9 +18,10 @@ class OutdatedError(Exception):
 
 class Transaction(Protocol):
     async def sql(self, statement: str, *parameters: object) -> list[Row]:
-        """Runs a statement on our own tables, with `?` for each parameter. Raises `OutdatedError` without them."""
+        """Runs a statement on our own tables, with `?` for each parameter. Raises `OutdatedError` without `leat_view`."""
 
-    async def has_tables(self) -> bool: ...
+    async def has_tables(self) -> bool:
+        """Whether `leat_view` exists, and has its row."""
 
     async def create(self, script: str) -> None:
         """Runs any number of statements that create tables."""
@@ -43,8 +45,8 @@ class Copier(Protocol):
     def size(self, name: str) -> int:
         """The bytes of the tables before compression."""
 
-    async def export(self, name: str, statement: str) -> tuple[bytes, Row]:
-        """Returns the compressed tables, and the row that the statement finds in them."""
+    async def export(self, name: str, statement: str, bytes_max: int) -> tuple[bytes, Row] | None:
+        """Returns the compressed tables, and the row that the statement finds in them, unless they are too large."""
 
     async def install(self, name: str, copy: bytes, statement: str, *parameters: object) -> None:
         """Replaces the tables with a copy, in which the statement must change one row."""
@@ -64,6 +66,9 @@ class Database(Protocol):
 
     async def scrub(self, name: str, waited_seconds: float) -> bool:
         """Removes what is left of deleted rows. Returns `False` if that has to be tried again later."""
+
+    async def remove(self, name: str) -> None:
+        """Removes what is left after the tables were dropped."""
 
     def throwaway(self, name: str) -> AbstractAsyncContextManager["Database"]:
         """Yields a database for tables with this name, and removes them afterwards."""

@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from ..api import compact
-from ..events import AnyQuery, StoredEvent, check_choice, typed, without_copied_tag
+from ..events import AnyQuery, QueryItem, StoredEvent, check_choice, typed, without_copied_tag
 from ..fingerprint import digest_of, fingerprint
 from ..models import NAME_BYTES_MAX
 from ..routes import Routes
@@ -16,6 +16,9 @@ DB = TypeVar("DB")
 
 # Change it with our own tables, so that those of an earlier release are not used.
 LAYOUT = 1
+# Leat narrows a query for all events to those that a token permits, so shared tables would lack the others.
+# With this redundant item, it refuses such a token instead.
+ALL_EVENTS: QueryItem = {"types": ["leat-all-events"]}
 
 
 class Progress(NamedTuple):
@@ -62,6 +65,8 @@ class View(Generic[DB]):
         self.name = name
         self.version = str(version)
         self.query = [without_copied_tag(item) for item in events.items]
+        if {} in self.query:
+            self.query.append(ALL_EVENTS)
         self.schema = schema
         self.apply = apply
         self.erase = erase

@@ -20,6 +20,8 @@ RESTARTS_MAX = 3
 CONFLICT_PAUSE_SECONDS = 0.01
 # A read that changes nothing still notes this often that the tables are in use.
 NOTE_USE_SECONDS = 3_600
+# After these errors, the tables may have something that the stream has not.
+OUTDATED_CODES = (*OUTDATED_CURSOR, "unknown_mark", "stream_not_found", "basin_not_found", "basin_deletion_pending")
 
 
 class Parts(NamedTuple):
@@ -61,6 +63,10 @@ class CatchUp:
             except OutdatedError:
                 # Another call has advanced, or this one has found an earlier stop. Neither can go on for good.
                 await self._routes.api.pause(CONFLICT_PAUSE_SECONDS)
+            except LeatError:
+                if not self._routes.api.is_closed:
+                    await self._scrub()
+                raise
 
     async def _next(self) -> Checkpoint | None:
         """Takes one page, and returns the checkpoint if that was the last."""
@@ -71,6 +77,9 @@ class CatchUp:
                 await self._upkeep.warn_about_other_code()
             return None
         checkpoint = status.checkpoint
+        if checkpoint.end == 0:
+            # This is cheap while the tables are empty.
+            await self._scrub(status)
         if self._goal and checkpoint.has_erasures_of(self._goal) and checkpoint.end >= self._goal.end:
             return await self._finish(checkpoint)
         try:
@@ -80,7 +89,7 @@ class CatchUp:
             remedy = "Give it a function erase that removes an event without a new build"
             await self._restart(checkpoint, LeatError(f"{fact}. {remedy}", code="erase_needed"))
         except LeatError as error:
-            if checkpoint.end == 0 or error.code not in (*OUTDATED_CURSOR, "unknown_mark"):
+            if checkpoint.end == 0 or error.code not in OUTDATED_CODES:
                 raise
             await self._restart(checkpoint, error)
         return None
@@ -99,12 +108,11 @@ class CatchUp:
         after = before.at(count_up_to(page["head"]), page)
         if not page["has_more"]:
             self._goal = after
-        if after == before and now() - status.used_at < NOTE_USE_SECONDS:
-            return await self._finish(after, status)
+            if after == before and now() - status.used_at < NOTE_USE_SECONDS:
+                return await self._finish(after, status)
         step = Step(before, after, await self._pages.erased_before(before, page), page["events"])
         if stop := self._stop_within(step):
             await self._take(step.cut_before(stop.position))
-            await self._scrub()
             raise stop.error
         if not page["has_more"]:
             await self._take(step)
@@ -112,9 +120,9 @@ class CatchUp:
             return await self._finish(after)
         self._ahead = await self._routes.api.runtime.beside(self._pages.after(after), self._take(step))
         await self._report(step, None)
-        if self._copies:
+        if self._copies and self._copies.is_progress_due():
             await self._scrub()
-            await self._copies.save_progress(after)
+            await self._copies.save_if_due(after)
         return None
 
     async def _page_after(self, checkpoint: Checkpoint) -> Json:
@@ -140,7 +148,9 @@ class CatchUp:
 
     async def _take(self, step: Step) -> None:
         try:
-            await self._tables.take(step)
+            rest: Step | None = step
+            while rest:
+                rest = await self._tables.take(rest)
         except FunctionError as error:
             self._stop = Stop(error.position, self._stopped(error))
         else:
@@ -152,12 +162,10 @@ class CatchUp:
             raise OutdatedError
         # The tables must not keep what `erase` has failed to remove.
         await self._tables.reset(step.before)
-        await self._scrub()
         raise self._stop.error
 
     async def _restart(self, checkpoint: Checkpoint, cause: LeatError) -> None:
         await self._tables.reset(checkpoint)
-        await self._scrub()
         self._end_of_stream = 0
         self._stop = None
         self._restarts += 1
@@ -194,7 +202,7 @@ class CatchUp:
     def _stopped(self, error: FunctionError) -> LeatError:
         cause = error.__cause__
         fact = f"The view {self._view.name!r} has stopped at position {error.position} of {self._routes.name!r}"
-        message = f"{fact}, because apply or erase has failed with {type(cause).__name__}: {cause}"
+        message = f"{fact}, because {error.culprit} has failed with {type(cause).__name__}: {cause}"
         stopped = LeatError(message, answer={"position": error.position}, code="view_stopped")
         stopped.__cause__ = cause
         return stopped

@@ -57,12 +57,7 @@ class Pages:
         return count_up_to(page["head"])
 
     async def _page(self, after: Cursor, **options: Any) -> Json:
-        try:
-            page = await self._routes.page(self._view.query, after, limit=LARGE_PAGE_EVENTS, **options)
-        except LeatError as error:
-            if error.status == 400 and ("unknown field `since`" in str(error) or "`state`" in str(error)):
-                raise marks_unsupported() from error
-            raise
+        page = await self._request(after, **options)
         if page["oldest"] > 0 and self._view.from_ != "oldest":
             remedy = f'If the view {self._view.name!r} is right without them, give it from_="oldest"'
             raise self._routes.events_gone(page["oldest"], remedy)
@@ -72,6 +67,19 @@ class Pages:
             fact = f"The view {self._view.name!r} needs an index of {self._routes.name!r} to learn of erasures"
             raise LeatError(f"{fact}. Start one with PUT /v1/streams/{{stream}}/index", code="no_index")
         return page
+
+    async def _request(self, after: Cursor, **options: Any) -> Json:
+        # During an upgrade, the next attempt may reach a release that knows `since`.
+        for seconds in self._routes.api.pauses():
+            await self._routes.api.pause(seconds)
+            try:
+                return await self._routes.page(self._view.query, after, limit=LARGE_PAGE_EVENTS, **options)
+            except LeatError as error:
+                if error.status != 400 or "unknown field" not in str(error):
+                    raise
+                if "unknown field `since`" not in str(error):
+                    break
+        raise marks_unsupported()
 
 
 def without_small_gaps(ranges: list[list[int]]) -> list[list[int]]:

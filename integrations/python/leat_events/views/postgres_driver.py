@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
-from psycopg_pool import AsyncConnectionPool, ConnectionPool
+from psycopg_pool import AsyncConnectionPool, ConnectionPool, PoolClosed
 
 from .database import ENDED_TRANSACTION, Client, Database, Mode, OutdatedError, Row, Transaction
 from .definition import hash_of
@@ -17,47 +17,64 @@ from .definition import hash_of
 T = TypeVar("T")
 Pool = ConnectionPool[Any] | AsyncConnectionPool[Any]
 
+IDLE_MS_MAX = 3_600_000
+# A backup holds its locks for hours.
+CLEANUP_WAIT_MS = 1_000
 # While the user's functions run, this table breaks its constraint, so that their COMMIT fails.
 GUARD_TABLE = "CREATE TABLE leat_guard (one INTEGER CONSTRAINT leat_forbids_commit UNIQUE INITIALLY DEFERRED)"
 SELECT_NAMES = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, 'leat_') AND pg_has_role(nspowner, 'USAGE')"
 SELECT_TABLES = """
 SELECT relname, quote_ident(relname) FROM pg_class WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r'
 """
+# psycopg counts these as no operational errors. The second one follows a failover.
+OUTAGES = (psycopg.errors.IdleInTransactionSessionTimeout, psycopg.errors.ReadOnlySqlTransaction)
+# These operational errors do not pass by themselves. The first is for a row that is too large for its index.
+LASTING = (psycopg.errors.ProgramLimitExceeded, PoolClosed)
 
-# The process that has first used each pool.
+# The process in which each pool was first seen open.
 OWNERS: WeakKeyDictionary[Pool, int] = WeakKeyDictionary()
 
 
 class PostgresPlace(NamedTuple):
     pool: Pool
 
+    def note_owner(self) -> None:
+        if not self.pool.closed:
+            OWNERS.setdefault(self.pool, os.getpid())
+
     def open(self, client: Client) -> Database:
         if client.is_async != isinstance(self.pool, AsyncConnectionPool):
             rule = "EventStream needs a ConnectionPool, and AsyncEventStream an AsyncConnectionPool"
             raise TypeError(f"{rule}, but the view has a {type(self.pool).__name__}")
-        if OWNERS.setdefault(self.pool, os.getpid()) != os.getpid():
+        self.note_owner()
+        if OWNERS.get(self.pool, os.getpid()) != os.getpid():
             fact = "The pool of this view has the connections of the process from which this one was forked"
             raise RuntimeError(f"{fact}. Open the pool, and use the view, only after the fork")
-        return PostgresDatabase(self.pool)
+        return PostgresDatabase(self.pool, client.timeout)
 
 
 class PostgresDatabase:
     copier = None
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: Pool, timeout: float) -> None:
         self._pool = pool
+        self._timeout = timeout
 
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
         async with AsyncExitStack() as stack:
             connection = await enter(stack, self._pool.connection())
-            if mode == "read":
-                # The same text can mean a table with other columns in another schema, which a prepared query refuses.
-                stack.callback(setattr, connection, "prepare_threshold", connection.prepare_threshold)
-                connection.prepare_threshold = None
+            # A prepared statement keeps its types, although its text means another table in another schema.
+            stack.callback(setattr, connection, "prepare_threshold", connection.prepare_threshold)
+            connection.prepare_threshold = None
             await enter(stack, connection.transaction())
             transaction = PostgresTransaction(connection, name, mode)
-            await transaction.begin()
-            return await work(transaction)
+            await transaction.begin(self._timeout)
+            try:
+                return await work(transaction)
+            except psycopg.errors.InsufficientPrivilege as error:
+                if mode != "read":
+                    error.add_note(f"The role of the pool must own the schema {name}, or be allowed to create it")
+                raise
 
     async def names(self) -> list[str]:
         rows = await self.run("pg_catalog", "read", lambda transaction: transaction.sql(SELECT_NAMES))
@@ -67,6 +84,9 @@ class PostgresDatabase:
         """Only `VACUUM FULL` would remove old rows from the files, and that is left to the operator."""
         return True
 
+    async def remove(self, name: str) -> None:
+        """The schema was dropped with its tables."""
+
     @asynccontextmanager
     async def throwaway(self, name: str) -> AsyncIterator[Database]:
         try:
@@ -75,9 +95,7 @@ class PostgresDatabase:
             await self.run(name, "write", lambda transaction: transaction.drop())
 
     def is_outage(self, error: Exception) -> bool:
-        # A row that is too large for its index is the fault of an event.
-        is_fault_of_event = isinstance(error, psycopg.errors.ProgramLimitExceeded)
-        return isinstance(error, psycopg.OperationalError) and not is_fault_of_event
+        return isinstance(error, (psycopg.OperationalError, *OUTAGES)) and not isinstance(error, LASTING)
 
 
 class PostgresTransaction:
@@ -87,7 +105,7 @@ class PostgresTransaction:
         self._mode = mode
         self._is_async = isinstance(connection, psycopg.AsyncConnection)
 
-    async def begin(self) -> None:
+    async def begin(self, timeout: float) -> None:
         # With `public` in the path, a missing table would silently be the application's table of the same name.
         path = f"SET LOCAL search_path TO {self._schema}, pg_temp"
         if self._mode == "read":
@@ -95,22 +113,25 @@ class PostgresTransaction:
             return
         # Without the lock, two processes that create or drop the schema would fail each other.
         lock = f"SELECT pg_advisory_xact_lock({int(hash_of(self._schema)[:15], 16)})"
-        await self._execute(f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {path}; {lock}")
+        # A process that is frozen or cut off must lose its locks before the others stop waiting for them.
+        idle_ms = min(int(timeout * 1_000), IDLE_MS_MAX)
+        wait_ms = CLEANUP_WAIT_MS if self._mode == "cleanup" else 2 * idle_ms
+        limits = f"SET LOCAL idle_in_transaction_session_timeout = {idle_ms}; SET LOCAL lock_timeout = {wait_ms}"
+        await self._execute(f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {path}; {limits}; {lock}")
 
     async def sql(self, statement: str, *parameters: object) -> list[Row]:
         try:
             return await self._execute(statement.replace("?", "%s"), *parameters)
         except psycopg.errors.UndefinedTable:
-            raise OutdatedError from None
+            if "leat_view" in statement:
+                raise OutdatedError from None
+            raise
 
     async def has_tables(self) -> bool:
-        if not await self.sql("SELECT 1 FROM pg_namespace WHERE nspname = ?", self._schema):
-            return False
         if not await self.sql("SELECT 1 FROM pg_tables WHERE schemaname = ? AND tablename = 'leat_view'", self._schema):
-            # Somebody has dropped our table, so nothing says what the others hold.
-            await self.drop()
             return False
-        return True
+        # The search path silently skips a schema that the role may not use. The full name makes that an error.
+        return bool(await self._execute(f"SELECT 1 FROM {self._schema}.leat_view"))
 
     async def create(self, script: str) -> None:
         if not await self.sql("SELECT 1 FROM pg_namespace WHERE nspname = ?", self._schema):
@@ -163,7 +184,7 @@ class PostgresTransaction:
         """The pool can have other kinds of cursors and rows."""
         kind: Any = psycopg.AsyncCursor if self._is_async else psycopg.Cursor
         cursor = kind(self._connection, row_factory=tuple_row)
-        await settled(cursor.execute(statement, parameters or None, prepare=False))
+        await settled(cursor.execute(statement, parameters or None))
         return list(await settled(cursor.fetchall())) if cursor.description else []
 
 

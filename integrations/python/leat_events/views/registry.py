@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from copy import copy
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -86,7 +87,7 @@ class OpenView:
         while True:
             checkpoint = self._recent(max_age) or await self._catch_up(view)
             try:
-                return await self._tables.select(checkpoint.tables_id, read)
+                return await self._tables.select(checkpoint, read)
             except OutdatedError:
                 # Another call has begun a new build.
                 max_age = None
@@ -94,6 +95,7 @@ class OpenView:
     async def follow(self, view: View[Any]) -> None:
         api = self._routes.api
         checkpoint = None
+        is_in_outage = False
         while not api.is_closed:
             try:
                 began = this_moment()
@@ -101,12 +103,15 @@ class OpenView:
                 polled = await self._pages.after(checkpoint, wait=api.wait_seconds) if checkpoint else None
                 api.check_open(None)
                 checkpoint = await self._catch_up(view, began, polled)
+                is_in_outage = False
             except Exception as error:
                 if api.is_closed:
                     return
                 if not (error.is_temporary() if isinstance(error, LeatError) else self._database.is_outage(error)):
                     raise
-                log.warning("The view %r is not being kept current, and will try again: %s", view.name, error)
+                if not is_in_outage:
+                    log.warning("The view %r is not being kept current, and keeps trying: %s", view.name, error)
+                is_in_outage = True
                 checkpoint = None
                 await api.pause(OUTAGE_PAUSE_SECONDS)
 
@@ -129,7 +134,7 @@ class OpenView:
                 checkpoint, kept = await self._tables.dump()
             except OutdatedError:
                 continue
-            if checkpoint.tables_id != caught_up.tables_id:
+            if not checkpoint.continues(caught_up):
                 continue
             rebuilt, built = await self._build_elsewhere(view, checkpoint.end)
             # Otherwise, an erasure has come between the two.
@@ -143,6 +148,8 @@ class OpenView:
 
     async def _build_elsewhere(self, view: View[Any], end: int) -> tuple[Checkpoint, dict[str, list[str]]]:
         name = f"{self.identity.of_stream}check_{os.urandom(8).hex()}"
+        view = copy(view)
+        view.on_progress = None
         async with self._database.throwaway(name) as database:
             tables = Tables(database, name, view)
             await tables.create()

@@ -25,9 +25,14 @@ SUFFIX = ".sqlite"
 SCRUB_AT_ONCE_BYTES_MAX = 32 << 20
 SCRUB_WAIT_SECONDS_MAX = 24 * 3_600
 # A reader of an older snapshot holds up a checkpoint, which holds up writers.
-CHECKPOINT_WAIT_MS = 1_000
+CHECKPOINT_WAIT_MS = 250
+READ_BYTES = 256 << 10
 OUTAGES = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
-SELECT_SCHEMA = "SELECT type, name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*' ORDER BY name"
+# SQLITE_CORRUPT_VTAB is missing, because wrong statements on a table for full text cause it.
+DAMAGES = ("SQLITE_CORRUPT", "SQLITE_CORRUPT_INDEX", "SQLITE_NOTADB")
+SELECT_SCHEMA = """
+SELECT type, name, sql FROM sqlite_schema WHERE type != 'table' OR name NOT GLOB 'sqlite_*' ORDER BY name
+"""
 SELECT_TABLES = "SELECT type, name FROM pragma_table_list WHERE schema = 'main' AND name NOT GLOB 'sqlite_*'"
 
 # The path and the process of each open connection.
@@ -38,7 +43,7 @@ class NamedFolder(NamedTuple):
     location: str
 
     def path(self) -> str:
-        os.makedirs(self.location, exist_ok=True)
+        os.makedirs(self.location, mode=0o700, exist_ok=True)
         return self.location
 
 
@@ -60,10 +65,10 @@ class SqliteDatabase:
 
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
         async def transact(db: sqlite3.Connection) -> T:
-            if mode == "write":
+            if mode != "read":
                 use_wal(db)
                 db.execute("PRAGMA foreign_keys = ON")
-                db.execute("BEGIN IMMEDIATE")
+                take_write_lock(db)
             else:
                 db.execute("PRAGMA query_only = ON")
                 db.execute("BEGIN")
@@ -81,28 +86,42 @@ class SqliteDatabase:
             return False
         return await self._connected(name, scrub)
 
+    async def remove(self, name: str) -> None:
+        def remove(db: sqlite3.Connection) -> None:
+            scrub(db)
+            # This fails if somebody else has the file open, which then stays. So does any removal on Windows.
+            with suppress(sqlite3.OperationalError, PermissionError):
+                db.execute("PRAGMA busy_timeout = 0")
+                db.execute("PRAGMA journal_mode = DELETE")
+                db.execute("BEGIN EXCLUSIVE")
+                if not db.execute(SELECT_SCHEMA).fetchall():
+                    self._path(name).unlink()
+
+        await self._connected(name, remove)
+
     @asynccontextmanager
     async def throwaway(self, name: str) -> AsyncIterator[Database]:
         with closing(Scratch()) as scratch:
             yield SqliteDatabase(scratch, self._client)
 
     def is_outage(self, error: Exception) -> bool:
-        return primary_code(error) in OUTAGES
+        return primary_code(error) in OUTAGES or is_damage(error)
 
     def size(self, name: str) -> int:
         with suppress(FileNotFoundError):
             return self._path(name).stat().st_size
         return 0
 
-    async def export(self, name: str, statement: str) -> tuple[bytes, Row]:
-        def export(db: sqlite3.Connection) -> tuple[bytes, Row]:
+    async def export(self, name: str, statement: str, bytes_max: int) -> tuple[bytes, Row] | None:
+        def export(db: sqlite3.Connection) -> tuple[bytes, Row] | None:
             path = self._path(f"copy_{os.urandom(8).hex()}")
             try:
                 # Unlike the file itself, this has no free pages with former content.
                 db.execute("VACUUM INTO ?", [str(path)])
                 with closing(sqlite3.connect(path)) as copy:
                     row = copy.execute(statement).fetchone()
-                return zlib.compress(path.read_bytes()), row
+                content = compressed(path, bytes_max)
+                return None if content is None else (content, row)
             finally:
                 path.unlink(missing_ok=True)
 
@@ -115,7 +134,7 @@ class SqliteDatabase:
                 source.deserialize(decompressed(copy))
                 # A copy with the schema of the view has no trigger that somebody else has written.
                 if source.execute(SELECT_SCHEMA).fetchall() != db.execute(SELECT_SCHEMA).fetchall():
-                    raise ValueError("it has another schema")
+                    raise ValueError("it has other tables, indexes or triggers than the schema creates")
                 source.execute("PRAGMA trusted_schema = ON")
                 if source.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
                     raise ValueError("it is damaged")
@@ -135,6 +154,8 @@ class SqliteDatabase:
         def connect_and_use() -> T:
             try:
                 with connection(self._path(name), self._client.timeout) as db:
+                    # After a power failure, a view reads its last pages again, and nobody opens a temporary file.
+                    db.execute(f"PRAGMA synchronous = {'OFF' if isinstance(self._folder, Scratch) else 'NORMAL'}")
                     return use(db)
             except StopIteration as error:
                 # A future cannot take this error, and would never end.
@@ -163,7 +184,9 @@ class SqliteTransaction:
             raise
 
     async def has_tables(self) -> bool:
-        return bool(await self.sql(SELECT_SCHEMA))
+        with suppress(OutdatedError):
+            return bool(await self.sql("SELECT 1 FROM leat_view"))
+        return False
 
     async def create(self, script: str) -> None:
         """`executescript` would commit."""
@@ -232,15 +255,13 @@ def connection(path: Path, timeout: float) -> Iterator[sqlite3.Connection]:
     try:
         with closing(sqlite3.connect(path, timeout=timeout, check_same_thread=False)) as db:
             try:
-                # After a power failure, the view reads its last pages again.
-                db.execute("PRAGMA synchronous = NORMAL")
                 yield db
             finally:
                 # A cursor that somebody has kept would keep the transaction open beyond `close`.
                 with suppress(sqlite3.Error):
                     db.rollback()
     except sqlite3.DatabaseError as error:
-        if primary_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+        if is_damage(error):
             error.add_note(f"Stop the processes that use {path}, and delete it. The view is then built again")
         raise
     finally:
@@ -257,15 +278,36 @@ def use_wal(db: sqlite3.Connection) -> None:
         raise
 
 
+def take_write_lock(db: sqlite3.Connection) -> None:
+    version = db.execute("PRAGMA data_version").fetchone()
+    try:
+        db.execute("BEGIN IMMEDIATE")
+    except sqlite3.OperationalError as error:
+        # The lock has no queue, so a long build of another process can keep it for longer than the timeout.
+        if primary_code(error) == sqlite3.SQLITE_BUSY and db.execute("PRAGMA data_version").fetchone() != version:
+            raise OutdatedError from error
+        raise
+
+
 def scrub(db: sqlite3.Connection) -> bool:
     """`secure_delete` leaves some values, and an index for full text keeps deleted words until it is merged."""
+    # Behind a reader that stays, each attempt would add the whole file to the log.
+    if not truncate_log(db):
+        return False
     for _, name, sql in db.execute(SELECT_SCHEMA).fetchall():
         if re.match(r"CREATE VIRTUAL TABLE\s.*?\sUSING\s+\W?fts[345]\b", sql or "", re.IGNORECASE | re.DOTALL):
             db.execute(f"INSERT INTO {quoted(name)} ({quoted(name)}) VALUES ('optimize')")
     db.commit()
     db.execute("VACUUM")
+    return truncate_log(db)
+
+
+def truncate_log(db: sqlite3.Connection) -> bool:
+    """Returns whether the write-ahead log is empty, which readers can prevent."""
+    (usual_wait_ms,) = db.execute("PRAGMA busy_timeout").fetchone()
     db.execute(f"PRAGMA busy_timeout = {CHECKPOINT_WAIT_MS}")
     is_busy, _, _ = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+    db.execute(f"PRAGMA busy_timeout = {usual_wait_ms}")
     return not is_busy
 
 
@@ -273,6 +315,17 @@ def is_large(db: sqlite3.Connection) -> bool:
     tables = "pragma_page_count, pragma_freelist_count, pragma_page_size"
     (bytes_in_use,) = db.execute(f"SELECT (page_count - freelist_count) * page_size FROM {tables}").fetchone()
     return bool(bytes_in_use > SCRUB_AT_ONCE_BYTES_MAX)
+
+
+def compressed(path: Path, bytes_max: int) -> bytes | None:
+    """Gives up at the limit, so that a large file costs neither memory nor time."""
+    compressor = zlib.compressobj()
+    content = b""
+    with path.open("rb") as file:
+        while len(content) <= bytes_max and (part := file.read(READ_BYTES)):
+            content += compressor.compress(part)
+    content += compressor.flush()
+    return content if len(content) <= bytes_max else None
 
 
 def decompressed(copy: bytes) -> bytes:
@@ -285,6 +338,10 @@ def decompressed(copy: bytes) -> bytes:
 
 def primary_code(error: Exception) -> int:
     return (getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
+
+
+def is_damage(error: Exception) -> bool:
+    return getattr(error, "sqlite_errorname", None) in DAMAGES
 
 
 def quoted(name: str) -> str:

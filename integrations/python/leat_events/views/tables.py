@@ -19,7 +19,10 @@ CREATE TABLE leat_erased (event_position BIGINT PRIMARY KEY);
 """
 SELECT_STATUS = "SELECT cursor_json, code, used_at, dirty_since FROM leat_view"
 MOVE_CURSOR = "UPDATE leat_view SET cursor_json = ?, used_at = ? WHERE cursor_json = ? RETURNING 1"
+NOTE_DIRTY = "UPDATE leat_view SET dirty_since = ? WHERE dirty_since IS NULL"
 NOTE_ERASED = "INSERT INTO leat_erased VALUES (?) ON CONFLICT DO NOTHING RETURNING 1"
+# A transaction takes no further event after this time, so that short calls make progress, and others need not wait.
+TRANSACTION_SECONDS = 1
 
 
 class Checkpoint(NamedTuple):
@@ -39,6 +42,10 @@ class Checkpoint(NamedTuple):
     def at(self, end: int, page: Json) -> "Checkpoint":
         return Checkpoint(self.tables_id, end, page["history"], page["mark"], page["edition"])
 
+    def continues(self, other: "Checkpoint") -> bool:
+        """Tables of an empty stream must still be empty: a slow process can have added a page of a former history."""
+        return self.tables_id == other.tables_id and (other.end > 0 or self.end == 0)
+
     def has_erasures_of(self, other: "Checkpoint") -> bool:
         return (self.tables_id, self.mark) == (other.tables_id, other.mark)
 
@@ -51,7 +58,7 @@ class Status(NamedTuple):
 
 
 class Step(NamedTuple):
-    """What one transaction does."""
+    """What one page changes."""
 
     before: Checkpoint
     after: Checkpoint
@@ -63,12 +70,17 @@ class Step(NamedTuple):
         events = [found for found in self.events if found["position"] < position]
         return self._replace(after=self.after._replace(end=position), events=events)
 
+    def rest_from(self, position: int) -> "Step":
+        events = [found for found in self.events if found["position"] >= position]
+        return Step(self.after._replace(end=position), self.after, [], events)
+
 
 class FunctionError(Exception):
     """`apply` or `erase` has raised the cause of this error, or has broken a deferred constraint."""
 
-    def __init__(self, position: int) -> None:
-        self.position = position
+    def __init__(self, found: Json, culprit: str | None = None) -> None:
+        self.position: int = found["position"]
+        self.culprit = culprit or ("erase" if found.get("erased") else "apply")
 
 
 class NeedsBuildError(Exception):
@@ -91,6 +103,8 @@ class Tables:
         async def work(transaction: Transaction) -> None:
             if await transaction.has_tables():
                 raise OutdatedError
+            # Somebody may have removed our table or its row. Then nothing says what the others hold.
+            await transaction.drop()
             await self._create_in(transaction, dirty_since=None)
 
         await self.database.run(self.name, "write", work)
@@ -112,33 +126,41 @@ class Tables:
                 raise OutdatedError
             await transaction.drop()
 
-        await self.database.run(self.name, "write", work)
+        await self.database.run(self.name, "cleanup", work)
+        await self.database.remove(self.name)
 
-    async def take(self, step: Step) -> None:
+    async def take(self, step: Step) -> Step | None:
+        """Commits the erasures and the first events, and returns what is left of the step."""
         has_applied = False
 
-        async def work(transaction: Transaction) -> None:
+        async def work(transaction: Transaction) -> Step | None:
             nonlocal has_applied
             await move_cursor(transaction, step.before, step.after)
-            if step.erased or step.events:
-                with running(APPLYING):
-                    async with transaction.lend() as db:
-                        await self._erase(transaction, db, step.erased)
-                        await self._apply(transaction, db, step.events)
-                        has_applied = True
+            if not step.erased and not step.events:
+                return None
+            with running(APPLYING):
+                async with transaction.lend() as db:
+                    await self._erase(transaction, db, step.erased)
+                    first_left = await self._apply(transaction, db, step.events)
+                    has_applied = True
+            if first_left is None:
+                return None
+            rest = step.rest_from(first_left)
+            await move_cursor(transaction, step.after, rest.before)
+            return rest
 
         try:
-            await self.database.run(self.name, "write", work)
+            return await self.database.run(self.name, "write", work)
         except Exception as error:
             if not has_applied or self.database.is_outage(error):
                 raise
-            error.add_note("The commit has failed, so a later event of the same page can be the cause")
-            raise FunctionError((step.events or step.erased)[0]["position"]) from error
+            culprit = "the transaction of this event and those after it"
+            raise FunctionError((step.events or step.erased)[0], culprit) from error
 
-    async def select(self, tables_id: str, read: Callable[[Any], object]) -> Any:
+    async def select(self, reached: Checkpoint, read: Callable[[Any], object]) -> Any:
         async def work(transaction: Transaction) -> Any:
             status = await status_in(transaction)
-            if status.checkpoint.tables_id != tables_id:
+            if not status.checkpoint.continues(reached):
                 raise OutdatedError
             with running("select"):
                 async with transaction.lend() as db:
@@ -191,19 +213,24 @@ class Tables:
             except Exception as error:
                 if self.database.is_outage(error):
                     raise
-                raise FunctionError(found["position"]) from error
+                raise FunctionError(found) from error
             if not is_clean:
                 raise NeedsBuildError
-            await transaction.sql("UPDATE leat_view SET dirty_since = ? WHERE dirty_since IS NULL", now())
+            await transaction.sql(NOTE_DIRTY, now())
 
-    async def _apply(self, transaction: Transaction, db: object, events: Sequence[Json]) -> None:
+    async def _apply(self, transaction: Transaction, db: object, events: Sequence[Json]) -> int | None:
+        """Returns the position of the first event for which there was no time."""
         apply, decode = self._view.apply, self._view.decode
+        deadline = time.monotonic() + TRANSACTION_SECONDS
         try:
             for found in events:
+                if time.monotonic() > deadline and found is not events[0]:
+                    return int(found["position"])
                 if found.get("lost"):
                     continue
                 if found.get("erased"):
-                    # The tables have never had its data, so they need no new build.
+                    # The tables have never had its data, but a transaction that has failed can have left it in a log.
+                    await transaction.sql(NOTE_DIRTY, now())
                     await transaction.sql(NOTE_ERASED, found["position"])
                     await self._call_erase(transaction, db, found)
                 else:
@@ -211,7 +238,8 @@ class Tables:
         except Exception as error:
             if self.database.is_outage(error):
                 raise
-            raise FunctionError(found["position"]) from error
+            raise FunctionError(found) from error
+        return None
 
     async def _call_erase(self, transaction: Transaction, db: object, found: Json) -> bool:
         """Returns whether the function has removed the event from the tables."""

@@ -8,7 +8,9 @@ from .database import Database, OutdatedError
 from .definition import Identity, View
 from .tables import Checkpoint, Tables, now
 
-ABANDONED_SECONDS = 24 * 3_600
+# Tables are dropped when nobody has used them for this long, and sooner if they have missed an erasure.
+UNUSED_SECONDS_MAX = 30 * 24 * 3_600
+BEHIND_SECONDS_MAX = 24 * 3_600
 SEARCH_EVERY_SECONDS = 3_600
 
 
@@ -26,13 +28,14 @@ class Upkeep:
             with suppress(Exception):
                 status = await other.status()
                 if status and status.code != self._view.code:
-                    fact = f"The view {self._view.name!r} is built again, because its code has changed"
+                    fact = (
+                        f"The view {self._view.name!r} is built again, because its code, or a value in it, has changed"
+                    )
                     remedy = "Change the version with the code, because the client cannot see every change"
                     message = f"{fact}, but its version is still {self._view.version}. {remedy}"
                     self._routes.warn_once(f"version of {self._view.name}", message)
 
     async def drop_abandoned(self, current: Checkpoint) -> None:
-        """Drops tables that have missed an erasure, and that nobody has used for a day."""
         if abs(now() - self._searched_at) < SEARCH_EVERY_SECONDS:
             return
         self._searched_at = now()
@@ -45,13 +48,13 @@ class Upkeep:
 
     async def _drop_if_abandoned(self, other: Tables, current: Checkpoint) -> None:
         status = await other.status()
-        if status:
-            is_behind = status.checkpoint.mark != current.mark or status.dirty_since is not None
-            if not is_behind or now() - status.used_at < ABANDONED_SECONDS:
-                return
+        if status is None:
+            # A process can have ended right after it has dropped them.
+            await self._database.scrub(other.name, BEHIND_SECONDS_MAX)
+            return
+        is_behind = status.checkpoint.mark != current.mark or status.dirty_since is not None
+        if now() - status.used_at >= (BEHIND_SECONDS_MAX if is_behind else UNUSED_SECONDS_MAX):
             await other.drop_if_unchanged(status)
-        # A process can have ended between these two steps.
-        await self._database.scrub(other.name, ABANDONED_SECONDS)
 
     async def _others(self, prefix: str) -> list[Tables]:
         names = [name for name in await self._database.names() if name.startswith(prefix)]

@@ -126,6 +126,11 @@ class ViewCase(ClientCase):
         run = in_loop if self.client is OnLoop else finish
         return run(tables.status()) and " ".join(run(tables.dump())[1]["people"])
 
+    def tamper(self, view, statement):
+        tables = self.opened(view)._tables
+        run = in_loop if self.client is OnLoop else finish
+        run(tables.database.run(tables.name, "write", lambda transaction: transaction.sql(statement)))
+
     def opened(self, view, stream=None):
         return core_of(stream or self.stream)._views().open(view, "a test")
 
@@ -166,14 +171,15 @@ def bytes_in(folder):
 
 
 def in_places(*places):
-    """Each place gets both clients, one of them on Leat and the other in memory."""
+    """Each database gets both clients, one of them on Leat and the other in memory."""
+    in_sqlite = [place for place in places if place != "postgres"]
 
     def add(case):
-        case.place = places[0]
-        add_variant(case, "InMemoryAsync", InMemory, client=OnLoop)
-        for place in places[1:]:
-            add_variant(case, f"{place.title()}InMemory", InMemory, place=place)
-            add_variant(case, f"{place.title()}Async", client=OnLoop, place=place)
+        case.place = in_sqlite[0]
+        add_variant(case, "InMemoryAsync", InMemory, client=OnLoop, place=in_sqlite[-1])
+        if "postgres" in places:
+            add_variant(case, "PostgresInMemory", InMemory, place="postgres")
+            add_variant(case, "PostgresAsync", client=OnLoop, place="postgres")
         return case
 
     return add

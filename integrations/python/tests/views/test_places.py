@@ -3,10 +3,12 @@
 import asyncio
 import logging
 import os
+import select
 import shutil
 import sqlite3
 import subprocess
 import sys
+import tracemalloc
 import warnings
 import zlib
 from base64 import b64encode
@@ -32,7 +34,7 @@ from places import (
     rows,
     saved_copy,
 )
-from psycopg_pool import ConnectionPool
+from psycopg_pool import ConnectionPool, PoolClosed
 from support import WAIT_SECONDS, InMemory, OnLoop, add_variant, in_loop, methods, recorded_requests
 
 from leat_events import LeatError, postgres
@@ -123,15 +125,18 @@ class Copies(ViewCase):
                 return db.serialize()
 
         trigger = "CREATE TRIGGER foreign_one AFTER UPDATE ON leat_view BEGIN DELETE FROM people; END"
-        files = [b"", sound[:5_000], sound + bytes(33 << 20), changed(trigger), changed("DELETE FROM leat_view")]
+        renaming = "SET name = 'sqlite_one', sql = replace(sql, name, 'sqlite_one') WHERE name = 'foreign_one'"
+        hidden = f"{trigger}; PRAGMA writable_schema = ON; UPDATE sqlite_schema {renaming}"
+        files = [b"", sound[:5_000], sound + bytes(33 << 20), *map(changed, [trigger, hidden, "DELETE FROM leat_view"])]
         for data in [None, "?", *(b64encode(zlib.compress(file, 1)).decode() for file in files)]:
 
             def replace(page, data=data):
                 return page | {"state": page["state"] | {"data": data}} if "state" in page else page
 
-            with self.change_pages(replace), recorded_requests() as requests:
+            with self.change_pages(replace), recorded_requests() as requests, self.assertLogs("leat_events") as log:
                 self.assertEqual(self.in_new_process(), (NAMES, [*range(20)]))
             self.assertEqual(methods(requests), ["GET", "GET", "PUT"])
+            self.assertRegex(*log.output, "WARNING.*cannot be opened")
 
     def test_a_view_that_has_no_copy_says_so_once(self):
         async def refuse(*_):
@@ -153,6 +158,15 @@ class Copies(ViewCase):
                     stream.append(joined(*NAMES * 2))
                     self.names(self.people, stream)
             self.assertRegex(*log.output, f"{reason}.*a folder")
+
+    def test_a_copy_that_is_too_large_is_not_held_in_memory(self):
+        noise = "CREATE TABLE noise AS SELECT randomblob(8000000)"
+        view = self.view("noisy", schema=f"{SCHEMA}; {noise}")
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        with self.assertLogs("leat_events", logging.WARNING):
+            self.names(view)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 8_000_000)
 
     def test_temporary_folders_end_with_their_client_or_at_the_next_start(self):
         abandoned = self.folder / f"{PREFIX}dead"
@@ -188,7 +202,10 @@ class Files(ViewCase):
             self.assert_fails("view_stopped", self.names, view)
         self.assertNotIn(b"08x", bytes_in(self.folder))
 
-    def test_a_reader_that_holds_up_the_cleaning_leaves_it_to_the_next_call(self):
+    def test_a_reader_that_holds_up_the_cleaning_leaves_it_to_the_next_call_even_if_that_fails(self):
+        def refuse(_):
+            raise LeatError("no permission", 403)
+
         self.enterContext(patch("leat_events.views.sqlite_driver.CHECKPOINT_WAIT_MS", 0))
         view = self.view()
         self.stream.append(joined(*NAMES))
@@ -198,10 +215,75 @@ class Files(ViewCase):
             reader.execute("BEGIN").execute("SELECT * FROM people").fetchall()
             self.stream.erase(positions=[7])
             self.assertNotIn(NAMES[7], self.names(view))
-            reader.rollback()
+            log = path.with_suffix(".sqlite-wal")
+            log_bytes = log.stat().st_size
             self.names(view)
+            self.assertEqual(log.stat().st_size, log_bytes)
+            reader.rollback()
+            with self.change_pages(refuse):
+                self.assertRaisesRegex(LeatError, "no permission", self.names, view)
             # Closing a file would release the locks of the reader, so another process looks.
             self.assertEqual(subprocess.run(["grep", "-rq", "07x", self.folder], check=False).returncode, 1)
+
+    def test_the_value_of_an_event_that_has_stopped_a_view_leaves_the_log(self):
+        def apply(db, event):
+            db.execute("INSERT INTO people VALUES (?, ?)", [event.position, event.data * 500_000])
+            raise KeyError
+
+        view = self.view(apply=apply)
+        self.names(view)
+        [path] = self.folder.glob("*/*.sqlite")
+        # The last connection would remove the log.
+        with closing(sqlite3.connect(path)) as other:
+            rows(other, "SELECT * FROM people")
+            self.stream.append(joined(NAMES[7]))
+            self.assert_fails("view_stopped", self.names, view)
+            self.stream.erase(positions=[0])
+            self.names(view)
+            self.assertNotIn(b"07x", path.with_suffix(".sqlite-wal").read_bytes())
+
+    def test_a_new_build_of_a_large_view_begins_with_a_clean_file(self):
+        self.enterContext(patch("leat_events.views.sqlite_driver.SCRUB_AT_ONCE_BYTES_MAX", 200_000))
+        view = self.view(apply=lambda db, e: db.execute("INSERT INTO people VALUES (?, zeroblob(20000))", [e.position]))
+        self.stream.append(joined(*NAMES))
+        with self.assertNoLogs("leat_events"):
+            self.stream.rebuild(view)
+        self.assertEqual(self.select(view, lambda db: rows(db, "SELECT dirty_since FROM leat_view")), [(None,)])
+
+    def test_a_read_waits_beyond_its_timeout_only_for_a_writer_that_advances(self):
+        view = self.view()
+        self.names(view)
+        self.stream.append(joined("ann"))
+        [path] = self.folder.glob("*/*.sqlite")
+        connect = sqlite3.connect
+        other = self.enterContext(closing(connect(path, check_same_thread=False)))
+        # What the other writer does before each attempt to take the lock.
+        scripts = ["BEGIN IMMEDIATE", "UPDATE counts SET erased = 7; BEGIN IMMEDIATE", ""]
+
+        def impatient(path, **options):
+            db = connect(path, **options | {"timeout": 0})
+            db.set_trace_callback(lambda sql: sql == "BEGIN IMMEDIATE" and other.executescript(scripts.pop(0)))
+            return db
+
+        with patch("sqlite3.connect", impatient):
+            self.assertRaisesRegex(sqlite3.OperationalError, "locked", self.names, view)
+            self.assertEqual(self.counts(view), (1, 7))
+
+    def test_a_damaged_file_is_named_and_does_not_count_as_a_fault_of_apply(self):
+        view = self.view()
+        self.stream.append(joined("ann"))
+        [(page,)] = self.select(view, lambda db: rows(db, "SELECT rootpage FROM sqlite_schema WHERE name = 'people'"))
+        [path] = self.folder.glob("*/*.sqlite")
+        self.assertEqual(path.parent.stat().st_mode & 0o777, 0o700)
+        with path.open("r+b") as file:
+            file.seek((page - 1) * 4_096)
+            file.write(bytes(4_096))
+        self.stream.append(joined("bob"))
+        with self.assertRaises(sqlite3.DatabaseError) as raised:
+            self.names(view)
+        self.assertIn(f"{path}, and delete it", *raised.exception.__notes__)
+        path.unlink()
+        self.assertEqual(self.names(view), ["ann", "bob"])
 
     def test_foreign_keys_cascade(self):
         view = self.view(
@@ -262,6 +344,13 @@ class Forks(InMemory, ViewCase):
                 was_refused = in_fork(lambda view=view: is_refused(view))
                 may_end.set()
             self.assertTrue(was_refused)
+
+    def test_a_fork_refuses_a_pool_that_was_open_when_the_view_was_defined(self):
+        for is_open in [True, False]:
+            pool = ConnectionPool(min_size=2, open=is_open)
+            self.addCleanup(pool.close)
+            view = postgres.view("people", version=1, query=QUERY, schema=SCHEMA, apply=join, pool=pool)
+            self.assertEqual(in_fork(lambda view=view: self.opened(view)), not is_open)
 
     def test_the_client_imports_no_database(self):
         program = "import leat_events, sys; assert not {'sqlite3', 'psycopg', 'asyncio'} & sys.modules.keys()"
@@ -356,6 +445,58 @@ class Pools(InMemory, ViewCase):
         views = [self.view(), self.view(version=2, schema=f"{SCHEMA}; ALTER TABLE counts ADD more TEXT")]
         read = lambda db: [rows(db, "SELECT * FROM counts") for _ in range(8)][-1]
         self.assertEqual([len(self.select(view, read)[0]) for view in views * 9], [2, 3] * 9)
+
+    def test_one_statement_of_apply_works_on_two_versions_with_other_types(self):
+        def apply(db, event):
+            db.execute("INSERT INTO people VALUES (%s, %s)", [event.position, event.data])
+
+        pool = self.enterContext(ConnectionPool(min_size=1, max_size=2))
+        pool.wait()
+        views = []
+        for kind in ["INTEGER", "TEXT"]:
+            schema = f"CREATE TABLE people (at BIGINT, name {kind})"
+            views.append(postgres.view("people", version=kind, query=QUERY, schema=schema, apply=apply, pool=pool))
+            self.names(views[-1])
+        self.stream.append(joined(*["007"] * 7))
+        self.assertEqual([self.names(view) for view in views], [[7] * 7, ["007"] * 7])
+
+    def test_a_role_that_may_not_use_the_schema_gets_an_error(self):
+        self.names(self.define(blocking_pool()))
+        pool = self.enterContext(ConnectionPool(min_size=2, kwargs={"options": "-c role=pg_monitor"}))
+        with self.assertRaisesRegex(psycopg.errors.InsufficientPrivilege, "permission denied for schema") as raised:
+            self.names(self.define(pool), self.new_stream())
+        self.assertIn("must own the schema leat_", *raised.exception.__notes__)
+
+    def test_a_read_does_not_wait_for_a_backup_of_tables_that_it_would_drop(self):
+        self.enterContext(patch("leat_events.views.postgres_driver.CLEANUP_WAIT_MS", 1))
+        former = self.view()
+        self.stream.append(joined("ann"))
+        self.names(former)
+        with blocking_pool().connection() as backup, self.later(31 * DAY), self.assertLogs("leat_events") as log:
+            backup.execute(f"TABLE {self.opened(former).identity.name}.people")
+            self.assertEqual(self.names(self.view(version=2)), ["ann"])
+        self.assertRegex(*log.output, "lock timeout")
+
+    def test_a_process_that_hangs_in_a_transaction_loses_it_and_keeps_the_tables(self):
+        hangs = [True]
+
+        def erase(db, event):
+            if hangs and hangs.pop():
+                [(settings,)] = rows(db, "SELECT current_setting('idle_in_transaction_session_timeout')")
+                self.assertEqual(settings, "12min")
+                db.execute("SET LOCAL idle_in_transaction_session_timeout = 1")
+                select.select([db.fileno()], [], [], WAIT_SECONDS)
+            forget(db, event)
+
+        view = self.view(erase=erase)
+        self.stream.append(joined("ann", "bob"))
+        self.names(view)
+        self.stream.erase(positions=[0])
+        self.assertRaises(psycopg.Error, self.names, view)
+        self.assertEqual(self.counts(view), (2, 1))
+
+    def test_a_follower_ends_when_its_pool_is_closed(self):
+        self.assertRaises(PoolClosed, self.stream.follow_view, self.define(ConnectionPool(open=False)))
 
     def test_an_outage_during_erase_keeps_the_tables(self):
         outages = [psycopg.OperationalError("the connection is lost")]

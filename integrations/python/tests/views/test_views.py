@@ -1,7 +1,6 @@
 """The rules of views, in each place."""
 
 import logging
-import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from queue import Queue
@@ -9,8 +8,8 @@ from threading import Barrier
 from threading import Event as Flag
 from unittest.mock import patch
 
-from places import DAY, SCHEMA, ViewCase, forget, in_places, join, joined, rows
-from support import URL, WAIT_SECONDS, call, methods, needs_leat, recorded_requests
+from places import DAY, SCHEMA, ViewCase, core_of, forget, in_places, join, joined, rows
+from support import URL, WAIT_SECONDS, attempts, call, methods, needs_leat, recorded_requests
 
 from leat_events import Event, LeatError, Model, event_type
 from leat_events.memory.erasures import Erasures
@@ -104,7 +103,34 @@ class Reads(ViewCase):
         self.stream.append(joined(*"abcde"))
         self.assertRaises(InterruptedError, self.names, view)
         self.assertEqual(self.counts(view), (5, 0))
+        self.stream.check_view(view)
         self.assertEqual(reports, [(1, 4), (3, 4), (4, 4)])
+
+    def test_slow_functions_keep_their_progress_within_a_page(self):
+        outages = [OSError("the disk is full")]
+        applied = []
+
+        def apply(db, event):
+            if event.data == "eve" and outages:
+                raise outages.pop()
+            applied.append(event.position)
+            join(db, event)
+
+        view = self.view(apply=apply)
+        self.stream.append([*joined("ann"), Event("other"), *joined("bob", "eve")])
+        self.enterContext(patch("leat_events.views.tables.TRANSACTION_SECONDS", -1))
+        with patch.object(type(self.opened(view)._database), "is_outage", lambda *_: True):
+            self.assertRaisesRegex(OSError, "full", self.names, view)
+        self.assertEqual((self.names(view), applied), (["ann", "bob", "eve"], [0, 2, 3]))
+
+    def test_a_page_that_has_more_does_not_end_a_read_although_it_brings_nothing(self):
+        view = self.view()
+        self.stream.append(joined("ann"))
+        self.names(view)
+        self.stream.append(joined("bob"))
+        changes = [{"events": [], "head": 0, "has_more": True}]
+        with self.change_pages(lambda page: page | changes.pop() if changes else page):
+            self.assertEqual(self.names(view), ["ann", "bob"])
 
     def test_the_next_page_is_requested_while_one_is_applied(self):
         self.small_pages()
@@ -141,16 +167,17 @@ class Reads(ViewCase):
 
     def test_a_follower_outlasts_a_passing_error_and_ends_at_a_stop(self):
         self.stream.append(joined("ann", "poison"))
-        failures = [LeatError("busy", 503)]
+        failures = [LeatError("busy", 503)] * 3
 
-        def fail_once(page):
+        def fail_at_first(page):
             if failures:
                 raise failures.pop()
             return page
 
         self.enterContext(patch("leat_events.views.registry.OUTAGE_PAUSE_SECONDS", 0))
-        with self.change_pages(fail_once), self.assertLogs("leat_events", logging.WARNING):
+        with self.change_pages(fail_at_first), self.assertLogs("leat_events", logging.WARNING) as log:
             self.assert_fails("view_stopped", self.stream.follow_view, self.view())
+        self.assertEqual(len(log.output), 1)
 
     def test_rebuild_applies_all_events_again(self):
         applied = []
@@ -183,12 +210,36 @@ class Reads(ViewCase):
             self.assert_fails("marks_unsupported", self.names, view)
         self.names(view)
 
-        def refuse(_):
-            raise LeatError("unknown field `since`, expected one of `after`", 400)
+        refusals = [LeatError("unknown field `since`, expected one of `after`", 400)] * 3
 
-        with self.change_pages(refuse):
+        def refuse(page):
+            if refusals:
+                raise refusals.pop()
+            return page
+
+        with self.change_pages(refuse), attempts(2):
             self.assertTrue(self.assert_fails("marks_unsupported", self.names, view).is_temporary())
-        self.assertIn("ann", self.stored_names(view))
+            self.assertIn("ann", self.stored_names(view))
+            self.assertEqual(self.names(view), ["ann"])
+
+    @needs_leat
+    def test_the_deletion_of_its_stream_or_basin_empties_a_view(self):
+        view = self.view()
+        for path in [f"streams/shop?basin={self.basin}", f"basins/{self.basin}"]:
+            self.stream.set_up()
+            self.stream.append(joined("ann"))
+            self.assertEqual(self.names(view), ["ann"])
+            call("DELETE", path)
+            self.assertRaisesRegex(LeatError, "does not exist|being deleted", self.names, view)
+            self.assertEqual(self.stored_names(view), "")
+
+    def test_tables_that_have_lost_their_checkpoint_are_built_again(self):
+        view = self.view()
+        self.stream.append(joined("ann"))
+        for statement in ["DELETE FROM leat_view", "DROP TABLE leat_view"]:
+            self.names(view)
+            self.tamper(view, statement)
+            self.assertEqual(self.counts(view), (1, 0))
 
     @needs_leat
     def test_a_stream_without_an_index_is_refused(self):
@@ -209,29 +260,6 @@ class Reads(ViewCase):
             self.assertEqual(self.assert_fails("event_lost", self.names, view).position, 1)
             self.assertEqual(self.names(view, self.new_stream(lost="skip")), ["ann", "eve"])
             self.assert_fails("event_lost", self.names, view)
-
-
-class Trims(ViewCase):
-    def test_events_that_are_gone_empty_a_view_unless_it_does_without_them(self):
-        strict, lenient, behind = self.view(), self.view("lenient", from_="oldest"), self.view("late", from_="oldest")
-        self.stream.append(joined("ann"))
-        self.names(behind)
-        self.stream.append(joined("bob", "eve"))
-        self.assertEqual(self.names(strict), self.names(lenient))
-        self.post("shop", "records", {"records": [{"headers": [["", "trim"]], "body": (2).to_bytes(8).decode()}]})
-        # A trim takes effect after ten seconds.
-        with self.assertRaisesRegex(LeatError, "trimmed"):
-            for _ in range(WAIT_SECONDS):
-                self.stream.read()
-                time.sleep(1)
-        self.assert_fails("events_gone", self.names, strict)
-        self.assertEqual(self.stored_names(strict), "")
-        self.stream.append(joined(*"abcdefghijkl"))
-        self.stream.erase(positions=[2])
-        with recorded_requests() as requests, self.assertLogs("leat_events", logging.WARNING):
-            self.assertEqual(self.names(lenient)[:3], ["ann", "bob", "a"])
-            self.assertEqual(self.names(behind)[0], "a")
-        self.assertNotIn("PUT", methods(requests))
 
 
 @in_places("temporary", "folder", "postgres")
@@ -298,6 +326,7 @@ class Erasing(ViewCase):
         self.stream.append(joined("ann", "bob", "poison", "eve"))
         error = self.assert_fails("view_stopped", self.names, view)
         self.assertEqual((error.position, type(error.__cause__)), (2, KeyError))
+        self.assertIn("because apply has failed with KeyError", str(error))
         self.assertRegex(self.stored_names(view), "ann.*bob[^e]*$")
         self.stream.erase(positions=[0])
         self.assert_fails("view_stopped", self.names, view)
@@ -464,6 +493,28 @@ class Sharing(ViewCase):
         self.assertRaises(ZeroDivisionError, self.new_stream().rebuild, self.view(on_progress=lambda _: 1 / 0))
         self.assertEqual(self.names(view, max_age=DAY), [*"abcde"])
 
+    def test_a_read_of_an_empty_stream_sees_no_page_of_a_former_history(self):
+        view = self.view()
+        self.assertEqual(self.names(view), [])
+        former = self.new_stream(name="former")
+        former.set_up()
+        former.append(joined("ann"))
+        slow = self.new_stream()
+        self.opened(view, slow)._pages._routes = core_of(former)._routes
+        self.assertEqual(self.names(view, slow), ["ann"])
+        self.assertEqual(self.names(view, max_age=DAY), [])
+
+    @needs_leat
+    def test_a_token_for_some_events_cannot_advance_a_view_of_all(self):
+        scope = {"basins": {"exact": self.basin}, "streams": {"exact": "shop"}, "ops": ["read"]}
+        body = {"id": self.basin, "scope": scope | {"only_events": [{"tags": ["name:1"]}]}}
+        tenant = self.new_stream(token=call("POST", "access-tokens", body)["access_token"])
+        self.stream.append(joined("ann", "bob"))
+        everything = self.view(query=[])
+        self.assert_fails("permission_denied", self.names, everything, tenant)
+        self.assertEqual(self.names(everything), ["ann", "bob"])
+        self.assertEqual(self.names(self.view("own", query=[{"tags": ["name:1"]}]), tenant), ["bob"])
+
     def test_other_code_gets_its_own_tables_and_a_warning_if_the_version_is_the_same(self):
         view = self.view()
         self.stream.append(joined("ann"))
@@ -488,3 +539,14 @@ class Sharing(ViewCase):
             self.assertIsNone(self.stored_names(abandoned))
             self.assertIn("ann", self.stored_names(used))
             self.assertEqual(self.names(abandoned), ["bob"])
+
+    def test_any_other_tables_are_dropped_after_30_days_without_use(self):
+        former, current = self.view(), self.view(version=2)
+        self.stream.append(joined("ann"))
+        self.names(former)
+        for days, is_kept in [(29, True), (31, False)]:
+            with self.later(days * DAY):
+                self.names(current)
+            if self.place == "folder":
+                self.assertEqual(len(list(self.folder.glob("views/*"))), 1 + is_kept)
+            self.assertEqual(self.stored_names(former) is not None, is_kept)

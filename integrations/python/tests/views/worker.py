@@ -11,7 +11,7 @@ from support import TIMEOUT_SECONDS, TOKEN, OnLoop
 
 from leat_events import Event, EventStream, LeatError, postgres, sqlite
 from leat_events.connections import Connections
-from leat_events.views import pages
+from leat_events.views import pages, tables
 from leat_events.views.tables import Tables
 
 SCHEMA = """
@@ -84,13 +84,15 @@ def inject_faults():
             FAULTS.at("answer")
         return response
 
-    async def faulty_take(tables, step):
-        await take(tables, step)
+    async def faulty_take(*arguments):
+        rest = await take(*arguments)
         FAULTS.at("after commit")
+        return rest
 
     async def faulty_apply(*arguments):
-        await apply(*arguments)
+        first_left = await apply(*arguments)
         FAULTS.at("before commit")
+        return first_left
 
     Connections.send, Tables.take, Tables._apply = faulty_send, faulty_take, faulty_apply
 
@@ -100,6 +102,9 @@ def serve(pipe, url, basin, folder, place, code, is_async):
     logging.disable(logging.WARNING)
     tempfile.tempdir = folder
     pages.LARGE_PAGE_EVENTS = 6
+    if is_async:
+        # Each event then has a transaction of its own.
+        tables.TRANSACTION_SECONDS = 0
     inject_faults()
     adapted = as_coroutine if place == "postgres" and is_async else lambda function: function
     apply, erase = (apply_first, erase_first) if code == "first" else (apply_second, None)
