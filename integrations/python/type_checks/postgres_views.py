@@ -1,4 +1,4 @@
-"""A program for mypy, with views in PostgreSQL. Nothing runs it."""
+"""A program with views in PostgreSQL, whose types `.ci/lint` checks. Nothing runs it."""
 
 from typing import Any, assert_type
 
