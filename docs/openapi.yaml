@@ -631,10 +631,12 @@ paths:
       operationId: readEvents
       summary: Read or follow the events that match a query
       description: |
-        A page has at most 1,000 events and 1 MiB. It can be empty although `has_more` is true. Unknown parameters are refused.
+        A page has at most 1,000 events and 1 MiB, or with a higher `limit` 10,000 events and 4 MiB. It can have fewer, or be empty,
+        although `has_more` is true. Unknown parameters are refused.
 
-        With `accept: text/event-stream`, the query is followed. An event `batch` contains a page, and its id is `<head>:<history>`. `ping`
-        keeps the connection open, and `error` says why it ends. `[DONE]` follows at `before`, or after `wait` without a match.
+        With `accept: text/event-stream`, the query is followed. An event `batch` contains a page, and its id is `<head>:<history>`, or
+        with `since` `<head>:<history>:<mark>`. `ping` keeps the connection open, and `error` says why it ends. `[DONE]` follows at
+        `before`, or after `wait` without a match.
       tags: [Events]
       security: *reads
       parameters: &event_read_parameters

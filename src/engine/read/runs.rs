@@ -124,6 +124,8 @@ fn is_mostly_wanted(chunk_ref: &Ref, wanted: &[Range<u64>]) -> bool {
         count_within(wanted, *start..end) > 0
     };
     let starts = (0..blocks).map(|block| positions.start + block * part);
+    // The parts are rounded up, so the last ones can lie beyond the chunk.
+    let starts = starts.take_while(|start| *start < positions.end);
     let needed = starts.filter(has_wanted).count() as u64;
     2 * needed > blocks
 }

@@ -64,3 +64,17 @@ async fn a_few_events_do_not_load_their_whole_chunk() {
     assert_eq!(positions(&page(&reader, "limit=50").await).len(), 50);
     assert!(store.range_bytes() - before < 200_000);
 }
+
+#[apply(simulated_test!)]
+async fn a_page_spans_chunks_whose_events_are_larger_than_a_block() {
+    let (_, [writer, reader]) = servers().await;
+    let body = json!({"events": [{"type": "a", "data": "x".repeat(300_000)}]});
+    for _ in 0..3 {
+        post(&writer, body.clone()).await.is(200);
+    }
+    for query in ["", "limit=10000", "type=a"] {
+        assert_eq!(positions(&page(&reader, query).await), [0, 1, 2], "{query}");
+    }
+    let backwards = page(&reader, "backwards=true").await;
+    assert_eq!(positions(&backwards), [2, 1, 0]);
+}
