@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, header};
+use http::HeaderMap;
 use http_body_util::BodyExt;
 
 use crate::api::http::compression::{self, Coding, DecompressError};
+use crate::api::http::memory::BodyMemory;
 use crate::api::http::uri::echo;
 use crate::runtime::cpu;
 use crate::runtime::memory::OutOfMemory;
@@ -55,45 +56,29 @@ pub(crate) async fn read(
     body: Body,
     limits: BodyLimits,
 ) -> Result<Bytes, BodyError> {
-    let coding = content_encoding(headers)?;
+    let coding = compression::content_encoding(headers)
+        .map_err(|unknown| BodyError::UnknownEncoding(echo(&unknown).into_owned()))?;
     let sent = within(limits.total_timeout, collect(body, limits))
         .await
         .ok_or(BodyError::TimedOut)??;
-    let Some(coding) = coding else {
+    let Some(coding) = coding.filter(|_| !sent.is_empty()) else {
         return Ok(sent);
     };
-    if sent.is_empty() {
-        return Ok(sent);
-    }
+    let plain = decompress(coding, sent, limits.bytes_max).await?;
+    BodyMemory::settle(plain.len());
+    Ok(plain)
+}
+
+async fn decompress(coding: Coding, sent: Bytes, bytes_max: usize) -> Result<Bytes, BodyError> {
     let size = sent.len();
     let plain = cpu::run(size, move || {
-        compression::decompress(coding, &sent, limits.bytes_max)
+        compression::decompress(coding, &sent, bytes_max)
     })
     .await;
     plain.map_err(|error| match error {
         DecompressError::TooLarge(bytes_max) => BodyError::TooLarge(bytes_max),
         DecompressError::Corrupt { coding, why } => BodyError::Corrupt { coding, why },
     })
-}
-
-fn content_encoding(headers: &HeaderMap) -> Result<Option<Coding>, BodyError> {
-    let mut found = None;
-    for (index, value) in headers.get_all(header::CONTENT_ENCODING).iter().enumerate() {
-        let text = String::from_utf8_lossy(value.as_bytes())
-            .trim()
-            .to_ascii_lowercase();
-        let unknown = || BodyError::UnknownEncoding(echo(&text).into_owned());
-        if index > 0 {
-            return Err(unknown());
-        }
-        found = match text.as_str() {
-            "" | "identity" => None,
-            "gzip" | "x-gzip" => Some(Coding::Gzip),
-            "zstd" => Some(Coding::Zstd),
-            _ => return Err(unknown()),
-        };
-    }
-    Ok(found)
 }
 
 /// Collects the pieces of a body. A body in one piece is not copied.
@@ -158,6 +143,7 @@ mod tests {
     use std::io::Write;
 
     use futures::{FutureExt, StreamExt, stream};
+    use http::header;
 
     use super::*;
     use crate::types::{id::random, limits::REQUEST_BODY_BYTES_MAX};

@@ -41,6 +41,26 @@ pub(crate) fn accepted_coding(headers: &HeaderMap) -> Option<Coding> {
         .find(|coding| accepted.iter().any(|name| name == coding.as_str()))
 }
 
+/// The coding of a request's body. The error is the value of a `content-encoding` that is not supported.
+pub(crate) fn content_encoding(headers: &HeaderMap) -> Result<Option<Coding>, String> {
+    let mut found = None;
+    for (index, value) in headers.get_all(header::CONTENT_ENCODING).iter().enumerate() {
+        let text = String::from_utf8_lossy(value.as_bytes())
+            .trim()
+            .to_ascii_lowercase();
+        if index > 0 {
+            return Err(text);
+        }
+        found = match text.as_str() {
+            "" | "identity" => None,
+            "gzip" | "x-gzip" => Some(Coding::Gzip),
+            "zstd" => Some(Coding::Zstd),
+            _ => return Err(text),
+        };
+    }
+    Ok(found)
+}
+
 /// A failed decompression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecompressError {

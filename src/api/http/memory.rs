@@ -1,6 +1,7 @@
 //! Counts request bodies against the memory budget, from their arrival until the response.
 //!
-//! A body never waits for memory while it holds some. Otherwise large bodies could all stop halfway.
+//! A body never waits for memory while it holds some. Otherwise large bodies could all stop halfway. So a compressed body takes
+//! the memory of the largest body as well, until its size is known.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::api::http::compression::content_encoding;
 use crate::api::http::next::Next;
 use crate::runtime::memory::{Budget, Held, OutOfMemory, Share};
 use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
@@ -48,13 +50,26 @@ impl Window {
     }
 }
 
+/// The memory that a body can need.
+#[derive(Clone, Copy)]
+struct Size {
+    sent: usize,
+    decompressed: usize,
+}
+
+impl Size {
+    fn total(self) -> usize {
+        self.sent + self.decompressed
+    }
+}
+
 /// Waits for the memory of a body. Without room in its window, the body soon gives up.
-async fn wait(share: Share, window: Option<Window>, bytes: usize) -> Result<Held, OutOfMemory> {
-    let mut memory = pin!(share.take_within(bytes, TIMEOUT));
+async fn wait(share: Share, window: Option<Window>, size: Size) -> Result<Held, OutOfMemory> {
+    let mut memory = pin!(share.take_within(size.total(), TIMEOUT));
     let Some(window) = window else {
         return memory.await;
     };
-    let unread = u32::try_from(bytes)
+    let unread = u32::try_from(size.sent)
         .unwrap_or(u32::MAX)
         .min(window.request_bytes);
     let room = tokio::time::timeout(BLOCKING_TIMEOUT, window.room.acquire_many(unread));
@@ -70,7 +85,17 @@ async fn wait(share: Share, window: Option<Window>, bytes: usize) -> Result<Held
 #[derive(Clone)]
 pub(crate) struct BodyMemory(Arc<Mutex<Option<Held>>>);
 
+tokio::task_local! {
+    static OF_REQUEST: BodyMemory;
+}
+
 impl BodyMemory {
+    /// Releases what the body of the current request does not need, now that it is decompressed.
+    pub(super) fn settle(bytes: usize) {
+        // Without the middleware, nothing is held.
+        let _ = OF_REQUEST.try_with(|memory| memory.shrink(bytes));
+    }
+
     /// Ends the counting. A handler calls this if it has dropped the body, and waits for other memory.
     pub(crate) fn release(&self) {
         *self.0.lock() = None;
@@ -117,6 +142,7 @@ pub(crate) fn hold_body(
     let announced = announced
         .and_then(|length| length.parse().ok())
         .unwrap_or(0);
+    let is_compressed = matches!(content_encoding(request.headers()), Ok(Some(_)));
     let request = request.map(|body| {
         Body::new(HeldBody {
             body,
@@ -125,11 +151,17 @@ pub(crate) fn hold_body(
             memory: memory.clone(),
             waiting: None,
             announced,
+            decompressed_max: if is_compressed {
+                DURABLE_APPEND_BYTES_MAX
+            } else {
+                0
+            },
             received: 0,
             covered: 0,
         })
     });
-    next.run(request)
+    OF_REQUEST
+        .scope(memory.clone(), next.run(request))
         .map(move |response| {
             // Append sessions go on, and count their inputs themselves.
             memory.release();
@@ -149,6 +181,8 @@ struct HeldBody {
     waiting: Option<Waiting>,
     /// Length in the header, or 0.
     announced: usize,
+    /// Further memory that decompression can need.
+    decompressed_max: usize,
     received: usize,
     /// Length up to which the body needs no further memory.
     covered: usize,
@@ -183,7 +217,7 @@ impl http_body::Body for HeldBody {
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             let Some(Ok(frame)) = frame else {
-                self.memory.shrink(self.received);
+                self.memory.shrink(self.received + self.decompressed_max);
                 return Poll::Ready(frame);
             };
             let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -194,10 +228,13 @@ impl http_body::Body for HeldBody {
             if is_covered || self.memory.is_released() {
                 return Poll::Ready(Some(Ok(frame)));
             }
-            let needed = self.expected();
-            self.covered = needed;
+            self.covered = self.expected();
+            let needed = Size {
+                sent: self.covered,
+                decompressed: self.decompressed_max,
+            };
             self.memory.shrink(0);
-            if let Some(held) = self.share.try_take(needed) {
+            if let Some(held) = self.share.try_take(needed.total()) {
                 self.memory.add(held);
                 return Poll::Ready(Some(Ok(frame)));
             }
@@ -238,7 +275,11 @@ mod tests {
         let budget = Budget::new(100);
         let others = budget.share().take(100).await;
         let window = Window::new(8, 2);
-        let bodies = (0..5).map(|_| wait(budget.share(), Some(window.clone()), 10));
+        let size = Size {
+            sent: 10,
+            decompressed: 0,
+        };
+        let bodies = (0..5).map(|_| wait(budget.share(), Some(window.clone()), size));
         let release = async {
             tokio::time::sleep(2 * BLOCKING_TIMEOUT).await;
             drop(others);

@@ -105,6 +105,31 @@ async fn bodies_that_arrive_in_parts_do_not_wait_for_each_other() {
 }
 
 #[apply(simulated_test!)]
+async fn a_compressed_body_counts_with_its_size_after_decompression() {
+    let server = Small::new().await;
+    add(&server.client, "a", &[]).await;
+    let body = json!({"records": [{"body": "x".repeat(1_000_000)}]}).to_string();
+    let compressed = zstd::stream::encode_all(body.as_bytes(), 1).unwrap();
+    let upload = async || {
+        let call = server.client.post("/streams/s/records");
+        let call = call.header("content-type", "application/json");
+        let call = call.header("content-encoding", "zstd");
+        call.body(compressed.clone()).send().await.is(200);
+    };
+    server.store.hold(Operation::Replace, "manifest/");
+    let look = async {
+        sleep(Duration::from_millis(100)).await;
+        let is_free = |bytes| server.budget.share().try_take(bytes).is_some();
+        let all = server.budget.bytes_max();
+        assert!(!is_free(all - 1_000_000));
+        assert!(is_free(all - 2 * MIB));
+        server.store.release();
+    };
+    tokio::join!(upload(), look);
+    join_all((0..40).map(|_| upload())).await;
+}
+
+#[apply(simulated_test!)]
 async fn a_page_is_large_only_while_as_much_memory_remains_for_others() {
     let server = Small::new().await;
     add_batches(&server.client, 3, 10).await;
