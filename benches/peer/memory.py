@@ -7,7 +7,6 @@ import gzip
 import http.client
 import itertools
 import json
-import os
 import statistics
 import string
 import sys
@@ -121,7 +120,6 @@ LOADS: dict[str, Callable[[int, int], str]] = {
 async def measure(arguments: argparse.Namespace, store: Store, load: str) -> bool:
     """Prints a row of the table, and returns whether the server has stayed near its limit."""
     with Deployment(Product("Leat", arguments.leat.resolve(), is_leat=True), store) as deployment:
-        deployment.environment |= {name: value for name, value in os.environ.items() if name.startswith("MIMALLOC_")}
         if load == "everything":
             deployment.environment |= {"LEAT_ROOT_TOKEN": TOKEN, "LEAT_WEBHOOK_HOSTS": "127.0.0.1"}
         server = await deployment.start(f"--memory-mib={arguments.memory_mib}")

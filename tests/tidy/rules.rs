@@ -198,7 +198,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ),
     ("clap", &["src/config/*"]),
     // A program that uses the library chooses its own allocator.
-    ("mimalloc", &["src/main.rs"]),
+    ("tikv_jemallocator", &["src/main.rs"]),
     ("rlimit", &["src/serve/limits.rs"]),
     ("tracing_subscriber", &["src/runtime/telemetry*"]),
     (
