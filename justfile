@@ -115,6 +115,14 @@ bench-commands *args: _event-stores
     cargo build --release
     target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/python "$target/event-stores/bin/python" benches/peer/commands.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
 
+# Measure how fast the clients catch up and build views, on a simulated S3; needs Linux, Python, Node 22.13 and `pg_virtualenv`
+bench-views *args:
+    cargo build --release
+    npm ci --prefix benches/peer/views --ignore-scripts
+    python3 -m venv "${CARGO_TARGET_DIR:-target}/views"
+    "${CARGO_TARGET_DIR:-target}/views/bin/pip" install --quiet ./integrations/python 'psycopg[binary,pool]==3.3.11'
+    target="${CARGO_TARGET_DIR:-target}" && pg_virtualenv "$target/views/bin/python" benches/peer/views.py "$target/release/leat" {{args}}
+
 _event-stores:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"
     "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet umadb==0.7.8 httpx2==2.18.2 'eventsourcing[postgres]==9.5.6'

@@ -15,10 +15,11 @@ for (const strict of [true, false]) {
     module: ts.ModuleKind.Preserve,
     moduleDetection: ts.ModuleDetectionKind.Force,
     types: ["node"],
-    // The shop imports the client by the name of its package.
+    // The shop and a benchmark import the client by the name of its package.
     paths: {
       "leat-events": [`${client}/index.ts`],
       "leat-events/memory": [`${client}/memory/index.ts`],
+      "leat-events/postgres": [`${client}/views/postgres.ts`],
       "leat-events/sqlite": [`${client}/views/sqlite.ts`],
     },
     typeRoots: [`${import.meta.dirname}/node_modules/@types`],
