@@ -405,9 +405,10 @@ inEachPlace((place) => {
     isBroken = false;
     assert.deepEqual(await names(client, view), ["ann", "cy"]);
   });
+}, ["temporary", "postgres"]);
 
-  if (place === "temporary") return;
-
+// A named folder has the driver of temporary tables, so it needs only the rules for tables that processes share.
+inEachPlace((place) => {
   test("a page is dropped if another process has advanced the tables", async () => {
     const { client, open, view, add, applied } = await setUpView(place);
     const { hook, arrived, release } = delayFirst();
@@ -482,7 +483,7 @@ inEachPlace((place) => {
     await names(open(), unused);
     assert.equal(applied.length, 4);
   });
-});
+}, ["folder", "postgres"]);
 
 // A trim takes ten seconds, so one place is enough.
 inEachPlace(
