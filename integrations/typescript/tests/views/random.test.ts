@@ -1,4 +1,5 @@
 // Runs several processes on one view, with kills, lost answers, erasures, a restore and two versions of its code.
+// Each process has the view in all places, because its start costs more than its work.
 //
 // A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS sets the number of seeds.
 
@@ -19,8 +20,8 @@ import { promisify } from "node:util";
 import { EventStream } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { accessToken, memory, range } from "../support.js";
-import type { PlaceName } from "./places.js";
-import { bytesIn, bytesOfCopy, inEachPlace, root } from "./support.js";
+import { PLACES } from "./places.js";
+import { bytesIn, bytesOfCopy, root } from "./support.js";
 import type { Answer, Order, Setup } from "./worker.js";
 
 const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
@@ -139,7 +140,7 @@ class Worker {
 
   constructor(setup: Setup) {
     this.setup = setup;
-    const env = { ...process.env, TMPDIR: setup.folder, LEAT_TEST_PLACES: setup.place };
+    const env = { ...process.env, TMPDIR: setup.folder };
     // A lost answer causes a warning about the copy.
     const options = { env, execArgv: WORKER_FLAGS, stdio: "ignore" } as const;
     this.#child = fork(new URL("worker.js", import.meta.url), [JSON.stringify(setup)], options);
@@ -207,9 +208,11 @@ async function check(world: World, worker: Worker, order: Omit<Order, "id">): Pr
     const isRestoring = world.histories.length > 1 && world.histories[0]!.ended >= begun;
     // Erasures and the rebuilds of others can both keep a build from ending.
     const isDisturbed = !world.isCalm && ["erase_needed", "other_edition"].includes(answer.code);
-    if (!isDisturbed && !(isRestoring && answer.code === "stream_not_found")) world.faults.push(answer.message!);
+    const isExpected = isDisturbed || (isRestoring && answer.code === "stream_not_found");
+    if (!isExpected) world.faults.push(`${order.place}: ${answer.message}`);
   } else if (answer.rows && !world.histories.some((history) => fits(history, answer, version, read))) {
-    world.faults.push(`version ${version} has read ${JSON.stringify({ read, answer, histories: world.histories })}`);
+    const details = JSON.stringify({ read, answer, histories: world.histories });
+    world.faults.push(`${order.place}: version ${version} has read ${details}`);
   }
   return !answer.code;
 }
@@ -221,58 +224,60 @@ async function run(world: World, workers: Worker[], seed: number): Promise<void>
     workers[index] = new Worker(workers[index]!.setup);
     await workers[index].ready;
   };
+  const inAllPlaces = (worker: Worker, order: Omit<Order, "id" | "place">) =>
+    PLACES.map((place) => check(world, worker, { ...order, place }));
   await world.append(["noted"]);
   for (world.step = 1; world.step < STEPS; world.step++) {
     const index = below(workers.length);
     const choice = below(100);
     if (workers[index]!.isDead) await revive(index);
     const worker = workers[index]!;
+    const place = PLACES[world.step % PLACES.length]!;
     if (world.step === 25) await world.backUp();
     else if (world.step === 45) await world.restore();
     else if (world.step === 60) await worker.kill();
     else if (choice < 30) await world.append(range(1 + below(6)).map(() => (below(4) ? "noted" : "other")));
     else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
-    else if (choice < 44) calls.push(check(world, worker, { call: "rebuild" }));
-    else if (choice < 47) calls.push(check(world, worker, { call: "select", dieAfter: 1 + below(3) }));
-    else calls.push(...[worker, workers.at(index - 1)!].map((each) => check(world, each, { call: "select" })));
+    else if (choice < 44) calls.push(...inAllPlaces(worker, { call: "rebuild" }));
+    else if (choice < 47) calls.push(check(world, worker, { place, call: "select", dieAfter: 1 + below(3) }));
+    else calls.push(...[worker, workers.at(index - 1)!].flatMap((each) => inAllPlaces(each, { call: "select" })));
     // Without this, the processes of a loaded machine would only see the end.
     await (below(4) === 0 ? calls.at(-1) : sleep(below(10)));
   }
   const outcomes = await Promise.all(calls);
-  assert.ok(outcomes.filter(Boolean).length > STEPS / 4, "most reads have failed");
+  assert.ok(outcomes.filter(Boolean).length > (PLACES.length * STEPS) / 4, "most reads have failed");
   world.isCalm = true;
   for (const index of workers.keys()) {
-    while (!(await check(world, workers[index]!, { call: "select", dieAfter: 1e9 }))) {
+    const selectAll = () => Promise.all(inAllPlaces(workers[index]!, { call: "select", dieAfter: 1e9 }));
+    while ((await selectAll()).includes(false)) {
       assert.deepEqual(world.faults, []);
       await revive(index);
     }
-    await check(world, workers[index]!, { call: "checkView" });
+    await Promise.all(inAllPlaces(workers[index]!, { call: "checkView" }));
   }
 }
 
-inEachPlace((place: PlaceName) => {
-  for (const seed of range(Number(LEAT_TEST_SEEDS))) {
-    test(`each read equals a new build, and erased values leave: seed ${seed}`, async (context) => {
-      const world = new World(seed + 1);
-      await world.client.setUp();
-      await once(world.gateway.listen(0, "127.0.0.1"), "listening");
-      const url = `http://127.0.0.1:${(world.gateway.address() as AddressInfo).port}`;
-      const folder = join(root, world.options.basin);
-      mkdirSync(folder);
-      const common = { options: { ...world.options, url }, place, folder };
-      const versions = [1, 1, 2] as const;
-      const workers = versions.map((version, index) => new Worker({ ...common, version, follows: index === 0 }));
-      context.after(async () => {
-        await Promise.all(workers.map((worker) => worker.kill()));
-        world.gateway.close().closeAllConnections();
-      });
-      await Promise.all(workers.map(({ ready }) => ready));
-      await run(world, workers, seed + 1);
-      assert.deepEqual(world.faults, []);
+for (const seed of range(Number(LEAT_TEST_SEEDS))) {
+  test(`each read equals a new build, and erased values leave: seed ${seed}`, async (context) => {
+    const world = new World(seed + 1);
+    await world.client.setUp();
+    await once(world.gateway.listen(0, "127.0.0.1"), "listening");
+    const url = `http://127.0.0.1:${(world.gateway.address() as AddressInfo).port}`;
+    const folder = join(root, world.options.basin);
+    mkdirSync(folder);
+    const common = { options: { ...world.options, url }, folder };
+    const versions = [1, 1, 2] as const;
+    const workers = versions.map((version, index) => new Worker({ ...common, version, follows: index === 0 }));
+    context.after(async () => {
       await Promise.all(workers.map((worker) => worker.kill()));
-      const bytes = bytesIn(folder);
-      const left = world.erasedSecrets().filter((secret) => bytes.includes(secret));
-      assert.deepEqual(left, []);
+      world.gateway.close().closeAllConnections();
     });
-  }
-});
+    await Promise.all(workers.map(({ ready }) => ready));
+    await run(world, workers, seed + 1);
+    assert.deepEqual(world.faults, []);
+    await Promise.all(workers.map((worker) => worker.kill()));
+    const bytes = bytesIn(folder);
+    const left = world.erasedSecrets().filter((secret) => bytes.includes(secret));
+    assert.deepEqual(left, []);
+  });
+}

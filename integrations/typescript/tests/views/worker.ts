@@ -1,20 +1,21 @@
-// A process of the random test, which runs one version of a view as its parent says.
+// A process of the random test, which runs one version of a view in each place, as its parent says.
 
 import { EventStream } from "leat-events";
-import type { LeatError, Options } from "leat-events";
-import { sql, viewIn } from "./places.js";
+import type { LeatError, Options, ViewDefinition } from "leat-events";
+import { PLACES, sql, viewIn } from "./places.js";
 import type { PlaceName, Row } from "./places.js";
 
-export type Setup = { options: Options; place: PlaceName; folder: string; version: 1 | 2; follows: boolean };
+export type Setup = { options: Options; folder: string; version: 1 | 2; follows: boolean };
 /** With `dieAfter`, the process is killed inside `apply`, after this many events. */
-export type Order = { id: number; call: "select" | "rebuild" | "checkView"; dieAfter?: number };
+export type Order = { id: number; place: PlaceName; call: "select" | "rebuild" | "checkView"; dieAfter?: number };
 export type Answer = { id: number; rows?: Row[]; total?: number; code?: string; message?: string };
 
-const { options, place, folder, version, follows }: Setup = JSON.parse(process.argv[2]!);
-const client = new EventStream<{ type: "noted"; data: string }>(options);
-let eventsLeft = Infinity;
+type Noted = { type: "noted"; data: string };
 
-const view = viewIn<{ type: "noted"; data: string }>(place, folder, {
+const { options, folder, version, follows }: Setup = JSON.parse(process.argv[2]!);
+const eventsLeft = { temporary: Infinity, folder: Infinity, postgres: Infinity };
+
+const definitionFor = (place: PlaceName): ViewDefinition<Noted, unknown> => ({
   name: "notes",
   version,
   query: [{ types: ["noted"] }],
@@ -22,7 +23,7 @@ const view = viewIn<{ type: "noted"; data: string }>(place, folder, {
     CREATE TABLE sums (total INTEGER); INSERT INTO sums VALUES (0)`,
   async apply(db, { position, data }) {
     await sql(db, "INSERT INTO notes VALUES ($1, $2)", position, data);
-    if (--eventsLeft <= 0) process.kill(process.pid, "SIGKILL");
+    if (--eventsLeft[place] <= 0) process.kill(process.pid, "SIGKILL");
     await sql(db, "UPDATE sums SET total = total + $1", version);
   },
   // An erased event counts 100, so that a second call shows. The other version is built again instead.
@@ -35,6 +36,12 @@ const view = viewIn<{ type: "noted"; data: string }>(place, folder, {
         },
 });
 
+const open = (place: PlaceName) => ({
+  client: new EventStream<Noted>(options),
+  view: viewIn(place, folder, definitionFor(place)),
+});
+const opened = new Map(PLACES.map((place) => [place, open(place)]));
+
 async function read(db: unknown): Promise<Partial<Answer>> {
   const rows = await sql(db, "SELECT at, secret FROM notes ORDER BY at");
   // Others commit meanwhile.
@@ -43,8 +50,9 @@ async function read(db: unknown): Promise<Partial<Answer>> {
   return { rows, total: Number(sums?.total) };
 }
 
-process.on("message", async ({ id, call, dieAfter }: Order) => {
-  eventsLeft = dieAfter ?? eventsLeft;
+process.on("message", async ({ id, place, call, dieAfter }: Order) => {
+  const { client, view } = opened.get(place)!;
+  eventsLeft[place] = dieAfter ?? eventsLeft[place];
   try {
     const result = call === "select" ? await client.select(view, read) : await client[call](view);
     process.send?.({ id, ...(result ?? {}) });
@@ -54,5 +62,7 @@ process.on("message", async ({ id, call, dieAfter }: Order) => {
 });
 process.on("disconnect", () => process.exit());
 process.send?.("ready");
-// The reads report every failure that lasts.
-while (follows) await client.followView(view).catch(() => new Promise((resolve) => setTimeout(resolve, 20)));
+opened.forEach(async ({ client, view }) => {
+  // The reads report every failure that lasts.
+  while (follows) await client.followView(view).catch(() => new Promise((resolve) => setTimeout(resolve, 20)));
+});
