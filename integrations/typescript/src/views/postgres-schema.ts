@@ -2,17 +2,17 @@
 
 import { randomBytes } from "node:crypto";
 import { messageOf } from "../errors.js";
+import { hash } from "../identity.js";
 import { quoted } from "./driver.js";
 import type { Mode, Place, Row, Session } from "./driver.js";
 import { checkStatements } from "./guards.js";
 import type { Lease } from "./guards.js";
 
+type Statement = string | { text: string; name?: string; values?: unknown[] };
+
 /** The handle that `apply`, `erase` and `select` get: a client of the pool, in a transaction. */
 export type Db = {
-  query<Result = Row>(
-    statement: string | { text: string; name?: string; values?: unknown[] },
-    values?: unknown[],
-  ): Promise<{ rows: Result[]; rowCount: number | null }>;
+  query<Result = Row>(statement: Statement, values?: unknown[]): Promise<{ rows: Result[]; rowCount: number | null }>;
 };
 
 /** What views need from a `Pool` of the package `pg`. */
@@ -150,13 +150,13 @@ class PostgresSession implements Session<Db> {
   }
 
   lend(lease: Lease): Db {
-    const query = (statement: string | { text: string }, values?: unknown[], callback?: unknown) => {
+    const query = (statement: Statement, values?: unknown[], callback?: unknown) => {
       lease.check();
       if (callback || typeof values === "function" || "submit" in Object(statement)) {
         throw new TypeError("The db of a view takes no callback and no cursor. Await the rows of query instead.");
       }
       checkStatements(typeof statement === "string" ? statement : String(statement?.text));
-      const result = this.#run(statement, values);
+      const result = this.#run(this.#withOwnName(statement), values);
       this.#last = result;
       // `settle` reports the failure if the user does not await it.
       result.catch(() => undefined);
@@ -171,6 +171,14 @@ class PostgresSession implements Session<Db> {
     const last = this.#last;
     this.#last = undefined;
     return last?.then(() => undefined);
+  }
+
+  /** A prepared statement keeps the types of its values, which the table of another version may not have. */
+  #withOwnName(statement: Statement): Statement {
+    if (typeof statement === "string" || !statement.name) return statement;
+    const name = `leat_${hash(`${this.#schema} ${statement.name}`)}`;
+    // The text of a query builder can be a getter.
+    return { ...statement, text: statement.text, name };
   }
 
   async #run(...statement: Parameters<Db["query"]>): Promise<{ rows: Row[] }> {

@@ -194,7 +194,7 @@ function explained(cause: unknown, path: string): Error {
   const errcode = resultCodeOf(cause) ?? 0;
   const remedy = DAMAGE_CODES.includes(errcode)
     ? "Stop the processes that use it, and delete it. The view is then built again."
-    : "It needs a local disk with free space.";
+    : "It needs a local disk with free space, and no other program may keep it locked.";
   const error = new Error(`The file ${path} of a view has failed: ${messageOf(cause)}. ${remedy}`, { cause });
   return Object.assign(error, { errcode });
 }

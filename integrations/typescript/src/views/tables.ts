@@ -105,6 +105,8 @@ export class Tables<Db> {
     try {
       return await this.place.transaction("write", work);
     } catch (cause) {
+      // A lock has no queue, so the long build of another process can outlast the wait for it.
+      if (this.place.isOutage(cause) && (await this.#hasLeft(from))) return undefined;
       // A deferred constraint fails only now, and does not tell which event has broken it.
       const first = events[0] ?? erasures[0];
       if (!isApplied || !first || this.place.isOutage(cause)) throw cause;
@@ -129,6 +131,11 @@ export class Tables<Db> {
       return true;
     });
     return isDropped ?? false;
+  }
+
+  async #hasLeft(checkpoint: Checkpoint): Promise<boolean> {
+    const status = await this.status().catch(() => undefined);
+    return status !== undefined && textOf(status.checkpoint) !== textOf(checkpoint);
   }
 
   /** Creates the tables if they are missing or outdated, and returns their checkpoint. */

@@ -152,6 +152,23 @@ inEachPlace(() => {
     assert.deepEqual(applied, ["ann", "bob"]);
   });
 
+  test("a named statement does not keep the types of another version", async () => {
+    const { client, add } = await setUpView("postgres");
+    const pool = new pg.Pool({ max: 1, allowExitOnIdle: true });
+    const text = "INSERT INTO people VALUES (0, $1)";
+    await add("007");
+    for (const [type, expected] of Object.entries({ INTEGER: 7, TEXT: "007" })) {
+      const view = postgresView<Joined>({
+        ...PEOPLE,
+        pool,
+        version: type,
+        schema: `CREATE TABLE people (at INTEGER, name ${type})`,
+        apply: (db, { data }) => db.query({ name: "insert", text, values: [data] }),
+      });
+      assert.deepEqual(await names(client, view as View<Joined, unknown>), [expected]);
+    }
+  });
+
   test("a role without rights is told what it needs", async () => {
     const { open } = await setUpView("postgres");
     const role = `guest_${process.pid}`;

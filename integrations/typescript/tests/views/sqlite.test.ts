@@ -238,6 +238,22 @@ test("the file of a dropped view is removed, unless a process has it open", asyn
   assert.deepEqual(await names(client, view), ["ann"]);
 });
 
+test("a read does not fail for a lock while another process advances the tables", async (context) => {
+  const { client, open, view, add, folder } = await setUpView("folder");
+  await add("ann");
+  const overtaken: Hook = async (_url, forward) => {
+    const response = await forward();
+    await names(client, view);
+    const builder = new DatabaseSync(join(folder, readdirSync(folder).sort()[0]!));
+    context.after(() => builder.close());
+    builder.exec("BEGIN IMMEDIATE");
+    let nowMs = performance.now();
+    context.mock.method(performance, "now", () => (nowMs += 61_000));
+    return response;
+  };
+  assert.deepEqual(await names(open(overtaken), view), ["ann"]);
+});
+
 test("a damaged file is named, with the remedy", async (context) => {
   context.mock.method(console, "warn", () => {});
   const { client, open, view, folder } = await setUpView("folder");
