@@ -54,7 +54,7 @@ pub(super) fn streams() -> Plan {
     if has_race { races::random(plan) } else { plan }
 }
 
-/// Commands of an operator and damage, between a few calls.
+/// Commands of an operator and damage, between a few calls. In a quarter of the seeds, a single harm comes after the calls.
 pub(super) fn damage() -> Plan {
     let mut plan = Plan::random();
     let kind = pick(&[
@@ -79,9 +79,12 @@ pub(super) fn damage() -> Plan {
     plan.calls = 6..16;
     plan.gap_ms_max = 400;
     plan.incidents = vec![Crash];
-    Plan {
-        calls_per_incident: 2,
-        ..with_damage(plan)
+    let mut plan = with_damage(plan);
+    plan.calls_per_incident = 2;
+    if one_in(4) {
+        tool_races::single_harm(plan)
+    } else {
+        plan
     }
 }
 

@@ -189,6 +189,8 @@ pub(super) struct Plan {
     pub(super) record_sizes: &'static [u32],
     /// One of so many appends goes to any process, the others to the first.
     pub(super) appends_per_stray: u32,
+    /// One of so many calls chooses its stream anew, and the others stay with the last one.
+    pub(super) calls_per_choice: u32,
     /// Number of different tags.
     pub(super) tags: u8,
     pub(super) bursts: Range<u32>,
@@ -418,6 +420,7 @@ impl Plan {
                 &[300, 1_200],
             ]),
             appends_per_stray: pick(&[1, 5, 30]),
+            calls_per_choice: 1,
             tags: 5,
             bursts: 2..4,
             begins_with_appends: false,

@@ -339,16 +339,19 @@ fn missing_checkpoint(plan: Plan) -> Plan {
     }
 }
 
-/// A feed lacks more records of a stream than a collector reads at once.
+/// A feed lacks more records of a stream than a collector reads at once. Its streams are busy in turns, so a step needs more than
+/// its share of one.
 fn large_backlog(plan: Plan) -> Plan {
     Plan {
         streams: vec![KEPT; 2],
         creates_on_use: true,
         actions: vec![Append],
-        // Otherwise a step of a collection has room for a few events only.
-        has_small_manifests: false,
-        record_sizes: &[9_900],
-        calls: 80..90,
+        // Then a step of a collection has room for a few events only.
+        has_small_manifests: true,
+        record_sizes: &[300, 1_200],
+        calls_per_choice: 6,
+        calls: 30..50,
+        gap_ms_max: 1_500,
         incidents: Vec::new(),
         ..plan
     }

@@ -23,6 +23,8 @@ pub(super) struct Scenario {
     plan: std::sync::Arc<Plan>,
     site: Site,
     operations: Operations,
+    /// The stream that a job has chosen last.
+    stream: usize,
 }
 
 impl Scenario {
@@ -32,6 +34,7 @@ impl Scenario {
             plan: site.plan.clone(),
             operations: Operations::new(&site),
             site,
+            stream: 0,
         }
     }
 
@@ -176,11 +179,19 @@ impl Scenario {
         }
     }
 
+    fn next_stream(&mut self) -> usize {
+        let calls = self.plan.calls_per_choice;
+        if calls == 1 || one_in(calls) {
+            self.stream = fastrand::usize(self.plan.busy_streams());
+        }
+        self.stream
+    }
+
     /// Returns the process that got the job.
     fn start_job(&mut self, action: Action) -> usize {
         let stream = match action {
             Action::Events(_) | Action::Subscriptions(_) => events::STREAM,
-            _ => fastrand::usize(self.plan.busy_streams()),
+            _ => self.next_stream(),
         };
         let job = self.site.workload(stream, |workload| workload.job(action));
         let is_append = match &job {

@@ -1,4 +1,4 @@
-//! Plans in which erasures meet repairs and backups.
+//! Plans in which repairs and backups meet erasures and losses.
 //!
 //! Frequent erasures and losses hide each other's faults. A later erasure excuses what an earlier one has erased wrongly, and
 //! removes what that has missed. So some of these plans have a single erasure, and their losses come after the last call.
@@ -10,6 +10,22 @@ use super::plan::Incident::*;
 use super::plan::{FirstPause, Plan, RETENTIONS, Role};
 use super::{SECOND, one_in, pick, subset};
 use crate::journals::eager;
+
+/// One object is harmed between two backups. No client takes the name of a lost stream before the second one.
+pub(super) fn single_harm(mut plan: Plan) -> Plan {
+    plan.roles[0] = Role::Server;
+    let harm = pick(&[LoseManifest, HarmStore, HarmStore, HarmBackup]);
+    let restore = subset(&[Restore]);
+    Plan {
+        journal: one_in(2).then(eager),
+        has_small_manifests: one_in(3),
+        bursts: 1..2,
+        begins_with_appends: true,
+        pauses_ms: &[SECOND],
+        closing: [vec![Backup, harm], restore, vec![Repair, Backup, Prune]].concat(),
+        ..plan
+    }
+}
 
 /// A stream is erased between two backups that share packs.
 pub(super) fn erasure_between_backups(mut plan: Plan) -> Plan {
