@@ -4,7 +4,7 @@
 # invariant    its number in docs/design/invariants.md, or `none` for a promise of the manual
 # description  what the broken product does
 # test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`. A rule that no race
-#              concerns, such as a permission, can name another test in tests/engine.
+#              concerns, such as a permission, can name another test in tests/engine. So can a break that seeds seldom reach.
 # survives     why no seed can catch it, if that is so
 # edits        each replaces the expression `old` in a `file` by the expression `new`, which has the same type. `old` must occur
 #              once in the file, or once in the `function` if that is given. White space and commas do not count.
@@ -501,7 +501,8 @@
 - name: restore-over-lost-record
   invariant: I-30
   description: A restore creates a basin or bucket anew that has lost only its record.
-  test: *damage
+  # Seeds seldom have this loss, a restore and an append of a running server in a row.
+  test: restores_after_loss::a_restore_refuses_a_basin_that_has_lost_only_its_record
   edits:
     - file: src/tools/backup/takeover.rs
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
@@ -802,7 +803,8 @@
 - name: cleanup-keeps-orphans
   invariant: I-38
   description: The cleanup of an erasure leaves the objects that no manifest names.
-  test: *erasure
+  # In the simulation, every visit of the sweeper removes orphans, and so does the work of the cleanup.
+  test: erasure::an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sweeps
   edits:
     - file: src/sweeper/erasure.rs
       old: 'garbage::orphans(store, &found.doc, &listed, now_ms).await?.is_empty()'
