@@ -315,9 +315,15 @@ fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
         ),
         (
             "src/api/http/x.rs",
-            "use crate::api::s2::error::E;\n",
+            "use crate::api::s2::wire::W;\n",
             "src/api/http/x.rs:2",
-            "depends on neither",
+            "may import `api::s2`",
+        ),
+        (
+            "src/api/s2/x.rs",
+            "use crate::api::events::erase;\n",
+            "src/api/s2/x.rs:2",
+            "may import `api::events`",
         ),
         (
             "src/store/mod.rs",

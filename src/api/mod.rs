@@ -1,17 +1,31 @@
 //! The HTTP API: all routes, and the middleware around them.
 //!
+//! | module | content |
+//! |---|---|
+//! | `events` | appends on a condition, reads by query, saved states, erasures |
+//! | `subscriptions`, `feed`, `protection`, `links` | the routes of these features |
+//! | `s2`, `durable` | the protocols of S2 and of Durable Streams |
+//! | `console`, `index` | pages for people |
+//! | `v1` | errors, headers and bodies of all routes with JSON errors |
+//! | `http` | authorization, middleware and whatever else all routes share |
+//!
 //! The same router serves sockets and AWS Lambda.
 
 mod console;
 mod destructive;
 mod durable;
+mod events;
+mod feed;
 mod http;
 mod index;
 mod links;
 mod outage;
+mod protection;
 mod s2;
 mod state;
+mod subscriptions;
 mod usage;
+mod v1;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -42,12 +56,12 @@ pub use crate::api::http::root_token::RootToken;
 pub(crate) use crate::api::http::root_token::{TokenSource, TokenText, Tokens};
 pub use crate::api::http::streamed::Streamed;
 use crate::api::http::uri::echo;
-pub(crate) use crate::api::http::webhooks::{HttpWebhooks, Loopback, Receivers};
 use crate::api::http::{
     auth, browser, caching, drain_body, gateway, memory, request_log, response_compression,
 };
 use crate::api::state::Api;
 pub use crate::api::state::ApiOptions;
+pub(crate) use crate::api::subscriptions::webhooks::{HttpWebhooks, Loopback, Receivers};
 use crate::service::Service;
 use crate::types::access::Operation;
 
@@ -58,7 +72,11 @@ pub fn router(service: Service, options: ApiOptions) -> Router {
         Receivers::default(),
     )));
     let api = Api::new(service, options);
-    let mut routes = s2::routes()
+    let mut routes = events::routes()
+        .merge(subscriptions::routes())
+        .merge(feed::routes())
+        .merge(protection::routes())
+        .merge(s2::routes())
         .merge(durable::routes())
         .route("/health", get(health))
         .route("/ready", get(ready))
@@ -87,7 +105,7 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         &[REQUEST_ID, RETRY_AFTER_MS][..],
         &s2::EXPOSED_HEADERS,
         &durable::EXPOSED_HEADERS,
-        &[s2::HISTORY],
+        &events::EXPOSED_HEADERS,
     ]
     .concat();
     let cors = Cors::new(api.options.browsers.clone(), &exposed);

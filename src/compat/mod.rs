@@ -13,6 +13,11 @@ pub(crate) mod root {
     pub use crate::tools::{backup, inspect, recover, repair, setup};
 }
 
+/// Former items of `service::s2`.
+pub(crate) mod service_s2 {
+    pub use crate::service::events::{EventReader, Events};
+}
+
 /// Former items of `store`.
 pub(crate) mod store {
     pub use crate::compat::aws_client::{AwsClient, AwsError, AwsResponse};

@@ -357,7 +357,8 @@ impl<'a> Folding<'a> {
         let events = self.stream.leat.open_service()?.events();
         // If the edition has changed meanwhile, the next read notices that.
         let _declined = events
-            .save_state(&self.stream.target, fold, state)
+            .states()
+            .save(&self.stream.target, fold, state)
             .boxed()
             .await?;
         Ok(())

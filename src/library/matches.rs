@@ -6,8 +6,8 @@ use futures::FutureExt;
 
 use crate::library::command_id::{unmark, warn_of_copied_tags};
 use crate::library::{Leat, closed};
-use crate::service::s2::{EventReader, StreamRef};
 use crate::service::{Error, Result, Service};
+use crate::service::{events::EventReader, s2::StreamRef};
 use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
 

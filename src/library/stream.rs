@@ -320,7 +320,7 @@ impl Stream {
     /// Drops the saved states of the stream. Each process then folds its models again, beginning with its next read.
     pub async fn drop_states(&self) -> Result<()> {
         let events = self.leat.open_service()?.events();
-        events.drop_states(&self.target).boxed().await
+        events.states().drop_all(&self.target).boxed().await
     }
 
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes

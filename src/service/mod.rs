@@ -5,7 +5,7 @@
 //! | module | content |
 //! |---|---|
 //! | `subscriptions`, `details`, `restore`, `transfer` | deliveries; descriptions of streams; backups; export and import |
-//! | `erasure` | erases records and their copies |
+//! | `events` | appends on a condition, reads by query, saved states, erasures |
 //! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
 //! | `feed` | orders the changes of all streams of a basin or bucket |
 //! | `lifecycle`, `access_tokens`, `readiness` | creates and ends streams of both kinds; tokens; health checks |
@@ -16,8 +16,8 @@ mod access_tokens;
 mod context;
 mod details;
 pub mod durable;
-pub(crate) mod erasure;
 mod error;
+pub mod events;
 pub(crate) mod feed;
 mod lifecycle;
 mod operations;
@@ -33,9 +33,9 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use crate::storage::feed_role::is_parked;
-pub use erasure::Erasures;
 pub(crate) use error::{Denial, stream_error};
 pub use error::{Error, Result, Source};
+pub use events::erasure::Erasures;
 pub(crate) use feed::{Notice, Selection, View};
 pub(crate) use lifecycle::{EntryState, live_version};
 pub(crate) use restore::Restoration;
@@ -47,12 +47,13 @@ use crate::service::access_tokens::AccessTokens;
 use crate::service::context::Context;
 use crate::service::details::Details;
 use crate::service::durable::DurableStreams;
+use crate::service::events::Events;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
 use crate::service::readiness::Readiness;
 use crate::service::restore::Restore;
-use crate::service::s2::{BasinDeletion, Basins, CreationRate, Events, Records, Streams};
+use crate::service::s2::{BasinDeletion, Basins, CreationRate, Records, Streams};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::transfer::Transfer;
 use crate::service::usage::{Prices, Usage};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::{self, Rewrite};
-use crate::service::{Service, erasure::Mode};
+use crate::service::{Service, events::erasure::Mode};
 use crate::storage::damaged::SET_ASIDE;
 use crate::storage::erasures::{StoredErasure, drop_scheduled};
 use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};

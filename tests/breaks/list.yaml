@@ -623,7 +623,7 @@
   description: A read with a maximum age uses a version that ends before its bound.
   test: *events
   edits:
-    - file: src/service/s2/events.rs
+    - file: src/service/events/mod.rs
       old: 'read.before.is_some_and(|before| before > tail)'
       new: 'false'
 
@@ -632,7 +632,7 @@
   description: A read continues after a position that the stream does not have.
   test: *events
   edits:
-    - file: src/service/s2/event_reader.rs
+    - file: src/service/events/reader.rs
       old: 'after >= tail'
       new: 'false'
 
@@ -641,7 +641,7 @@
   description: A read skips the events after its position that were trimmed or have expired.
   test: *events
   edits:
-    - file: src/service/s2/event_reader.rs
+    - file: src/service/events/reader.rs
       old: 'asks_for_removed && has_reached_them'
       new: 'false'
 
@@ -824,7 +824,7 @@
   description: The feed is searched while a collector can still append the old records.
   test: *erasure
   edits:
-    - file: src/service/erasure/stages.rs
+    - file: src/service/events/erasure/stages.rs
       old: 'self.feeds.settle_in_feed(&stream).await?'
       new: '()'
 
@@ -854,7 +854,7 @@
   description: An erasure keeps the end that it has noted in a feed, although a repair has numbered the events anew.
   test: *erasure-and-tools
   edits:
-    - file: src/service/erasure/stages.rs
+    - file: src/service/events/erasure/stages.rs
       old: 'known.has_positions_of(&version.header)'
       new: 'true'
 
@@ -948,7 +948,7 @@
   description: A page has the edition of the last version that its read has loaded.
   test: *events
   edits:
-    - file: src/service/s2/event_reader.rs
+    - file: src/service/events/reader.rs
       old: 'state::edition(&began.doc, oldest)'
       new: 'state::edition(manifest, oldest)'
 
@@ -958,7 +958,7 @@
   test: *events
   edits:
     - &unchecked-edition
-      file: src/service/s2/event_reader.rs
+      file: src/service/events/reader.rs
       old: 'page.edition == Some(state.edition)'
       new: 'true'
 
@@ -1022,7 +1022,7 @@
   description: Dropping the states of a stream makes its marks unknown.
   test: *marks
   edits:
-    - file: src/service/s2/events.rs
+    - file: src/service/events/states.rs
       old: 'EarlierMarks::Kept'
       new: 'EarlierMarks::Ended'
 
@@ -1049,7 +1049,7 @@
   description: A read with a maximum age keeps a version that is older than its mark.
   test: *marks
   edits:
-    - file: src/service/s2/events.rs
+    - file: src/service/events/mod.rs
       old: 'version.doc.erased_since(since).is_none()'
       new: 'false'
 
@@ -1058,7 +1058,7 @@
   description: A page has the mark of the last version that its read has loaded.
   test: *marks
   edits:
-    - file: src/service/s2/event_reader.rs
+    - file: src/service/events/reader.rs
       old: 'began.doc.mark()'
       new: 'manifest.mark()'
 
@@ -1067,7 +1067,7 @@
   description: A read with bounds may ask for a state.
   test: &whole-reads states::a_state_is_only_for_a_whole_read_and_a_tolerance_only_for_a_condition
   edits:
-    - file: src/api/s2/events/params.rs
+    - file: src/api/events/params.rs
       old: '!is_whole'
       new: 'false'
 
@@ -1085,8 +1085,8 @@
   description: Saving a state needs no permission to append.
   test: &permissions states::a_caller_needs_all_events_to_get_a_state_and_also_append_to_save_one
   edits:
-    - file: src/api/s2/events/mod.rs
-      function: save_state
+    - file: src/api/events/states.rs
+      function: save
       old: Operation::Append
       new: Operation::Read
 
@@ -1095,8 +1095,8 @@
   description: Saving a state needs no permission to read.
   test: *permissions
   edits:
-    - file: src/api/s2/events/mod.rs
-      function: save_state
+    - file: src/api/events/states.rs
+      function: save
       old: Operation::Read
       new: Operation::Append
 
@@ -1186,7 +1186,7 @@
   description: A read accepts a query with a tolerance.
   test: *whole-reads
   edits:
-    - file: src/api/s2/events/input.rs
+    - file: src/api/events/input.rs
       old: 'item.tolerate.is_some()'
       new: 'false'
     - file: src/types/query.rs
@@ -1198,7 +1198,7 @@
   description: An append with a tolerance needs no id.
   test: *events
   edits:
-    - file: src/service/s2/events.rs
+    - file: src/service/events/mod.rs
       old: 'condition.fail_if_events_match.tolerated() > 0 && !has_id'
       new: 'false'
 

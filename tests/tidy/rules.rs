@@ -32,7 +32,7 @@ const LAYERS: &[&[&str]] = &[
         "service::restore",
         "service::transfer",
     ],
-    &["service::erasure"],
+    &["service::events"],
     &["service::s2", "service::durable", "service::usage"],
     &["service::feed"],
     &[
@@ -50,22 +50,10 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// Modules of lower layers, and siblings, that a module may not import: importer, imported, reason.
-const FORBIDDEN: [(&str, &str, &str); 12] = [
+const FORBIDDEN: [(&str, &str, &str); 8] = [
     ("api", "engine", "the API uses the service only"),
     ("api", "storage", "the API uses the service only"),
     ("api", "store", "the API uses the service only"),
-    (
-        "api::http",
-        "api::s2",
-        "code that both APIs share depends on neither",
-    ),
-    (
-        "api::http",
-        "api::durable",
-        "code that both APIs share depends on neither",
-    ),
-    ("api::s2", "api::durable", "the two APIs are independent"),
-    ("api::durable", "api::s2", "the two APIs are independent"),
     (
         "service::s2",
         "service::durable",
@@ -85,12 +73,22 @@ const FORBIDDEN: [(&str, &str, &str); 12] = [
     ),
 ];
 
+/// The modules with routes. Only `api/mod.rs` imports them, so that they are independent.
+const APIS: [&str; 6] = [
+    "api::durable",
+    "api::events",
+    "api::feed",
+    "api::protection",
+    "api::s2",
+    "api::subscriptions",
+];
+
 /// Imports of impure modules that a pure file may have.
 const PURE_EXCEPTIONS: [(&str, &str); 6] = [
     ("src/lambda/event.rs", "api::MalformedRequest"),
     // These files map the errors of other layers to responses.
-    ("src/api/s2/error.rs", "service"),
-    ("src/api/s2/error.rs", "api::http::body::BodyError"),
+    ("src/api/v1/error.rs", "service"),
+    ("src/api/v1/error.rs", "api::http::body::BodyError"),
     ("src/api/durable/error.rs", "service"),
     ("src/api/durable/error.rs", "api::http::body::BodyError"),
     (
@@ -156,14 +154,18 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("tokio_rustls", &["src/serve*"]),
     (
         "rustls",
-        &["src/serve*", "src/api/http/webhooks/mod.rs", "src/store/*"],
+        &[
+            "src/serve*",
+            "src/api/subscriptions/webhooks/mod.rs",
+            "src/store/*",
+        ],
     ),
     (
         "reqwest",
         &[
             "src/store/*",
             "src/api/http/forward/*",
-            "src/api/http/webhooks/*",
+            "src/api/subscriptions/webhooks/*",
             "src/serve/mod.rs",
             "src/runtime/telemetry/traces.rs",
             "src/config/tools/events.rs",
@@ -372,6 +374,13 @@ pub fn check_layers(source: &Source) -> Vec<String> {
             broken.push(format!(
                 "{path}:{line}: `{own}` may not import `{target}`, which is not a lower layer"
             ));
+        }
+        for api in APIS {
+            if names(&named.segments, api) && !names(&module, api) && module != ["api"] {
+                broken.push(format!(
+                    "{path}:{line}: only `api/mod.rs` may import `{api}`: move what is shared to `api::http` or `api::v1`"
+                ));
+            }
         }
         for (importer, imported, reason) in FORBIDDEN {
             if names(&source.module, importer) && names(&named.segments, imported) {

@@ -8,7 +8,11 @@ use crate::api::destructive::Deletion;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{position, respond::ResponseBuilder, stream_path::BucketInPath};
 use crate::api::http::{
-    access::Access, audit::Audit, gateway::GatewayLimits, respond::json, uri::Query,
+    access::{Access, Visible},
+    audit::Audit,
+    gateway::GatewayLimits,
+    respond::json,
+    uri::Query,
 };
 use crate::service::durable::StreamPage;
 use crate::types::access::Operation;
@@ -123,7 +127,7 @@ pub(crate) async fn list(
     };
     let prefix = request.prefix.clone();
     let service = access.basin(Operation::ListStreams, &bucket)?;
-    let visible = access.visible_streams();
+    let visible = Visible::streams(&access);
     let (page, damaged) = match visible.narrow(request) {
         Some(request) => {
             service

@@ -45,7 +45,8 @@ pub(crate) async fn authorize_read<'a>(
     uri: &Uri,
 ) -> Result<(Cow<'a, Service>, DurableRef)> {
     let (service, name) = access
-        .reader(operation, (&stream.bucket).into(), &stream.name, uri)
+        .reading(operation, &stream.bucket)
+        .stream(&stream.name, uri)
         .await?;
     Ok((service, DurableRef { name, ..stream }))
 }

@@ -11,7 +11,12 @@ use crate::api::durable::position::{self, Tags};
 use crate::api::durable::stream_path::{self, StreamInPath, authorize, authorize_read};
 use crate::api::durable::{header_names, headers, precondition, respond::ResponseBuilder};
 use crate::api::http::forward::{self, Transfer};
-use crate::api::http::{access::Access, audit::Audit, body, uri::origin};
+use crate::api::http::{
+    access::{Access, content},
+    audit::Audit,
+    body,
+    uri::origin,
+};
 use crate::api::state::Api;
 use crate::service::durable::{Append, Creation, Expected, ForkOf, Outcome};
 use crate::types::access::Operation;
@@ -53,9 +58,7 @@ pub(crate) async fn create(
         api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
     )
     .await?;
-    access
-        .check_messages(creation.content_type.as_ref(), &creation.body)
-        .await?;
+    content::check_messages(&access, creation.content_type.as_ref(), &creation.body).await?;
     let created = service.create_durable(&stream, &creation).await;
     let (properties, provision) =
         created.map_err(|error| Error::from(error).for_producer(creation.producer.as_ref()))?;
@@ -176,7 +179,7 @@ pub(crate) async fn append(
     if !body.is_empty() && content_type.is_none() {
         return Err(Error::bad_request("header `content-type` is missing"));
     }
-    access.check_messages(content_type.as_ref(), &body).await?;
+    content::check_messages(&access, content_type.as_ref(), &body).await?;
     let only_closes = body.is_empty();
     let append = Append {
         content_type,

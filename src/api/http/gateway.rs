@@ -13,7 +13,7 @@ use http::Extensions;
 
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::next::{Next, answer};
-use crate::service::s2::PageSize;
+use crate::service::events::PageSize;
 use crate::types::limits::{BATCH_RECORDS_MAX, LIST_PAGE_NAMES_MAX};
 use crate::types::time::Deadline;
 

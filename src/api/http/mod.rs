@@ -1,4 +1,4 @@
-//! HTTP code shared by both APIs. It knows neither of them.
+//! HTTP code shared by all APIs. It knows none of them.
 
 pub(crate) mod accept;
 pub(crate) mod access;
@@ -30,5 +30,3 @@ pub(crate) mod shared_events;
 pub(crate) mod streamed;
 pub(crate) mod subscriptions;
 pub(crate) mod uri;
-pub(crate) mod visible;
-pub(crate) mod webhooks;

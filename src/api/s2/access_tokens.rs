@@ -6,12 +6,16 @@ use axum::{extract::State, response::Response};
 use http::StatusCode;
 
 use crate::api::destructive::Deletion;
-use crate::api::http::{access::Access, audit::Audit, respond::json};
-use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::extract::{InPath, Json, Query, list_request};
+use crate::api::http::{
+    access::{Access, Visible},
+    audit::Audit,
+    respond::json,
+};
 use crate::api::s2::respond;
 use crate::api::s2::wire::access_tokens::{IssueAccessToken, IssuedAccessToken, ListAccessTokens};
 use crate::api::state::Api;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::extract::{InPath, Json, Query, list_request};
 use crate::types::access::{Operation, StoredToken};
 use crate::types::name::{TokenId, TokenIdPart};
 
@@ -19,7 +23,7 @@ use crate::types::name::{TokenId, TokenIdPart};
 pub(crate) async fn list(access: Access, Query(query): Query) -> Result<Response> {
     let access = access.for_tokens();
     let service = access.account(Operation::ListAccessTokens)?;
-    let visible = access.visible_tokens();
+    let visible = Visible::tokens(&access);
     let within = access.issuer().and_then(StoredToken::only_query);
     let request = list_request::<TokenIdPart>(&query)?;
     let shown = |stored: StoredToken| {

@@ -14,12 +14,16 @@ use http_body_util::BodyExt;
 use tokio::sync::watch;
 
 use crate::api::http::{
-    access::Access, audit::Audit, compression::Coding, error::HttpError, streamed::StreamedBody,
+    access::{Access, content},
+    audit::Audit,
+    compression::Coding,
+    error::HttpError,
+    streamed::StreamedBody,
 };
-use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::{frame, proto};
 use crate::api::state::{Api, drained};
+use crate::api::v1::error::{Code, Error, Result};
 use crate::runtime::memory::{Held, Share};
 use crate::service;
 use crate::service::s2::{AppendSession, PreparedBatch};
@@ -218,7 +222,7 @@ impl Exchange {
 
     fn decode(&self, message: Bytes) -> Result<AppendInput> {
         let input = proto::decode_append(message)?;
-        self.access.check_records(&input)?;
+        content::check_records(&self.access, &input)?;
         Ok(input)
     }
 

@@ -5,13 +5,18 @@ use http::StatusCode;
 
 use crate::api::destructive::Deletion;
 use crate::api::http::respond::{json, json_text};
-use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
-use crate::api::s2::extract::{InPath, Json, OptionalJson, Query, Token, list_request};
-use crate::api::s2::wire::config::{BasinConfig, BasinReconfiguration};
-use crate::api::s2::wire::object::Strict;
+use crate::api::http::{
+    access::{Access, Visible},
+    audit::Audit,
+    gateway::GatewayLimits,
+};
 use crate::api::s2::wire::resources::{BasinInfo, CreateBasin, EnsureBasin, ListBasins};
-use crate::api::s2::{error::Result, locations, respond};
+use crate::api::s2::{locations, respond};
 use crate::api::state::Api;
+use crate::api::v1::config::{BasinConfig, BasinReconfiguration};
+use crate::api::v1::error::Result;
+use crate::api::v1::extract::{InPath, Json, OptionalJson, Query, Token, list_request};
+use crate::api::v1::object::Strict;
 use crate::types::access::Operation;
 use crate::types::name::{BasinName, BasinNamePart};
 use crate::types::stream;
@@ -23,7 +28,7 @@ pub(crate) async fn list(
     Query(query): Query,
 ) -> Result<Response> {
     let service = access.account(Operation::ListBasins)?;
-    let visible = access.visible_basins();
+    let visible = Visible::basins(&access);
     let request = list_request::<BasinNamePart>(&query)?;
     let shown =
         |info: stream::BasinInfo| visible.shown(info.name.as_str()).is_some().then_some(info);

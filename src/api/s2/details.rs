@@ -6,18 +6,19 @@ use axum::{extract::State, response::Response};
 use http::{StatusCode, Uri, request::Parts};
 
 use crate::api::http::respond::{json, json_bytes, to_json};
-use crate::api::http::uri::path_segment;
-use crate::api::http::{access::Access, gateway::GatewayLimits};
-use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::extract::{InPath, Query, list_request};
+use crate::api::http::{
+    access::{Access, Visible},
+    gateway::GatewayLimits,
+};
 use crate::api::s2::wire::details::{Details, ListBuckets};
 use crate::api::s2::wire::records::ReadBatch;
-use crate::api::s2::{headers, read_params::ReadParams, records::first_batch};
+use crate::api::s2::{read_params::ReadParams, records::first_batch, wire::Format};
 use crate::api::state::Api;
+use crate::api::v1::error::{Result, from_durable};
+use crate::api::v1::extract::{InPath, Query, list_request, stream_name};
 use crate::runtime::memory::keep_until_sent;
-use crate::service::durable::{self, DurableRef, MissingBucket};
+use crate::service::durable::{DurableRef, MissingBucket};
 use crate::types::access::Operation;
-use crate::types::error::Invalid;
 use crate::types::name::{BasinName, BucketName, StreamName, StreamNamePart};
 use crate::types::stream::ListedBucket;
 
@@ -42,7 +43,7 @@ pub(crate) async fn stream(
 /// `GET /v1/buckets`
 pub(crate) async fn buckets(access: Access, Query(query): Query) -> Result<Response> {
     let service = access.account(Operation::ListBasins)?;
-    let visible = access.visible_basins();
+    let visible = Visible::basins(&access);
     let request = list_request::<StreamNamePart>(&query)?;
     let shown = |bucket: ListedBucket| {
         visible
@@ -69,7 +70,7 @@ pub(crate) async fn durable_stream(
         .describe_durable(&target(bucket, stored))
         .await
         .map_err(from_durable)?;
-    let visible = access.visible_streams();
+    let visible = Visible::streams(&access);
     Ok(json(
         StatusCode::OK,
         &Details::new(&name, details, |other| visible.stream(other)),
@@ -90,11 +91,12 @@ pub(crate) async fn records(
     }: Parts,
 ) -> Result<Response> {
     let (service, name) = access
-        .reader(Operation::Read, (&bucket).into(), &stream_name(&uri)?, &uri)
+        .reading(Operation::Read, &bucket)
+        .stream(&stream_name(&uri)?, &uri)
         .await?;
     let target = target(bucket, name);
     let request = ReadParams::parse(&query)?.unary()?;
-    let format = headers::format(&headers)?;
+    let format = Format::of_request(&headers)?;
     let gateway = GatewayLimits::of(&extensions);
     let session = service
         .durable_records(&target, request)
@@ -110,33 +112,10 @@ pub(crate) async fn records(
     Ok(json_bytes(StatusCode::OK, keep_until_sent(held, body)))
 }
 
-/// The name in `/v1/basins/{basin}/streams/{stream}`, or below a bucket.
-pub(super) fn stream_name(uri: &Uri) -> Result<StreamName> {
-    let bad = |why: String| Error::new(Code::BadPath, why);
-    let name = path_segment(uri.path(), 4);
-    let name = name.map_err(|why| bad(format!("the name in the path cannot be decoded: {why}")))?;
-    StreamName::try_from(name.as_str()).map_err(|Invalid(why)| bad(why))
-}
-
 fn target(bucket: BucketName, name: StreamName) -> DurableRef {
     DurableRef {
         bucket,
         name,
         missing_bucket: MissingBucket::Refuse,
-    }
-}
-
-/// An error of a bucket or a Durable Stream, as the S2 API reports it.
-pub(super) fn from_durable(error: durable::Error) -> Error {
-    let code = match &error {
-        durable::Error::BucketNotFound(_) => Code::BasinNotFound,
-        durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_) => {
-            Code::StreamNotFound
-        }
-        _ => Code::Invalid,
-    };
-    match error {
-        durable::Error::Other(error) => error.into(),
-        error => Error::new(code, error.to_string()),
     }
 }

@@ -4,10 +4,10 @@ use axum::{body::Body, extract::State, response::Response};
 use http::{HeaderMap, StatusCode};
 
 use crate::api::http::{access::Access, respond::json};
-use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::wire::resources::LocationInfo;
-use crate::api::s2::{extract::body_bytes, headers};
 use crate::api::state::Api;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::{extract::body_bytes, headers};
 use crate::types::text::parse_json;
 use crate::types::{access::Operation, config::StorageClass};
 

@@ -6,11 +6,14 @@ use axum::{extract::State, response::Response};
 use http::{StatusCode, Uri};
 
 use crate::api::http::uri::{self, echo};
-use crate::api::http::{access::Access, respond::json};
-use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::extract::Query;
+use crate::api::http::{
+    access::{Access, Visible},
+    respond::json,
+};
 use crate::api::s2::wire::metrics::{Metric, Metrics, Points, Unit};
 use crate::api::state::Api;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::extract::Query;
 use crate::service::Service;
 use crate::service::usage::{History, Scope};
 use crate::types::access::Operation;
@@ -302,7 +305,7 @@ async fn usage(
     let history = service.usage(scope, period, interval).await?;
     Ok(respond(match shows {
         Shows::Active => {
-            let visible = access.visible_basins();
+            let visible = Visible::basins(&access);
             let active = history
                 .active()
                 .into_iter()

@@ -7,35 +7,23 @@ mod access_tokens;
 mod append_session;
 mod basins;
 mod details;
-mod early_end;
-pub(crate) mod error;
-mod events;
-mod extract;
-mod feed;
-mod headers;
 mod locations;
 mod metrics;
-mod protection;
 mod read_params;
 mod read_session;
 mod records;
 mod respond;
 mod streams;
-mod subscriptions;
 mod wire;
 
 use axum::Router;
-use axum::routing::{delete, get, post, put};
+use axum::routing::{delete, get};
 use http::HeaderName;
 
-pub(crate) use events::HISTORY;
-
 use crate::api::state::Api;
-use crate::types::name::{BasinName, BucketName};
 
 /// Response headers that scripts in a browser may read.
-pub(crate) const EXPOSED_HEADERS: [HeaderName; 3] =
-    [respond::PROVISION_RESULT, records::HINT, events::REPEAT];
+pub(crate) const EXPOSED_HEADERS: [HeaderName; 2] = [respond::PROVISION_RESULT, records::HINT];
 
 /// Routes of the S2 API.
 pub(crate) fn routes() -> Router<Api> {
@@ -70,16 +58,6 @@ pub(crate) fn routes() -> Router<Api> {
                 .delete(streams::delete),
         )
         .route("/v1/basins/{basin}/streams/{stream}", get(details::stream))
-        .route(
-            "/v1/basins/{basin}/protection",
-            get(protection::of_basin).put(protection::set_for_basin),
-        )
-        .route(
-            "/v1/buckets/{bucket}/protection",
-            get(protection::of_bucket).put(protection::set_for_bucket),
-        )
-        .route("/v1/basins/{basin}/feed", feed::methods::<BasinName>())
-        .route("/v1/buckets/{bucket}/feed", feed::methods::<BucketName>())
         .route("/v1/buckets", get(details::buckets))
         .route(
             "/v1/buckets/{bucket}/streams/{stream}",
@@ -97,20 +75,4 @@ pub(crate) fn routes() -> Router<Api> {
             "/v1/streams/{stream}/records/tail",
             get(records::check_tail),
         )
-        .route(
-            "/v1/streams/{stream}/events",
-            get(events::read).post(events::append),
-        )
-        .route("/v1/streams/{stream}/events/query", post(events::query))
-        .route(
-            "/v1/streams/{stream}/state",
-            put(events::save_state).delete(events::drop_states),
-        )
-        .route("/v1/streams/{stream}/index", put(events::index))
-        .route("/v1/streams/{stream}/erase", post(events::erase::in_basin))
-        .route(
-            "/v1/buckets/{bucket}/streams/{stream}/erase",
-            post(events::erase::in_bucket),
-        )
-        .merge(subscriptions::routes())
 }

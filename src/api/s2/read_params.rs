@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use crate::api::http::uri::Query;
-use crate::api::s2::error::{Error, Result};
-use crate::api::s2::wire::events::EventId;
+use crate::api::s2::wire::sse::EventId;
+use crate::api::v1::error::{Error, Result};
+use crate::api::v1::max_age::max_age;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, UNARY_WAIT_SECS_MAX};
 use crate::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart};
 
@@ -21,13 +22,6 @@ pub(crate) struct ReadParams {
     wait_secs: Option<u32>,
     /// The read may miss what other processes have appended within this time.
     pub(crate) max_age: Duration,
-}
-
-/// Parses `max_age_ms`. A longer age than an hour would save nothing more.
-pub(crate) fn max_age(query: &Query) -> Result<Duration> {
-    Ok(Duration::from_millis(
-        query.u64("max_age_ms")?.unwrap_or(0).min(60 * 60 * 1_000),
-    ))
 }
 
 impl ReadParams {

@@ -14,12 +14,13 @@ use crate::api::http::gateway::{GatewayLimits, json_string_bytes};
 use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN, SharedEvents};
 use crate::api::http::{compression::Coding, error::HttpError, streamed::StreamedBody};
 use crate::api::outage::{self, Opened};
-use crate::api::s2::early_end::{Content, EarlyEnd};
-use crate::api::s2::error::{Error, Result};
 use crate::api::s2::respond::SESSION;
-use crate::api::s2::wire::events::{EventId, EventWriter};
+use crate::api::s2::wire::sse::{EventId, EventWriter};
 use crate::api::s2::wire::{Format, frame, proto};
 use crate::api::state::Api;
+use crate::api::v1::early_end::{Content, EarlyEnd};
+use crate::api::v1::error::{Error, Result};
+use crate::api::v1::sse_end;
 use crate::runtime::memory::{Held, Share};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{self, Notice, Service};
@@ -27,8 +28,9 @@ use crate::types::id::Incarnation;
 use crate::types::record::{ReadBatch, ReadRequest, SequencedRecord, StreamPosition};
 use crate::types::time::Clock;
 
-/// Events with the memory that they need.
-type Events = Pin<Box<dyn Stream<Item = (service::Result<ReadEvent>, Option<Held>, u64)> + Send>>;
+/// What a read yields, with the memory that it needs.
+type ReadEvents =
+    Pin<Box<dyn Stream<Item = (service::Result<ReadEvent>, Option<Held>, u64)> + Send>>;
 
 /// A request for server-sent events.
 #[derive(Clone, Debug)]
@@ -69,22 +71,17 @@ impl EventsRequest {
     ) -> Response {
         let api = self.api.clone();
         let gateway = self.gateway;
-        outage::respond(
-            &api,
-            gateway,
-            EventWriter::error(&error.into()),
-            move || {
-                let request = self.clone();
-                let stream = stream.clone();
-                async move {
-                    match request.service.read_session(&stream, read).await {
-                        Ok(session) => Opened::Body(request.body(session)),
-                        Err(error) if error.is_outage() => Opened::Outage,
-                        Err(error) => Opened::End(EventWriter::error(&error.into())),
-                    }
+        outage::respond(&api, gateway, sse_end::error(&error.into()), move || {
+            let request = self.clone();
+            let stream = stream.clone();
+            async move {
+                match request.service.read_session(&stream, read).await {
+                    Ok(session) => Opened::Body(request.body(session)),
+                    Err(error) if error.is_outage() => Opened::Outage,
+                    Err(error) => Opened::End(sse_end::error(&error.into())),
                 }
-            },
-        )
+            }
+        })
     }
 
     fn body(&self, session: ReadSession) -> Frames {
@@ -158,7 +155,7 @@ impl Writer {
 
     fn error(&self, error: &Error) -> Bytes {
         match self {
-            Self::Events(_) => EventWriter::error(error),
+            Self::Events(_) => sse_end::error(error),
             Self::Frames(_) => frame::encode_terminal(error),
         }
     }
@@ -174,7 +171,7 @@ impl Writer {
     /// The event that marks a finished read. Frames have none; the end of the body is enough.
     fn done(&self) -> Option<Bytes> {
         match self {
-            Self::Events(_) => Some(EventWriter::done()),
+            Self::Events(_) => Some(sse_end::done()),
             Self::Frames(_) => None,
         }
     }
@@ -182,7 +179,7 @@ impl Writer {
 
 /// The body as a stream of frames with one event each.
 struct Frames {
-    events: Events,
+    events: ReadEvents,
     writer: Writer,
     /// Large events of all followers. `None` if the follower has its own key or filter.
     shared: Option<Arc<SharedEvents>>,
@@ -324,7 +321,7 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::api::s2::early_end::Buffer;
+    use crate::api::v1::early_end::Buffer;
     use crate::types::time::Deadline;
 
     fn running(

@@ -12,15 +12,19 @@ use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::respond::{JSON, json, json_bytes, to_json, with_type};
 use crate::api::http::uri::Query;
-use crate::api::http::{access::Access, audit::Audit};
-use crate::api::s2::error::{Code, Error, Result, TailResponse};
-use crate::api::s2::extract::{BasinHeader, InPath, body_bytes};
-use crate::api::s2::headers::{self, BodyKind, ResponseKind};
+use crate::api::http::{
+    access::{Access, content},
+    audit::Audit,
+};
 use crate::api::s2::read_session::{self, EventsRequest};
 use crate::api::s2::wire::records::{ReadBatch, append_input};
+use crate::api::s2::wire::{Format, sse::EventId};
 use crate::api::s2::wire::{frame, proto};
 use crate::api::s2::{append_session, read_params::ReadParams, respond};
 use crate::api::state::{Api, drained};
+use crate::api::v1::error::{Code, Error, Result, TailResponse};
+use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
+use crate::api::v1::headers::{self, BodyKind, ResponseKind};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share, keep_until_sent};
 use crate::service::Service;
@@ -84,7 +88,8 @@ pub(crate) async fn check_tail(
         return Ok(response);
     }
     let (service, name) = access
-        .reader(Operation::CheckTail, (&basin).into(), &name, request.uri())
+        .reading(Operation::CheckTail, &basin)
+        .stream(&name, request.uri())
         .await?;
     let tail = service.check_tail(&StreamRef::new(basin, name)).await?;
     Ok(json(StatusCode::OK, &TailResponse { tail }))
@@ -134,7 +139,7 @@ pub(crate) async fn append(
             cpu::run(body.len(), move || proto::decode_append(body)).await?
         }
         BodyKind::Json => {
-            let format = headers::format(&headers)?;
+            let format = Format::of_request(&headers)?;
             headers::check_json_content_type(&headers)?;
             let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
             cpu::run(body.len(), move || append_input(&body, format)).await?
@@ -149,7 +154,7 @@ pub(crate) async fn append(
     drop(uri);
     drop(extensions);
     headers.clear();
-    access.check_records(&input)?;
+    content::check_records(&access, &input)?;
     let audit = input
         .trim_point()
         .map(|seq_num| trims().detail(seq_num.to_string()).begin());
@@ -186,7 +191,8 @@ pub(crate) async fn read(
     parts: Parts,
 ) -> Result<Response> {
     let (service, name) = access
-        .reader(Operation::Read, (&basin).into(), &name, &parts.uri)
+        .reading(Operation::Read, &basin)
+        .stream(&name, &parts.uri)
         .await?;
     let stream = stream_ref(basin, name, &parts.headers)?;
     let params = ReadParams::parse(&Query::new(parts.uri.query().unwrap_or_default()))?;
@@ -227,8 +233,8 @@ async fn read_stream(
     }
     match headers::response_kind(headers) {
         ResponseKind::Events => {
-            let format = headers::format(headers)?;
-            let resumed = headers::last_event_id(headers)?;
+            let format = Format::of_request(headers)?;
+            let resumed = EventId::of_request(headers)?;
             let api = api.clone();
             let service = service.clone();
             let memory = memory.cloned();
@@ -253,7 +259,7 @@ async fn read_stream(
             )))
         }
         ResponseKind::Json => {
-            let format = headers::format(headers)?;
+            let format = Format::of_request(headers)?;
             let bytes_max = gateway.and_then(|gateway| gateway.json_batch_bytes_max());
             let (batch, held) =
                 read_once(api, service, memory, gateway, stream, params, bytes_max).await?;
@@ -314,21 +320,6 @@ pub(crate) async fn first_batch(
         () = wait_deadline(gateway) => session.take_progress(),
     };
     Ok((batch, session.take_held()))
-}
-
-/// The stream of a request, with the configuration and the key in its headers.
-pub(super) fn stream_ref(
-    basin: BasinName,
-    name: StreamName,
-    headers: &HeaderMap,
-) -> Result<StreamRef> {
-    let key = headers::encryption_key(headers)?;
-    Ok(StreamRef {
-        basin,
-        name,
-        config: headers::stream_config(headers)?,
-        key,
-    })
 }
 
 fn needs_server() -> Error {

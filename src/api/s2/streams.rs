@@ -6,17 +6,21 @@ use http::{StatusCode, Uri};
 use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::http::foreign_names::Write;
 use crate::api::http::respond::{json, json_text};
-use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
-use crate::api::s2::events::erase;
-use crate::api::s2::extract::{
+use crate::api::http::{
+    access::{Access, Visible},
+    audit::Audit,
+    gateway::GatewayLimits,
+};
+use crate::api::s2::respond;
+use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
+use crate::api::v1::config::{StreamConfig, StreamReconfiguration};
+use crate::api::v1::extract::{
     BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request,
 };
-use crate::api::s2::headers::check_foreign;
-use crate::api::s2::wire::config::{StreamConfig, StreamReconfiguration};
-use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
-use crate::api::s2::{error::Result, respond};
+use crate::api::v1::headers::check_foreign;
+use crate::api::v1::{erasure, error::Result};
 use crate::types::access::Operation;
-use crate::types::name::{StreamName, StreamNamePart};
+use crate::types::name::{BasinName, StreamName, StreamNamePart};
 use crate::types::stream;
 
 /// `GET /v1/streams`
@@ -31,7 +35,7 @@ pub(crate) async fn list(
     request.limit = gateway.map_or(request.limit, |gateway| {
         request.limit.min(gateway.list_entries_max())
     });
-    let visible = access.visible_streams();
+    let visible = Visible::streams(&access);
     let shown = |info: stream::StreamInfo| {
         Some(stream::StreamInfo {
             name: visible.stream(&info.name)?,
@@ -133,9 +137,25 @@ pub(crate) async fn delete(
     check_query_in(&basin, &deletion.parts.uri, &["erase"])?;
     deletion.check_no_body()?;
     if query.bool("erase")? == Some(true) {
-        return erase::with_deletion(&access, &basin, &name).await;
+        return delete_and_erase(&access, &basin, &name).await;
     }
     let audit = Audit::stream(&access, Operation::DeleteStream, &basin, &stored);
     audit.run(service.delete_stream(&basin, &stored)).await?;
     Ok(respond::accepted())
+}
+
+/// `DELETE /v1/streams/{stream}?erase=true`
+async fn delete_and_erase(
+    access: &Access,
+    basin: &BasinName,
+    name: &StreamName,
+) -> Result<Response> {
+    access.stream(&[Operation::DeleteStream], basin, name)?;
+    let (service, name) = access.eraser(&basin.into(), name)?;
+    let call = Box::pin(service.erasures().delete_and_erase(basin, &name));
+    erasure::respond(
+        Audit::stream(access, Operation::DeleteStream, basin, &name),
+        call,
+    )
+    .await
 }

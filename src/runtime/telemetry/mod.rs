@@ -113,6 +113,7 @@ const LOGS_REQUESTS: &str = "lambda_runtime";
 
 /// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
 const MOVED_MODULES: &[(&str, &str)] = &[
+    ("leat::api::s2::error", "leat::api::v1::error"),
     ("leat::backup", "leat::tools::backup"),
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),

@@ -1,23 +1,19 @@
-//! The S2 service: basins, streams, records, events.
+//! The S2 service: basins, streams, records.
 
 mod basins;
 mod creation_rate;
 mod delete_basin;
 mod encryption;
-mod event_reader;
-mod events;
 mod read_session;
 mod records;
 mod settings;
 mod streams;
 
+pub use crate::compat::service_s2::*;
 pub(crate) use basins::Basins;
 pub(crate) use creation_rate::CreationRate;
 pub(crate) use delete_basin::BasinDeletion;
 pub use delete_basin::DeletionProgress;
-pub use event_reader::EventReader;
-pub(crate) use event_reader::PageSize;
-pub use events::Events;
 pub use read_session::{ReadEvent, ReadSession};
 pub(crate) use records::Records;
 pub(super) use records::record_cipher;

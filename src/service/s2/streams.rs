@@ -25,10 +25,10 @@ use crate::types::stream::{ListRequest, Page, Provision, StreamInfo};
 /// Operations on the streams of basins.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams {
-    pub(super) context: Arc<Context>,
-    pub(super) containers: Arc<Containers>,
-    pub(super) lifecycle: Arc<Lifecycle>,
-    pub(super) feeds: Feeds,
+    pub(in crate::service) context: Arc<Context>,
+    pub(in crate::service) containers: Arc<Containers>,
+    pub(in crate::service) lifecycle: Arc<Lifecycle>,
+    pub(in crate::service) feeds: Feeds,
 }
 
 impl Streams {
@@ -157,7 +157,11 @@ impl Streams {
     }
 
     /// Makes the retention of a stream infinite, unless somebody has chosen the one that it has.
-    pub(super) async fn keep_events(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+    pub(in crate::service) async fn keep_events(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<()> {
         let record = self.containers.open_container::<BasinRecord>(basin).await?;
         self.set_config(&record, name, |now| Settings::of(now).for_events())
             .await

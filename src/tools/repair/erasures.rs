@@ -1,6 +1,6 @@
 //! Repairs the records of erasures, and repeats erasures after a repair, which may have taken records from older objects.
 
-use crate::service::{self, Service, erasure::Mode};
+use crate::service::{self, Service, events::erasure::Mode};
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::Salvaged};
 use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};

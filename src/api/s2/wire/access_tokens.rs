@@ -3,8 +3,8 @@
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::wire::object::Object;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::object::Object;
 use crate::types::access::{self, Group, Groups, Mode, Operation, StoredToken};
 use crate::types::capped::List;
 use crate::types::error::Invalid;
@@ -377,7 +377,7 @@ impl From<Page<StoredToken>> for ListAccessTokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::s2::wire::object::parse;
+    use crate::api::v1::object::parse;
 
     fn read(json: &str) -> Result<StoredToken> {
         let (token, _text) = parse::<IssueAccessToken>(json.as_bytes())?.into_token()?;

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::api::s2::wire::config::StreamConfig;
+use crate::api::v1::config::StreamConfig;
 use crate::types::details::{
     Description, DurableDetails, RelatedStream, SnapshotDetails, StreamDetails,
 };

@@ -14,7 +14,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::api::http::compression::{self, Coding};
-use crate::api::s2::error::{Code, Error, Result};
+use crate::api::v1::error::{Code, Error, Result};
 
 /// Largest length of a frame: flag and payload.
 const FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -157,7 +157,7 @@ fn bad_frame(why: String) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::s2::error::HttpError;
+    use crate::api::v1::error::HttpError;
 
     fn decode_all(bytes: &[u8], piece: usize) -> Result<Vec<Bytes>> {
         let mut decoder = Decoder::default();

@@ -18,14 +18,15 @@ use serde_json::Value;
 use tokio_util::codec::Decoder as _;
 
 use crate::api::http::compression::Coding;
-use crate::api::s2::error::{Code, Error, HttpError};
-use crate::api::s2::wire::config::{
-    BasinConfig, BasinReconfiguration, StreamConfig, StreamReconfiguration,
-};
 use crate::api::s2::wire::frame::{self, Decoder};
 use crate::api::s2::wire::records::{ReadBatch, append_input};
 use crate::api::s2::wire::resources::{CreateBasin, ListBasins, ListStreams, LocationInfo};
-use crate::api::s2::wire::{Format, object::parse, proto};
+use crate::api::s2::wire::{Format, proto};
+use crate::api::v1::config::{
+    BasinConfig, BasinReconfiguration, StreamConfig, StreamReconfiguration,
+};
+use crate::api::v1::error::{Code, Error, HttpError};
+use crate::api::v1::object::parse;
 use crate::types::config::{self, RetentionPolicy, StorageClass, TimestampingMode};
 use crate::types::encryption::Cipher;
 use crate::types::name::{BasinName, StreamName};

@@ -9,7 +9,7 @@ use prost::encoding::{
 };
 use prost::{DecodeError, Message};
 
-use crate::api::s2::error::{Code, Error, Result};
+use crate::api::v1::error::{Code, Error, Result};
 use crate::types::error::Invalid;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::{self, ReadBatch, Record, StreamPosition};

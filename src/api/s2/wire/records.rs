@@ -8,9 +8,9 @@ use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
-use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::wire::Format;
-use crate::api::s2::wire::object::{Strict, parse};
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::object::{Strict, parse};
 use crate::types::capped::Capped;
 use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record, text::decode_base64};
 

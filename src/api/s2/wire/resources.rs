@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::wire::config::{BasinConfig, StreamConfig};
-use crate::api::s2::wire::object::Object;
+use crate::api::v1::config::{BasinConfig, StreamConfig};
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::object::Object;
 use crate::types::encryption::Cipher;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::{config, error::Invalid, stream, time::rfc3339};
@@ -213,7 +213,7 @@ impl From<stream::Page<stream::StreamInfo>> for ListStreams {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::s2::wire::object::parse;
+    use crate::api::v1::object::parse;
 
     #[test]
     fn a_request_to_create_a_basin_is_parsed_and_checked() {

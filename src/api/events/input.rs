@@ -1,0 +1,288 @@
+//! Events, conditions and queries in the JSON of requests (*pure*).
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::object::{Object, parse};
+use crate::types::capped::{Capped, is_too_many};
+use crate::types::erasure::Erase;
+use crate::types::error::Invalid;
+use crate::types::event::{Condition, NewEvent};
+use crate::types::limits::{BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX};
+use crate::types::query::{ONLY_CONDITIONS_TOLERATE, Query, QueryItem, parse_items, parse_terms};
+use crate::types::record::Header;
+use crate::types::state::{SavedState, StateName};
+use crate::types::text::{any_value, event_data, parse_json};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenAppend<'a> {
+    #[serde(borrow)]
+    events: Capped<Object<GivenEvent<'a>>, BATCH_RECORDS_MAX>,
+    condition: Option<Object<GivenCondition>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenEvent<'a> {
+    #[serde(rename = "type")]
+    event_type: String,
+    tags: Option<Capped<String, EVENT_TAGS_MAX>>,
+    id: Option<String>,
+    metadata: Option<BTreeMap<String, String>>,
+    #[serde(borrow, default, deserialize_with = "any_value")]
+    data: Option<&'a RawValue>,
+    data_base64: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenCondition {
+    fail_if_events_match: Option<GivenQuery>,
+    after: Option<u64>,
+    history: Option<String>,
+}
+
+/// Body of a request to erase.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GivenErase {
+    positions: Option<Capped<u64, ERASED_POSITIONS_MAX>>,
+    query: Option<GivenQuery>,
+    dry_run: Option<bool>,
+    confirm_all: Option<bool>,
+    history: Option<String>,
+}
+
+/// A query whose items may have `tolerate`.
+#[derive(Debug, Default)]
+struct GivenQuery(Vec<Object<GivenItem>>);
+
+impl<'de> Deserialize<'de> for GivenQuery {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        let count_terms = |Object(item): &Object<GivenItem>| item.types.len() + item.tags.len();
+        parse_items(deserializer, count_terms).map(Self)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenItem {
+    #[serde(default, deserialize_with = "parse_terms")]
+    types: Vec<String>,
+    #[serde(default, deserialize_with = "parse_terms")]
+    tags: Vec<String>,
+    stream: Option<String>,
+    tolerate: Option<u32>,
+}
+
+/// Body of a request to save a state.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenState<'a> {
+    name: String,
+    query: GivenQuery,
+    position: u64,
+    edition: String,
+    #[serde(borrow)]
+    data: &'a RawValue,
+}
+
+/// A state to save, and what it stands for.
+pub(super) struct NewState {
+    pub(super) name: StateName,
+    pub(super) query: Query,
+    pub(super) state: SavedState,
+}
+
+/// The elements of a list, unless it has too many.
+fn elements<T, const MAX: usize>(
+    list: Option<Capped<T, MAX>>,
+    owner: &str,
+    what: &str,
+) -> Result<Vec<T>> {
+    match list {
+        Some(Capped { count, .. }) if count > MAX => Err(Error::invalid(format!(
+            "{owner} may have at most {MAX} {what}, got {count}"
+        ))),
+        list => Ok(list.map(|list| list.kept).unwrap_or_default()),
+    }
+}
+
+/// Parses the body of an append. The data of its events shares the memory of the body.
+pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, Option<Condition>)> {
+    let GivenAppend { events, condition } = parse(json)?;
+    let events = elements(Some(events), "an append", "events")?
+        .into_iter()
+        .enumerate();
+    let events = events.map(|(index, Object(event))| event.decode(json, &format!("event {index}")));
+    Ok((
+        events.collect::<Result<_>>()?,
+        condition
+            .map(|Object(given)| given.try_into())
+            .transpose()?,
+    ))
+}
+
+/// Parses the parameter `query`.
+pub(super) fn parse_query(json: &str) -> Result<Query> {
+    let given = parse_json(json.as_bytes()).map_err(|why| {
+        if is_too_many(&why) {
+            return Error::invalid(format!("query parameter `query`: {why}"));
+        }
+        Error::new(
+            Code::BadQuery,
+            format!(r#"query parameter `query` must be like `[{{"tags":["a"]}}]`: {why}"#),
+        )
+    })?;
+    to_query(given)
+}
+
+/// Parses the body of a read.
+pub(super) fn parse_read(json: &[u8]) -> Result<Query> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct GivenRead {
+        query: GivenQuery,
+    }
+
+    let GivenRead { query } = parse(json)?;
+    to_query(Some(query))
+}
+
+/// Checks the body of a request for an index, which is empty or `{}`.
+pub(super) fn check_no_settings(json: &[u8]) -> Result<()> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct NoSettings {}
+
+    if json.is_empty() {
+        Ok(())
+    } else {
+        parse(json).map(|NoSettings {}| ())
+    }
+}
+
+/// Parses the body of a request to save a state.
+pub(super) fn parse_state(json: &[u8]) -> Result<NewState> {
+    let given: GivenState<'_> = parse(json)?;
+    let invalid = |Invalid(why)| Error::invalid(why);
+    let edition = given.edition.parse().map_err(invalid)?;
+    Ok(NewState {
+        name: StateName::new(given.name).map_err(invalid)?,
+        query: to_query(Some(given.query))?,
+        state: SavedState::new(edition, given.position, given.data.get()).map_err(invalid)?,
+    })
+}
+
+/// A query that selects events.
+fn to_query(given: Option<GivenQuery>) -> Result<Query> {
+    let mut items = given.iter().flat_map(|GivenQuery(items)| items);
+    if items.any(|Object(item)| item.tolerate.is_some()) {
+        return Err(Error::invalid(ONLY_CONDITIONS_TOLERATE));
+    }
+    Ok(to_query_of_condition(given))
+}
+
+fn to_query_of_condition(given: Option<GivenQuery>) -> Query {
+    let GivenQuery(items) = given.unwrap_or_default();
+    let item = |Object(given): Object<GivenItem>| QueryItem {
+        types: given.types,
+        tags: given.tags,
+        stream: given.stream,
+        tolerate: given.tolerate.unwrap_or(0),
+    };
+    items.into_iter().map(item).collect()
+}
+
+impl TryFrom<GivenErase> for Erase {
+    type Error = Error;
+
+    fn try_from(
+        GivenErase {
+            positions,
+            query,
+            dry_run,
+            confirm_all,
+            history,
+        }: GivenErase,
+    ) -> Result<Self> {
+        let erase = match (&positions, &query) {
+            (Some(_), None) => Self::positions(elements(positions, "an erasure", "positions")?),
+            (None, Some(_)) => Self::matching(to_query(query)?),
+            _ => {
+                return Err(Error::invalid(
+                    "an erasure needs either `positions` or a `query`",
+                ));
+            }
+        };
+        let history = history.map(|text| text.parse()).transpose();
+        Ok(Self {
+            history: history.map_err(|Invalid(why)| Error::invalid(why))?,
+            is_dry_run: dry_run == Some(true),
+            confirms_all: confirm_all == Some(true),
+            ..erase
+        })
+    }
+}
+
+impl TryFrom<GivenCondition> for Condition {
+    type Error = Error;
+
+    fn try_from(
+        GivenCondition {
+            fail_if_events_match,
+            after,
+            history,
+        }: GivenCondition,
+    ) -> Result<Self> {
+        let history = history
+            .map(|text| text.parse())
+            .transpose()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        Ok(Self {
+            fail_if_events_match: to_query_of_condition(fail_if_events_match),
+            after,
+            history,
+        })
+    }
+}
+
+impl GivenEvent<'_> {
+    /// `place` names the event in errors.
+    fn decode(self, json: &Bytes, place: &str) -> Result<NewEvent> {
+        let Self {
+            event_type,
+            tags,
+            id,
+            metadata,
+            data,
+            data_base64,
+        } = self;
+        let data = match event_data(data, data_base64.as_deref()) {
+            Ok(Cow::Borrowed(data)) => json.slice_ref(data),
+            Ok(Cow::Owned(data)) => data.into(),
+            Err(why) => return Err(Error::invalid(format!("{place}: {why}"))),
+        };
+        let header = |(name, value): (String, String)| Header {
+            name: name.into(),
+            value: value.into(),
+        };
+        let metadata = metadata
+            .unwrap_or_default()
+            .into_iter()
+            .map(header)
+            .collect();
+        Ok(NewEvent {
+            event_type,
+            tags: elements(tags, place, "tags")?,
+            id,
+            metadata,
+            data,
+        })
+    }
+}

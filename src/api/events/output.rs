@@ -1,0 +1,212 @@
+//! Pages of events, outcomes of appends and the state of an index in JSON (*pure*).
+
+use axum::response::Response;
+use http::{HeaderName, HeaderValue, StatusCode};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::api::http::respond::{json, write_json};
+use crate::types::display::duration;
+use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
+use crate::types::event_json::{EventJson, join_lines};
+use crate::types::mark::Positions;
+
+/// Header of the response to an append that an earlier request has stored.
+pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
+/// Header of the response to an append: the history to which its positions belong.
+pub(crate) const HISTORY: HeaderName = HeaderName::from_static("leat-history");
+/// Size of an event besides its content. A page needs twice as much.
+const FIELDS_BYTES: usize = 128;
+/// Size of a range of erased positions.
+const RANGE_BYTES: usize = 24;
+
+#[derive(Serialize)]
+struct PageJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<State<'a>>,
+    events: Vec<EventJson<'a>>,
+    head: Option<u64>,
+    next: Option<u64>,
+    has_more: bool,
+    oldest: u64,
+    history: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    edition: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mark: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erased: Option<Vec<[u64; 2]>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+#[derive(Serialize)]
+struct State<'a> {
+    position: u64,
+    data: &'a RawValue,
+}
+
+impl<'a> From<&'a EventPage> for PageJson<'a> {
+    fn from(
+        EventPage {
+            events,
+            head,
+            next,
+            has_more,
+            oldest,
+            history,
+            retention_secs,
+            edition,
+            mark,
+            erased,
+            state,
+        }: &'a EventPage,
+    ) -> Self {
+        Self {
+            state: state.as_ref().map(|state| State {
+                position: state.position,
+                data: serde_json::from_str(state.data()).expect("a state is JSON"),
+            }),
+            edition: edition.map(|edition| edition.to_string()),
+            mark: mark.map(|mark| mark.to_string()),
+            erased: erased
+                .as_ref()
+                .map(|all| all.iter().map(first_and_last).collect()),
+            events: events.iter().map(EventJson::from).collect(),
+            head: *head,
+            next: *next,
+            has_more: *has_more,
+            oldest: *oldest,
+            history: history.map(|history| history.to_string()),
+            warning: retention_secs.map(expiry_warning),
+        }
+    }
+}
+
+fn first_and_last(range: &Positions) -> [u64; 2] {
+    [*range.start(), *range.end()]
+}
+
+/// Size of a page in memory or as JSON, about.
+pub(super) fn page_bytes(page: &EventPage) -> usize {
+    let state_bytes = page.state.as_ref().map_or(0, |state| state.data().len());
+    let event_bytes: usize = page.events.iter().map(approximate_bytes).sum();
+    let range_bytes = page.erased.as_ref().map_or(0, Vec::len) * RANGE_BYTES;
+    state_bytes + event_bytes + range_bytes + (page.events.len() + 2) * FIELDS_BYTES
+}
+
+fn approximate_bytes(event: &StoredEvent) -> usize {
+    let metadata = event
+        .metadata
+        .iter()
+        .map(|header| header.name.len() + header.value.len());
+    event.data.len()
+        + event
+            .tags
+            .iter()
+            .map(String::len)
+            .chain(metadata)
+            .sum::<usize>()
+}
+
+/// A page as the body of a response.
+pub(super) fn page_json(page: &EventPage) -> Vec<u8> {
+    let mut json = Vec::with_capacity(page_bytes(page));
+    write_json(&PageJson::from(page), &mut json);
+    json
+}
+
+/// A page as a server-sent event. Its id has the position, the history and any `since` with which the read continues.
+pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
+    let since = page.mark.filter(|_| page.erased.is_some());
+    let id = match (page.next, page.history, since) {
+        (Some(next), Some(history), Some(since)) => format!("id: {next}:{history}:{since}\n"),
+        (Some(next), Some(history), None) => format!("id: {next}:{history}\n"),
+        _ => String::new(),
+    };
+    let mut event = format!("event: batch\n{id}data: ").into_bytes();
+    let start = event.len();
+    event.reserve(page_bytes(page));
+    write_json(&PageJson::from(page), &mut event);
+    // A line break would end the field.
+    join_lines(event.split_at_mut(start).1);
+    event.extend(b"\n\n");
+    event
+}
+
+/// The response to an append that was stored, now or earlier. A repeat gets the same body.
+pub(super) fn appended(
+    Appended {
+        first,
+        last,
+        is_repeat,
+        history,
+        retention_secs,
+    }: Appended,
+) -> Response {
+    #[derive(Serialize)]
+    struct Body {
+        first: u64,
+        last: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
+    }
+    let mut response = json(
+        StatusCode::OK,
+        &Body {
+            first,
+            last,
+            warning: retention_secs.map(expiry_warning),
+        },
+    );
+    if let Some(history) = history {
+        let value = HeaderValue::try_from(history.to_string())
+            .expect("a history has only digits and letters");
+        response.headers_mut().insert(HISTORY, value);
+    }
+    if is_repeat {
+        response
+            .headers_mut()
+            .insert(REPEAT, HeaderValue::from_static("true"));
+    }
+    response
+}
+
+fn expiry_warning(retention_secs: u64) -> String {
+    let age = duration(retention_secs);
+    format!(
+        r#"this stream deletes events after {age}: to keep them, set its `retention_policy` to `{{"infinite":{{}}}}`"#
+    )
+}
+
+/// The response to a request for an index.
+pub(super) fn index_status(
+    IndexStatus {
+        indexed_to,
+        tail,
+        is_complete,
+        last_bare_reference,
+    }: IndexStatus,
+) -> Response {
+    #[derive(Serialize)]
+    struct Body {
+        indexed_to: u64,
+        tail: u64,
+        is_complete: bool,
+        last_bare_reference: Option<u64>,
+    }
+    let status = if is_complete {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    };
+    json(
+        status,
+        &Body {
+            indexed_to,
+            tail,
+            is_complete,
+            last_bare_reference,
+        },
+    )
+}

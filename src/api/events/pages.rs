@@ -1,0 +1,231 @@
+//! Reads pages of events within the memory budget and a gateway's limits.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::api::events::output::page_bytes;
+use crate::api::events::params::Params;
+use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::permitted_events::PermittedEvents;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::runtime::cpu;
+use crate::runtime::memory::{Held, Share};
+use crate::service;
+use crate::service::events::{EventReader, Events, PageSize};
+use crate::service::s2::StreamRef;
+use crate::types::event::{EventPage, StoredEvent};
+use crate::types::limits::{
+    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, LARGE_PAGE_BYTES_MAX, LARGE_PAGE_EVENTS_MAX,
+    PAGE_HEADERS_MAX,
+};
+use crate::types::time::Deadline;
+
+/// Longest time for which a page waits for memory.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Memory that must be available before a page is searched.
+const PAGE_BYTES: usize = 1024 * 1024;
+/// Memory of a large page and its JSON, for each of its metered bytes.
+const LARGE_PAGE_FACTOR: usize = 3;
+/// Memory of a header, however short it is.
+const HEADER_BYTES: usize = 64;
+
+/// A read that has not begun.
+#[derive(Clone, Debug)]
+pub(super) struct PagesRequest {
+    pub(super) events: Events,
+    pub(super) stream: StreamRef,
+    pub(super) params: Params,
+    pub(super) permitted: PermittedEvents,
+    pub(super) gateway: Option<GatewayLimits>,
+    /// Memory of the HTTP connection.
+    pub(super) memory: Share,
+}
+
+/// The pages of a read.
+#[derive(Debug)]
+pub(super) struct Pages {
+    reader: EventReader,
+    permitted: PermittedEvents,
+    limit: usize,
+    /// The size of a page when memory is plentiful, if the reader has asked for more than a batch.
+    large: Option<PageSize>,
+    memory: Share,
+    /// Memory of the last page, until that is encoded.
+    held: Option<Held>,
+    /// Whether the next page needs no wait.
+    has_more: bool,
+}
+
+impl PagesRequest {
+    pub(super) async fn open(&self) -> service::Result<Pages> {
+        let mut reader = Box::pin(self.events.read(&self.stream, self.params.read.clone())).await?;
+        if self.params.needs_feed && !reader.is_feed() {
+            return Err(service::Error::Invalid(
+                "`prefix` and `types` filter a feed, and this stream is none: select events with `type` and `tag`".to_owned(),
+            ));
+        }
+        if self.params.is_slice {
+            reader.allow_start_beyond_end();
+        }
+        if let Some(bytes_max) = self
+            .gateway
+            .and_then(|gateway| gateway.json_batch_bytes_max())
+        {
+            reader.limit_page_bytes(bytes_max);
+        }
+        Ok(Pages {
+            reader,
+            permitted: self.permitted.clone(),
+            limit: self.params.limit,
+            large: self.large_page(),
+            memory: self.memory.clone(),
+            held: None,
+            has_more: true,
+        })
+    }
+
+    /// A large page is how a reader reads ahead: it loads its chunks at the same time, and needs no work after its response.
+    fn large_page(&self) -> Option<PageSize> {
+        if self.params.limit <= BATCH_RECORDS_MAX {
+            return None;
+        }
+        let bytes = (self.memory.budget_bytes() / 8).min(LARGE_PAGE_BYTES_MAX) as u64;
+        let mut size = PageSize {
+            events: self.params.limit.min(LARGE_PAGE_EVENTS_MAX),
+            bytes: bytes.max(BATCH_METERED_BYTES_MAX),
+        };
+        if let Some(fitting) = self.gateway.and_then(|gateway| gateway.large_page_max()) {
+            size.events = size.events.min(fitting.events);
+            size.bytes = size.bytes.min(fitting.bytes);
+        }
+        Some(size)
+    }
+}
+
+impl Pages {
+    /// Fails if the read cannot begin without a gap. The first page reports any other error.
+    pub(super) async fn check_start(&mut self) -> Result<()> {
+        match Box::pin(self.reader.try_next_page(0)).await {
+            Ok(Err(declined)) => Err(declined.into()),
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
+    }
+
+    /// The next page, which is empty at the end of the stream.
+    pub(super) async fn next(&mut self) -> Result<EventPage> {
+        self.held = None;
+        let mut page = match self.next_large().await? {
+            Some(page) => page,
+            None => self.next_ordinary().await?,
+        };
+        self.permitted.limit_page(&mut page);
+        self.has_more = page.has_more;
+        Ok(page)
+    }
+
+    /// Takes the memory before the search; `None` unless as much remains for others.
+    async fn next_large(&mut self) -> Result<Option<EventPage>> {
+        let Some(size) = self.large else {
+            return Ok(None);
+        };
+        let bytes = LARGE_PAGE_FACTOR * usize::try_from(size.bytes).expect("it is a few MiB");
+        let Some(mut held) = self.memory.try_take(2 * bytes) else {
+            return Ok(None);
+        };
+        held.shrink(bytes);
+        let page = Box::pin(self.reader.try_next_page_of(size)).await??;
+        let bytes = memory_of(&page);
+        held.shrink(bytes);
+        held.raise_to(bytes);
+        self.held = Some(held);
+        Ok(Some(page))
+    }
+
+    async fn next_ordinary(&mut self) -> Result<EventPage> {
+        let deadline = Deadline::after(MEMORY_TIMEOUT);
+        // Readers wait here, while they hold nothing. Most pages are small, so each takes its memory only when its size is known.
+        let memory = self.take(PAGE_BYTES, deadline).await?;
+        drop(memory);
+        let bookmark = self.reader.bookmark();
+        let mut page = Box::pin(self.reader.try_next_page(self.limit)).await??;
+        let bytes = memory_of(&page);
+        self.held = self.memory.try_take(bytes);
+        if self.held.is_none() {
+            // A page must not wait outside the budget, so it is read again when there is memory.
+            drop(page);
+            self.reader.return_to(bookmark);
+            self.has_more = true;
+            let held = self.take(bytes, deadline).await?;
+            page = Box::pin(self.reader.try_next_page(self.limit)).await??;
+            self.held = Some(held);
+        }
+        Ok(page)
+    }
+
+    /// The next page. At the end of the stream, it waits for a change; `None` if there is none until the deadline.
+    pub(super) async fn next_until(&mut self, deadline: Deadline) -> Result<Option<EventPage>> {
+        if self.is_complete()
+            || !(self.has_more || Box::pin(self.reader.wait(deadline.remaining())).await?)
+        {
+            return Ok(None);
+        }
+        self.next().await.map(Some)
+    }
+
+    /// Notes that the client gets this page, so that later ones need not repeat its erasures.
+    pub(super) fn confirm_erasures(&mut self, page: &EventPage) {
+        self.reader.confirm_erasures(page);
+    }
+
+    /// Whether the read has reached the end of the stream, or its own bound.
+    pub(super) fn is_at_end(&self) -> bool {
+        !self.has_more
+    }
+
+    /// Whether no further page can have events.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_at_end() && self.reader.has_reached_bound()
+    }
+
+    /// Encodes a page. The result counts against the budget until it is sent.
+    pub(super) async fn encode(
+        &mut self,
+        page: EventPage,
+        encode: fn(&EventPage) -> Vec<u8>,
+    ) -> Result<Bytes> {
+        let headers: usize = page.events.iter().map(headers_max).sum();
+        let encoded = if headers >= PAGE_HEADERS_MAX && headers * HEADER_BYTES > memory_of(&page) {
+            // The budget does not count the memory of headers, so pages with many must not wait for a processor.
+            let encoded = encode(&page);
+            drop(page);
+            encoded
+        } else {
+            cpu::run(page_bytes(&page), move || encode(&page)).await
+        };
+        // A follower may have put an empty page aside.
+        let mut held = match self.held.take() {
+            Some(held) => held,
+            None => self.take(0, Deadline::after(MEMORY_TIMEOUT)).await?,
+        };
+        held.raise_to(encoded.len());
+        Ok(held.keep(encoded.into()))
+    }
+
+    async fn take(&self, bytes: usize, deadline: Deadline) -> Result<Held> {
+        self.memory
+            .take_within(bytes, deadline.remaining())
+            .await
+            .map_err(|error| Error::new(Code::RateLimited, error.to_string()))
+    }
+}
+
+/// Memory of a page and its JSON.
+fn memory_of(page: &EventPage) -> usize {
+    2 * page_bytes(page)
+}
+
+/// Headers of the record of an event, if it has a type, an id and a stream.
+fn headers_max(event: &StoredEvent) -> usize {
+    3 + event.tags.len() + event.metadata.len()
+}

@@ -1,0 +1,212 @@
+//! Query parameters of the routes for events (*pure*).
+//!
+//! Unknown parameters are refused, because a filter or condition that is ignored leads to wrong decisions.
+
+use std::time::Duration;
+
+use http::Uri;
+
+use crate::api::events::input::parse_query;
+use crate::api::events::last_position::LastPosition;
+use crate::api::http::feed_filter;
+use crate::api::http::uri::{Query, echo};
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::max_age::max_age;
+use crate::types::error::Invalid;
+use crate::types::event::{Direction, EventRead, History};
+use crate::types::limits::BATCH_RECORDS_MAX;
+use crate::types::mark::Mark;
+use crate::types::query::{self, QueryItem};
+use crate::types::state::StateName;
+
+/// Parameters that filter a feed, as in a read of its records.
+pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
+/// Parameters that replace headers.
+const COMMON: [&str; 2] = ["basin", "link"];
+const READ: [&str; 13] = [
+    "tag",
+    "type",
+    "stream",
+    "query",
+    "after",
+    "before",
+    "history",
+    "backwards",
+    "limit",
+    "wait",
+    "max_age_ms",
+    "state",
+    "since",
+];
+
+/// Parameters of a read.
+#[derive(Clone, Debug)]
+pub(super) struct Params {
+    pub(super) read: EventRead,
+    /// Events in one page.
+    pub(super) limit: usize,
+    pub(super) wait: Option<Duration>,
+    /// Whether they have a filter that only a feed can apply.
+    pub(super) needs_feed: bool,
+    /// Whether they only ask for a number of events in a range, and do not continue in a history or wait. Such a slice is empty
+    /// beyond the end, on which the Python package of `b62a749` relies.
+    pub(super) is_slice: bool,
+}
+
+/// Checks the query of a request that has no parameters of its own.
+pub(super) fn check_none(uri: &Uri) -> Result<()> {
+    Ok(Query::new(uri.query().unwrap_or_default()).check_known(&COMMON)?)
+}
+
+impl Params {
+    pub(super) fn parse(query: &Query) -> Result<Self> {
+        query.check_known(&[&READ[..], &FEED_FILTER, &COMMON].concat())?;
+        let filter = feed_filter::parse(&query.only(&FEED_FILTER)).map_err(|why| {
+            Error::invalid(format!(
+                "{why}; `prefix` and `types` filter a feed, and `type` selects the type of an event"
+            ))
+        })?;
+        let limit = query
+            .u64("limit")?
+            .and_then(|limit| usize::try_from(limit).ok());
+        if limit == Some(0) {
+            return Err(Error::invalid(
+                "query parameter `limit` must be at least 1, got 0",
+            ));
+        }
+        let history = history(query)?;
+        let since = since(query)?;
+        let wait = query
+            .u32("wait")?
+            .map(|secs| Duration::from_secs(secs.into()));
+        let params = Self {
+            read: EventRead {
+                query: selection(query)?,
+                after: position(query, "after")?,
+                before: position(query, "before")?,
+                history,
+                direction: direction(query)?,
+                max_age: max_age(query)?,
+                state: state(query)?,
+                since,
+            },
+            limit: limit.unwrap_or(BATCH_RECORDS_MAX),
+            wait,
+            is_slice: limit.is_some() && history.is_none() && since.is_none() && wait.is_none(),
+            needs_feed: filter
+                .is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
+        };
+        let read = &params.read;
+        let is_whole =
+            read.after.is_none() && read.before.is_none() && read.direction == Direction::Forwards;
+        if read.state.is_some() && (!is_whole || wait.is_some()) {
+            return Err(Error::invalid(
+                "`state` cannot be combined with `after`, `before`, `backwards` or `wait`: send it for the first page, and only `after` for further ones",
+            ));
+        }
+        Ok(params)
+    }
+
+    /// Adapts them to server-sent events, which continue after the id of the last one.
+    pub(super) fn follow(&mut self, last_id: Option<LastPosition>) -> Result<()> {
+        if self.read.direction == Direction::Backwards {
+            return Err(Error::invalid(
+                "server-sent events cannot go `backwards`: read pages instead",
+            ));
+        }
+        if self.read.state.is_some() {
+            return Err(Error::invalid(
+                "server-sent events cannot begin with a `state`: read a page with it, and follow after its `head`",
+            ));
+        }
+        self.is_slice = false;
+        self.limit = self.limit.min(BATCH_RECORDS_MAX);
+        if let Some(last) = last_id {
+            self.read.after = Some(last.position);
+            self.read.history = last.history.or(self.read.history);
+            self.read.since = last.mark.or(self.read.since);
+        }
+        Ok(())
+    }
+
+    /// Takes the query from the body of the request.
+    pub(super) fn select(&mut self, query: query::Query) -> Result<()> {
+        if self.read.query != query::Query::all() {
+            return Err(Error::invalid(
+                "a query in the body cannot be combined with the parameters `query`, `tag`, `type` or `stream`",
+            ));
+        }
+        self.read.query = query;
+        Ok(())
+    }
+}
+
+fn selection(query: &Query) -> Result<query::Query> {
+    let item = QueryItem {
+        types: query.texts("type")?,
+        tags: query.texts("tag")?,
+        stream: query.text("stream")?,
+        tolerate: 0,
+    };
+    let has_item = item != QueryItem::default();
+    match query.text("query")? {
+        None if has_item => Ok(item.into()),
+        None => Ok(query::Query::all()),
+        Some(json) if !has_item => parse_query(&json),
+        Some(_) => Err(Error::invalid(
+            "`query` cannot be combined with `tag`, `type` or `stream`: put them into its items",
+        )),
+    }
+}
+
+/// A client may pass on the `head` of an empty stream, which is `null`.
+fn position(query: &Query, name: &'static str) -> Result<Option<u64>> {
+    match query.text(name)?.as_deref() {
+        Some("" | "null") => Ok(None),
+        _ => Ok(query.u64(name)?),
+    }
+}
+
+fn history(query: &Query) -> Result<Option<History>> {
+    let text = query
+        .text("history")?
+        .filter(|text| !matches!(text.as_str(), "" | "null"));
+    text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why)))
+        .transpose()
+}
+
+fn state(query: &Query) -> Result<Option<StateName>> {
+    let name = query.text("state")?.map(StateName::new).transpose();
+    name.map_err(|Invalid(why)| Error::invalid(why))
+}
+
+fn since(query: &Query) -> Result<Option<Mark>> {
+    let Some(text) = query.text("since")? else {
+        return Ok(None);
+    };
+    if query.text("state")?.is_some() {
+        return Err(Error::new(
+            Code::BadQuery,
+            "`since` cannot be combined with `state`: continue with the `mark` of the page that has the state",
+        ));
+    }
+    let malformed = |Invalid(why)| {
+        let message = format!("query parameter `since` {why}, got `{}`", echo(&text));
+        Error::new(Code::BadQuery, message)
+    };
+    text.parse().map(Some).map_err(malformed)
+}
+
+fn direction(query: &Query) -> Result<Direction> {
+    match query.text("backwards")?.as_deref() {
+        None | Some("false" | "False" | "0") => Ok(Direction::Forwards),
+        Some("true" | "True" | "1" | "") => Ok(Direction::Backwards),
+        Some(other) => Err(Error::new(
+            Code::BadQuery,
+            format!(
+                "query parameter `backwards` must be `true` or `false`, got `{}`",
+                echo(other)
+            ),
+        )),
+    }
+}

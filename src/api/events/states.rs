@@ -1,0 +1,65 @@
+//! Handlers that save and drop the states of folds.
+
+use axum::extract::{Request, State};
+use http::{StatusCode, request::Parts};
+
+use crate::api::destructive::{Deletion, check_query_in};
+use crate::api::events::{input, params};
+use crate::api::http::{access::Access, audit::Audit, foreign_names::Write};
+use crate::api::state::Api;
+use crate::api::v1::error::{Code, Result};
+use crate::api::v1::extract::{BasinHeader, InPath, body_bytes};
+use crate::api::v1::headers;
+use crate::runtime::cpu;
+use crate::service::s2::StreamRef;
+use crate::types::access::Operation;
+use crate::types::name::StreamName;
+use crate::types::state::Fold;
+
+/// `PUT /v1/streams/{stream}/state`
+pub(super) async fn save(
+    access: Access,
+    BasinHeader(basin): BasinHeader,
+    InPath(name): InPath<StreamName>,
+    State(api): State<Api>,
+    request: Request,
+) -> Result<StatusCode> {
+    let (Parts { uri, headers, .. }, body) = request.into_parts();
+    let (access, permitted) = access.for_writing();
+    // A wrong state misleads other readers as a wrong event would.
+    let (service, name) = access.stream(&[Operation::Read, Operation::Append], &basin, &name)?;
+    params::check_none(&uri)?;
+    headers::check_json_content_type(&headers)?;
+    let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
+    // The memory of the body stands for the copy in the state until the response.
+    let mut new = cpu::run(body.len(), move || input::parse_state(&body)).await?;
+    permitted.limit_state(&mut new.name, &mut new.query)?;
+    let fold = Fold {
+        name: &new.name,
+        query: &new.query,
+    };
+    let stream = StreamRef::new(basin, name);
+    Box::pin(service.events().states().save(&stream, fold, new.state)).await??;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `DELETE /v1/streams/{stream}/state`
+pub(super) async fn drop_all(
+    access: Access,
+    BasinHeader(basin): BasinHeader,
+    InPath(name): InPath<StreamName>,
+    deletion: Deletion,
+) -> Result<StatusCode> {
+    // Like an index, this changes the cost of reads, but no event.
+    let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
+    headers::check_foreign(&deletion.parts.headers, Write::Deletion)?;
+    check_query_in(&basin, &deletion.parts.uri, &[])?;
+    deletion.check_no_body()?;
+    let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name)
+        .detail("drop states".to_owned());
+    let stream = StreamRef::new(basin, name);
+    audit
+        .run(Box::pin(service.events().states().drop_all(&stream)))
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}

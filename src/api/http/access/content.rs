@@ -1,0 +1,57 @@
+//! Checks the permissions that the content of an append needs.
+
+use bytes::Bytes;
+
+use crate::api::http::access::{Access, Result};
+use crate::api::http::error::HttpError;
+use crate::api::http::rights::denied;
+use crate::runtime::cpu;
+use crate::service::durable::has_placeholder;
+use crate::types::access::{Operation, Resource};
+use crate::types::durable::ContentType;
+use crate::types::erasure::{ERASED, LOST};
+use crate::types::record::{AppendInput, Command};
+
+/// Checks the commands and marks in a batch for a stream to which the client may append.
+pub(crate) fn check_records(access: &Access, input: &AppendInput) -> Result<()> {
+    if !access.client.may_mark() {
+        let headers = input.records().iter().flat_map(|record| &record.headers);
+        for header in headers {
+            if let Some(mark) = [LOST, ERASED].iter().find(|mark| header.name == **mark) {
+                return Err(mark_refused(&format!("the header `{mark}`")));
+            }
+        }
+    }
+    for record in input.records() {
+        // An invalid command is refused later.
+        let operation = match record.command() {
+            Ok(Some(Command::Trim(_))) => Operation::Trim,
+            Ok(Some(Command::Fence(_))) => Operation::Fence,
+            _ => continue,
+        };
+        access.check(operation, Resource::Account)?;
+    }
+    Ok(())
+}
+
+/// Checks the marks in a body for a Durable Stream to which the client may append. A fork may inherit its content type.
+pub(crate) async fn check_messages(
+    access: &Access,
+    content_type: Option<&ContentType>,
+    body: &Bytes,
+) -> Result<()> {
+    if access.client.may_mark() || !content_type.is_none_or(ContentType::is_json) {
+        return Ok(());
+    }
+    let body = body.clone();
+    if cpu::run(body.len(), move || has_placeholder(&body)).await {
+        return Err(mark_refused(&format!("the field `{LOST}` of a message")));
+    }
+    Ok(())
+}
+
+fn mark_refused(mark: &str) -> HttpError {
+    denied(format!(
+        r#"{mark} is one of Leat's own marks, which only the root token and tokens with `"erase":true` may append: leave it out"#
+    ))
+}

@@ -1,0 +1,277 @@
+//! Authorization: handlers reach the service only through [`Access`], by naming the operation and its resource.
+
+pub(crate) mod content;
+mod reading;
+mod visible;
+
+use std::sync::{Arc, OnceLock};
+
+use axum::extract::FromRequestParts;
+use http::{HeaderValue, request::Parts};
+
+use crate::api::http::access::reading::Reading;
+pub(crate) use crate::api::http::access::visible::Visible;
+use crate::api::http::error::{Code, HttpError};
+use crate::api::http::permitted_events::PermittedEvents;
+use crate::api::http::protected::Protected;
+use crate::api::http::respond::REQUEST_ID;
+use crate::api::http::rights::{Client, Keeps, denied};
+use crate::service::{Service, Writers, is_parked};
+use crate::types::access::{Names, Operation, Resource, StoredToken};
+use crate::types::error::Invalid;
+use crate::types::name::{ContainerName, StreamName, TokenId};
+use crate::types::usage::Counter;
+
+type Result<T> = std::result::Result<T, HttpError>;
+
+/// The service, for a client with these rights.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    service: Arc<Service>,
+    client: Client,
+    /// A client that is limited to a query may do nothing unless the handler keeps to that.
+    keeps: Keeps,
+    /// The operation of the request, and its basin or bucket.
+    called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,
+    /// Id of the request, for the audit log.
+    pub(super) request_id: Option<HeaderValue>,
+}
+
+impl<S: Sync> FromRequestParts<S> for Access {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self> {
+        // The authentication has added it, unless the path is public.
+        parts
+            .extensions
+            .get()
+            .map(|access: &Self| Self {
+                request_id: parts.headers.get(REQUEST_ID).cloned(),
+                ..access.clone()
+            })
+            .ok_or_else(|| HttpError::new(Code::Authn, "this request needs a token"))
+    }
+}
+
+impl Access {
+    pub(super) fn new(service: &Protected, client: Client) -> Self {
+        let service = if client.has_all_streams() {
+            &service.all
+        } else {
+            &service.without_feeds
+        };
+        Self {
+            service: service.clone(),
+            client,
+            keeps: Keeps::Nothing,
+            called: Arc::default(),
+            request_id: None,
+        }
+    }
+
+    /// The access for a handler that reads events, and the queries to which it must keep.
+    pub(crate) fn for_reading(self) -> (Self, PermittedEvents) {
+        self.keeping(Keeps::ToAllQueries)
+    }
+
+    /// The access for a handler that changes events or states, and the query to which it must keep.
+    pub(crate) fn for_writing(self) -> (Self, PermittedEvents) {
+        self.keeping(Keeps::ToOnlyEvents)
+    }
+
+    /// The access for a handler of tokens. It touches no event, and must issue, list and revoke no token beyond the client's query.
+    pub(crate) fn for_tokens(self) -> Self {
+        Self {
+            keeps: Keeps::ToOnlyEvents,
+            ..self
+        }
+    }
+
+    fn keeping(self, keeps: Keeps) -> (Self, PermittedEvents) {
+        let permitted = PermittedEvents::new(&self.client, keeps);
+        (Self { keeps, ..self }, permitted)
+    }
+
+    /// The service, for an operation on the whole store.
+    pub(crate) fn account(&self, operation: Operation) -> Result<&Service> {
+        self.check(operation, Resource::Account)?;
+        Ok(self.call(operation, None))
+    }
+
+    /// The service, for an operation on a basin or bucket.
+    pub(crate) fn basin(
+        &self,
+        operation: Operation,
+        name: impl Into<ContainerName>,
+    ) -> Result<&Service> {
+        let name = name.into();
+        self.check(operation, Resource::Basin(name.as_str()))?;
+        Ok(self.call(operation, Some(name)))
+    }
+
+    /// The service, for an operation on an access token.
+    pub(crate) fn token(&self, operation: Operation, id: &TokenId) -> Result<&Service> {
+        self.check(operation, Resource::Token(id.as_str()))?;
+        Ok(self.call(operation, None))
+    }
+
+    /// The service, for operations on a stream, and the stored name of the stream.
+    pub(crate) fn stream(
+        &self,
+        operations: &[Operation],
+        container: impl Into<ContainerName>,
+        name: &StreamName,
+    ) -> Result<(&Service, StreamName)> {
+        let container = container.into();
+        let basin = container.as_str();
+        if self
+            .client
+            .link
+            .as_ref()
+            .is_some_and(|link| !link.include(basin, name.as_str()))
+        {
+            return Err(denied(format!(
+                "the link does not permit to read stream `{name}` of `{basin}`"
+            )));
+        }
+        let prefix = self.stream_prefix();
+        let stored = if prefix.is_empty() {
+            Ok(name.clone())
+        } else {
+            StreamName::try_from(&*format!("{prefix}{name}"))
+        };
+        let stored = stored.map_err(|Invalid(why)| {
+            HttpError::new(
+                Code::BadPath,
+                format!("with the prefix `{prefix}` of the access token, {why}"),
+            )
+        })?;
+        // Its copies have the answers of receivers, which may quote any event.
+        if is_parked(&container, &stored) && self.client.is_limited(self.keeps) {
+            return Err(denied(format!(
+                "stream `{stored}` has the answers of receivers, so a token or link that is limited to a query cannot use it"
+            )));
+        }
+        for operation in operations {
+            self.check(*operation, Resource::Stream(basin, stored.as_str()))?;
+            self.call(*operation, Some(container.clone()));
+        }
+        Ok((&self.service, stored))
+    }
+
+    /// The service, for erasing records of a stream, and the stored name of the stream.
+    pub(crate) fn eraser(
+        &self,
+        container: &ContainerName,
+        name: &StreamName,
+    ) -> Result<(&Service, StreamName)> {
+        let (service, stored) = self.stream(&[], container.clone(), name)?;
+        self.client.check_erasure(container, &stored, self.keeps)?;
+        Ok((service, stored))
+    }
+
+    /// Begins the authorization of a read.
+    pub(crate) fn reading(
+        &self,
+        operation: Operation,
+        container: impl Into<ContainerName>,
+    ) -> Reading<'_> {
+        Reading {
+            access: self,
+            operation,
+            container: container.into(),
+        }
+    }
+
+    /// The service, for an operation on the events of all streams whose stored names have this prefix.
+    pub(crate) fn check_feed(
+        &self,
+        operation: Operation,
+        container: &ContainerName,
+        prefix: &str,
+    ) -> Result<&Service> {
+        let service = self.basin(operation, container.clone())?;
+        let wanted = Names::Prefix(prefix.to_owned());
+        let shown = prefix.strip_prefix(self.stream_prefix()).unwrap_or(prefix);
+        let holder = match &self.client {
+            Client {
+                token: Some(issued),
+                ..
+            } if !wanted.are_within(&issued.token.scope.streams) => {
+                format!("access token `{}`", issued.token.id)
+            }
+            Client {
+                link: Some(link), ..
+            } if !link.include_all(container.as_str(), shown) => "the link".to_owned(),
+            _ => return Ok(service),
+        };
+        let which = if shown.is_empty() {
+            String::new()
+        } else {
+            format!(" with the prefix `{shown}`")
+        };
+        Err(denied(format!(
+            "this request concerns all streams{which} of {container}, and {holder} does not cover them"
+        )))
+    }
+
+    /// Finds out who writes a stream. `None` if the client may not do this operation.
+    pub(crate) async fn writers(
+        &self,
+        operation: Operation,
+        container: &ContainerName,
+        name: &StreamName,
+    ) -> Option<Writers> {
+        // The server that handles the request counts it.
+        let uncounted = Self {
+            called: Arc::default(),
+            ..self.clone()
+        };
+        let (service, name) = uncounted
+            .stream(&[operation], container.clone(), name)
+            .ok()?;
+        Some(service.writers(operation, container, &name).await)
+    }
+
+    /// Whether the client has sent a link.
+    pub(crate) fn has_link(&self) -> bool {
+        self.client.link.is_some()
+    }
+
+    /// Access token of the client; `None` if everything is permitted.
+    pub(crate) fn issuer(&self) -> Option<&StoredToken> {
+        self.client.token.as_deref()
+    }
+
+    /// Text that is added to stream names in requests, and removed from those in responses.
+    fn stream_prefix(&self) -> &str {
+        self.client
+            .token
+            .as_ref()
+            .map_or("", |issued| issued.token.stream_prefix())
+    }
+
+    /// Notes what the request does. The first of several operations counts.
+    fn call(&self, operation: Operation, container: Option<ContainerName>) -> &Service {
+        self.called.get_or_init(|| (operation, container));
+        &self.service
+    }
+
+    /// Counts the request for metrics.
+    pub(crate) fn count(&self, is_streamed: bool) {
+        if let Some((operation, container)) = self.called.get()
+            && let Some(counter) = Counter::of_operation(*operation, is_streamed)
+        {
+            let container = if counter.is_account_operation() {
+                None
+            } else {
+                container.as_ref()
+            };
+            self.service.count_operation(counter, container);
+        }
+    }
+
+    fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<()> {
+        self.client.check(operation, resource, self.keeps)
+    }
+}

@@ -1,0 +1,326 @@
+//! Bodies of the requests that create and change subscriptions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
+use http::HeaderName;
+use serde::Deserialize;
+use serde_json::{Value, json, value::RawValue};
+
+use crate::api::http::subscriptions::within;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::service::subscriptions::{Change, Chosen, Delivery, Settings, TIMEOUT_MS_MAX, Tuning};
+use crate::types::capped::{List, Texts};
+use crate::types::error::{Invalid, check_length};
+use crate::types::event::History;
+use crate::types::limits::{BATCH_RECORDS_MAX, REQUEST_ELEMENTS_MAX, TERM_BYTES_MAX};
+use crate::types::name::{NamePart, StreamNamePart};
+use crate::types::{config::Patch, feed::EventKind, query::Query, subscription::SubscriptionName};
+
+/// Longest delay: ten years.
+const DELAY_MS_MAX: u64 = 3_660 * 24 * 60 * 60 * 1_000;
+/// Size of the names and values of all headers of a subscription.
+const HEADERS_BYTES_MAX: usize = 8 * 1_024;
+/// Headers that Leat or the connection sets, and the beginnings of such names.
+const OWN_HEADERS: [&str; 9] = [
+    "connection",
+    "expect",
+    "host",
+    "keep-alive",
+    "leat-timeout-ms",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+const OWN_PREFIXES: [&str; 2] = ["content-", "webhook-"];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Create {
+    url: Option<String>,
+    queue: Option<String>,
+    group_by_tag: Option<String>,
+    stream: Option<String>,
+    prefix: Option<String>,
+    types: Option<List<String>>,
+    query: Option<Query>,
+    pub(super) position: Option<u64>,
+    pub(super) history: Option<String>,
+    format: Option<Format>,
+    delay_ms: Option<u64>,
+    batch_events: Option<u64>,
+    batch_bytes: Option<u64>,
+    timeout_ms: Option<u64>,
+    park_after: Option<u64>,
+    pause_on_gone: Option<bool>,
+    headers: Option<Texts>,
+    secret: Option<String>,
+}
+
+/// How a receiver gets events.
+#[derive(PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Format {
+    Records,
+    Events,
+}
+
+fn invalid(Invalid(why): Invalid) -> Error {
+    Error::invalid(why)
+}
+
+impl Create {
+    /// The settings with their defaults, and the changes to these.
+    pub(super) fn check(self) -> Result<(Settings, Tuning)> {
+        if self.url.is_none() && self.queue.is_none() {
+            return Err(Error::new(Code::BadJson, "missing field `url` or `queue`"));
+        }
+        let prefix = self.prefix.unwrap_or_default();
+        let List(types) = self.types.unwrap_or_default();
+        let types = BTreeSet::from_iter(types);
+        StreamNamePart::parse(&prefix, "prefix").map_err(invalid)?;
+        for name in &types {
+            name.parse::<EventKind>()
+                .map_err(|why| Error::invalid(format!("`types`: {why}")))?;
+        }
+        let query = self.query.unwrap_or_default();
+        query.check().map_err(invalid)?;
+        if self.stream.is_some()
+            && (!prefix.is_empty() || !types.is_empty() || query.names_stream())
+        {
+            return Err(Error::invalid(
+                "`prefix`, `types` and a `stream` in the `query` select in the feed: leave them out, or leave out `stream`",
+            ));
+        }
+        if let Some(tag) = &self.group_by_tag {
+            check_length("`group_by_tag`", tag.len(), 1..=TERM_BYTES_MAX).map_err(invalid)?;
+        }
+        let settings = Settings {
+            delivery: Delivery::Events.into(),
+            url: self.url,
+            group_by_tag: self.group_by_tag,
+            stream: self.stream,
+            prefix,
+            types: types.into_iter().collect(),
+            query: query.items().iter().cloned().map(Into::into).collect(),
+            has_event_format: self.format == Some(Format::Events),
+            batch_events: BATCH_RECORDS_MAX as u64,
+            timeout_ms: TIMEOUT_MS_MAX,
+            ..Settings::default()
+        };
+        let update = Update {
+            queue: self.queue,
+            batch_events: self.batch_events,
+            batch_bytes: self.batch_bytes.map_or(Patch::Keep, Patch::Set),
+            timeout_ms: self.timeout_ms,
+            delay_ms: self.delay_ms.map_or(Patch::Keep, Patch::Set),
+            park_after: self.park_after.map_or(Patch::Keep, Patch::Set),
+            pause_on_gone: self.pause_on_gone,
+            headers: self.headers.map_or(Patch::Keep, Patch::Set),
+            secret: self.secret.map_or(Patch::Keep, Patch::Set),
+            ..Update::default()
+        };
+        Ok((settings, update.check()?.tuning))
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Update {
+    paused: Option<bool>,
+    position: Option<u64>,
+    history: Option<String>,
+    url: Option<String>,
+    queue: Option<String>,
+    batch_events: Option<u64>,
+    batch_bytes: Patch<u64>,
+    timeout_ms: Option<u64>,
+    delay_ms: Patch<u64>,
+    park_after: Patch<u64>,
+    pause_on_gone: Option<bool>,
+    headers: Patch<Texts>,
+    secret: Patch<String>,
+    skip: Option<u64>,
+    park: Option<u64>,
+    resend: Option<Box<RawValue>>,
+    discard: Option<Box<RawValue>>,
+}
+
+impl Update {
+    /// What the audit log says. It has neither secrets nor the URL, which may contain one.
+    pub(super) fn for_audit(&self, name: &SubscriptionName) -> String {
+        let Self {
+            paused,
+            position,
+            skip,
+            park,
+            resend,
+            discard,
+            queue,
+            ..
+        } = self;
+        let resend = chosen_for_audit(resend.as_deref());
+        let discard = chosen_for_audit(discard.as_deref());
+        let new_secrets = self.headers != Patch::Keep || self.secret != Patch::Keep;
+        json!({
+            "name": name.as_str(), "paused": paused, "position": position, "new_url": self.url.is_some(), "queue": queue,
+            "new_secrets": new_secrets, "skip": skip, "park": park, "resend": resend, "discard": discard,
+        }).to_string()
+    }
+
+    pub(super) fn check(self) -> Result<Change> {
+        let Self {
+            paused,
+            position,
+            url,
+            queue,
+            batch_events,
+            batch_bytes,
+            timeout_ms,
+            park_after,
+            pause_on_gone,
+            skip,
+            park,
+            ..
+        } = self;
+        let numbers = [
+            ("batch_events", batch_events, 1..=BATCH_RECORDS_MAX as u64),
+            (
+                "batch_bytes",
+                batch_bytes.apply(None),
+                4_096..=8 * 1_024 * 1_024,
+            ),
+            ("timeout_ms", timeout_ms, 1_000..=TIMEOUT_MS_MAX),
+            ("delay_ms", self.delay_ms.apply(None), 0..=DELAY_MS_MAX),
+            ("park_after", park_after.apply(None), 1..=10_000),
+        ];
+        for (field, value, allowed) in numbers {
+            value
+                .map(|value| within(field, value, allowed))
+                .transpose()?;
+        }
+        if [position, skip, park].iter().flatten().count() > 1 {
+            return Err(Error::invalid(
+                "give only one of `position`, `skip` and `park`",
+            ));
+        }
+        let headers = match self.headers {
+            Patch::Keep => None,
+            given => Some(check_headers(given.apply(None).unwrap_or_default())?),
+        };
+        let secret = match self.secret {
+            Patch::Keep => Patch::Keep,
+            Patch::Clear => Patch::Clear,
+            Patch::Set(text) => Patch::Set(parse_secret(&text)?),
+        };
+        let delay_ms = match self.delay_ms {
+            Patch::Set(0) => Patch::Clear,
+            given => given,
+        };
+        let tuning = Tuning {
+            queue,
+            batch_events,
+            batch_bytes,
+            timeout_ms,
+            delay_ms,
+            park_after,
+            pause_on_gone,
+            headers,
+            secret,
+        };
+        let resend = chosen("resend", self.resend.as_deref())?;
+        let discard = chosen("discard", self.discard.as_deref())?;
+        Ok(Change {
+            paused,
+            position,
+            history: parse_history(self.history.as_deref())?,
+            url,
+            tuning,
+            skip,
+            park,
+            resend,
+            discard,
+            ..Change::default()
+        })
+    }
+}
+
+pub(super) fn parse_history(text: Option<&str>) -> Result<Option<History>> {
+    text.map(str::parse).transpose().map_err(invalid)
+}
+
+fn chosen(field: &str, json: Option<&RawValue>) -> Result<Option<Chosen>> {
+    let refused = || {
+        Error::invalid(format!(
+            "`{field}` must be \"all\" or a list of positions, with at most {REQUEST_ELEMENTS_MAX} of them"
+        ))
+    };
+    json.map(|json| parse_chosen(json).ok_or_else(refused))
+        .transpose()
+}
+
+fn parse_chosen(json: &RawValue) -> Option<Chosen> {
+    if serde_json::from_str::<String>(json.get()).is_ok_and(|text| text == "all") {
+        return Some(Chosen::All);
+    }
+    let List(positions) = serde_json::from_str::<List<u64>>(json.get()).ok()?;
+    Some(Chosen::Positions(positions.into_iter().collect()))
+}
+
+fn chosen_for_audit(json: Option<&RawValue>) -> Value {
+    match json.and_then(parse_chosen) {
+        None => Value::Null,
+        Some(Chosen::All) => json!("all"),
+        Some(Chosen::Positions(positions)) => json!(positions),
+    }
+}
+
+/// Yields the headers with names in lower case. No error has a value.
+fn check_headers(Texts(given): Texts) -> Result<BTreeMap<String, String>> {
+    let bytes = given
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
+    check_length("`headers`", bytes, 0..=HEADERS_BYTES_MAX).map_err(invalid)?;
+    let mut headers = BTreeMap::new();
+    for (name, value) in given {
+        let name = name.to_ascii_lowercase();
+        let value = value.trim();
+        let why = if HeaderName::try_from(&name).is_err() {
+            "is not the name of a header"
+        } else if OWN_HEADERS.contains(&&*name)
+            || OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        {
+            "is reserved for Leat and the connection"
+        } else if !value
+            .bytes()
+            .all(|byte| byte == b' ' || byte.is_ascii_graphic())
+        {
+            "must have a value of printable ASCII characters"
+        } else if headers.insert(name.clone(), value.to_owned()).is_some() {
+            "is given twice"
+        } else {
+            continue;
+        };
+        return Err(Error::invalid(format!("`headers`: {name:?} {why}")));
+    }
+    Ok(headers)
+}
+
+fn parse_secret(text: &str) -> Result<Vec<u8>> {
+    // `openssl rand -base64 64` wraps its output.
+    let text = text.replace(['\r', '\n'], "");
+    let key = BASE64_STANDARD_NO_PAD
+        .decode(
+            text.trim()
+                .trim_start_matches("whsec_")
+                .trim_end_matches('='),
+        )
+        .ok();
+    key.filter(|key| (24..=64).contains(&key.len())).ok_or_else(|| {
+        Error::invalid(
+            "`secret` must be `whsec_` and 24 to 64 bytes in base64, such as from `openssl rand -base64 32`",
+        )
+    })
+}

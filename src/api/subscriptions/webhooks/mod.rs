@@ -1,0 +1,215 @@
+//! Calls the receivers of webhooks over HTTP.
+
+mod address;
+
+use std::collections::{BTreeMap, btree_map::Entry};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::header;
+use parking_lot::Mutex;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::{Client, Response, redirect};
+
+pub(crate) use address::{Loopback, Receivers};
+
+use crate::api::http::{auth::Auth, root_token::TokenText};
+use crate::api::subscriptions::webhooks::address::Reach;
+use crate::runtime::freeze::Renewed;
+use crate::service::subscriptions::{Answer, Call, Webhooks};
+use crate::types::time::{Clock, Deadline, http_date_ms};
+use crate::types::{error::root_cause, secret::SigningKey};
+
+/// Header of a call: milliseconds for which Leat waits for the answer.
+const TIMEOUT: &str = "leat-timeout-ms";
+/// Header of an answer: position of an event that will never work.
+const REFUSED: &str = "leat-refused";
+
+/// Bytes of an answer that are read.
+const ANSWER_BYTES_MAX: usize = 64 * 1_024;
+/// Time for a body that decides nothing. It explains a failure, and only a connection that was read can be used again.
+const BODY_TIMEOUT: Duration = Duration::from_millis(200);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Many servers close idle connections after 5 s, and a request that meets this fails.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Sends webhooks to the allowed receivers.
+#[derive(Debug)]
+pub(crate) struct HttpWebhooks {
+    auth: Auth,
+    receivers: Receivers,
+    /// Each connects only to addresses that its resolver has checked. They are built on first use.
+    clients: Mutex<BTreeMap<Reach, Renewed<Client, reqwest::Error>>>,
+}
+
+impl HttpWebhooks {
+    pub(crate) fn new(auth: Auth, receivers: Receivers) -> Self {
+        Self {
+            auth,
+            receivers,
+            clients: Mutex::default(),
+        }
+    }
+
+    fn client(&self, reach: Reach) -> reqwest::Result<Arc<Client>> {
+        let build = move || {
+            // A program that embeds Leat may not have installed a provider.
+            let _ = rustls::crypto::ring::default_provider().install_default();
+            let builder = Client::builder()
+                .dns_resolver(Arc::new(reach))
+                .redirect(redirect::Policy::none())
+                .no_proxy();
+            builder
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                .user_agent(concat!("leat/", env!("CARGO_PKG_VERSION")))
+                .build()
+        };
+        match self.clients.lock().entry(reach) {
+            Entry::Occupied(client) => client.get().current(),
+            Entry::Vacant(place) => place
+                .insert(Renewed::new(Clock::system(), build)?)
+                .current(),
+        }
+    }
+}
+
+/// Resolves a name and checks its addresses.
+async fn resolve(host: &str, reach: Reach) -> Result<Vec<SocketAddr>, String> {
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+    let found = found.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let found: Vec<_> = found
+        .map_err(|why| format!("`{host}` cannot be resolved: {why}"))?
+        .collect();
+    reach.check(host, &found.iter().map(SocketAddr::ip).collect::<Vec<_>>())?;
+    Ok(found)
+}
+
+impl Resolve for Reach {
+    fn resolve(&self, name: Name) -> Resolving {
+        let reach = *self;
+        Box::pin(
+            async move { Ok(Box::new(resolve(name.as_str(), reach).await?.into_iter()) as Addrs) },
+        )
+    }
+}
+
+#[async_trait]
+impl Webhooks for HttpWebhooks {
+    async fn root_keys(&self) -> Vec<SigningKey> {
+        match &self.auth {
+            Auth::Open => Vec::new(),
+            Auth::Token(root) => root
+                .current()
+                .await
+                .iter()
+                .map(TokenText::signing_key)
+                .collect(),
+        }
+    }
+
+    async fn check(&self, url: &str) -> Result<(), String> {
+        let (url, reach) = self.receivers.parse(url)?;
+        match url.domain() {
+            Some(host) => resolve(host, reach).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    async fn post(&self, url: &str, signature: &str, body: Bytes) -> Result<Bytes, String> {
+        let call = Call {
+            url,
+            signature: signature.to_owned(),
+            headers: Vec::new(),
+            body,
+            needs_answer: true,
+            timeout: None,
+        };
+        match self.call(call).await? {
+            Answer {
+                status: 200..300,
+                body,
+                ..
+            } => Ok(body),
+            Answer { status, .. } => Err(format!("the receiver answered with status {status}")),
+        }
+    }
+
+    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+        let Call {
+            url,
+            signature,
+            mut headers,
+            body,
+            needs_answer,
+            timeout,
+        } = call;
+        let end = timeout.map(Deadline::after);
+        let (url, reach) = self
+            .receivers
+            .parse(url)
+            .map_err(|why| format!("the URL is not allowed: {why}"))?;
+        // The URL may contain a secret.
+        let failed = |error: reqwest::Error| {
+            format!("the call failed: {}", root_cause(&error.without_url()))
+        };
+        let request = self
+            .client(reach)
+            .map_err(failed)?
+            .post(url)
+            .header(header::CONTENT_TYPE, "application/json");
+        // Building the first client takes time, so the remainder is computed after it.
+        if let Some(end) = end {
+            headers.retain(|(name, _)| name != TIMEOUT);
+            headers.push((TIMEOUT.to_owned(), end.remaining().as_millis().to_string()));
+        }
+        let request = headers.into_iter().fold(request, |request, (name, value)| {
+            request.header(name, value)
+        });
+        let mut response = request
+            .header("webhook-signature", signature)
+            .body(body)
+            .send()
+            .await
+            .map_err(failed)?;
+        let status = response.status();
+        let mut body = Vec::new();
+        let read = read_start(&mut response, &mut body);
+        if needs_answer && status.is_success() {
+            read.await.map_err(failed)?;
+        } else {
+            let _ = tokio::time::timeout(BODY_TIMEOUT, read).await;
+        }
+        Ok(Answer {
+            status: status.as_u16(),
+            body: body.into(),
+            retry_after: retry_after(&response),
+            refused: refused(&response),
+        })
+    }
+}
+
+async fn read_start(response: &mut Response, body: &mut Vec<u8>) -> reqwest::Result<()> {
+    while body.len() < ANSWER_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend(chunk.iter().take(ANSWER_BYTES_MAX - body.len()));
+    }
+    Ok(())
+}
+
+fn refused(response: &Response) -> Option<String> {
+    let value = response.headers().get(REFUSED)?;
+    Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
+}
+
+/// The header has seconds or a date.
+fn retry_after(response: &Response) -> Option<Duration> {
+    let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => Some(Duration::from_millis(
+            http_date_ms(text)?.saturating_sub(Clock::system().local_ms()),
+        )),
+    }
+}

@@ -1,0 +1,107 @@
+//! Decides when a streamed response ends before its read is complete.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::api::http::error::HttpError;
+use crate::api::http::gateway::{GatewayLimits, response_ends, response_too_large, wait_deadline};
+use crate::api::state::{Api, drained};
+
+/// Time without new records after which a buffered response with records ends.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Ends a response when the server shuts down or the function runs out of time. A buffered response also ends when it is full,
+/// or has records and reaches the tail. The error tells the client to reconnect.
+#[derive(Debug)]
+pub(crate) struct EarlyEnd {
+    pub(crate) draining: watch::Receiver<bool>,
+    pub(crate) gateway: Option<GatewayLimits>,
+    pub(crate) buffer: Option<Buffer>,
+}
+
+/// Content of a buffered response so far.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Buffer {
+    bytes_max: usize,
+    bytes: usize,
+    content: Content,
+}
+
+/// What a part of a response contains.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Content {
+    pub(crate) has_records: bool,
+    pub(crate) is_at_tail: bool,
+}
+
+impl Buffer {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            bytes: 0,
+            content: Content::default(),
+        }
+    }
+}
+
+impl EarlyEnd {
+    pub(crate) fn new(api: &Api, gateway: Option<GatewayLimits>) -> Self {
+        let buffer = gateway
+            .and_then(|gateway| gateway.body_bytes_max())
+            .map(Buffer::new);
+        Self {
+            draining: api.options.draining.clone(),
+            gateway,
+            buffer,
+        }
+    }
+
+    /// Waits for the next part, unless the response must end first.
+    pub(crate) async fn wait_for<T>(
+        &mut self,
+        next: impl Future<Output = T>,
+    ) -> Result<T, HttpError> {
+        let may_pause = self
+            .buffer
+            .is_some_and(|buffer| buffer.content.has_records && buffer.content.is_at_tail);
+        // The ends come first, because a reader that is far behind always has a next part.
+        tokio::select! {
+            biased;
+            () = drained(&mut self.draining) => Err(HttpError::draining()),
+            () = wait_deadline(self.gateway) => Err(response_ends()),
+            next = next => Ok(next),
+            () = tokio::time::sleep(PAUSE), if may_pause => Err(response_ends()),
+        }
+    }
+
+    /// Counts a part, whose size in a buffered response is `buffered_bytes`. Fails if it does not fit.
+    pub(crate) fn add(
+        &mut self,
+        part: Content,
+        buffered_bytes: impl FnOnce() -> usize,
+    ) -> Result<(), HttpError> {
+        let Some(Buffer {
+            bytes_max,
+            bytes,
+            content,
+        }) = &mut self.buffer
+        else {
+            return Ok(());
+        };
+        *bytes += buffered_bytes();
+        if *bytes <= *bytes_max {
+            *content = Content {
+                has_records: content.has_records || part.has_records,
+                ..part
+            };
+            return Ok(());
+        }
+        if content.has_records {
+            Err(response_ends())
+        } else {
+            // The part is too large even for a response of its own.
+            Err(response_too_large(*bytes, *bytes_max))
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The response to an erasure, and its line in the audit log.
+
+use axum::response::Response;
+use http::StatusCode;
+
+use crate::api::http::{audit::Audit, respond::json};
+use crate::api::v1::error::Result;
+use crate::service;
+use crate::types::erasure::Erased;
+
+/// Runs an erasure and logs its numbers. The log does not get the query, whose tags may name a person.
+pub(crate) async fn respond(
+    audit: Audit,
+    call: impl Future<Output = service::Result<Erased>>,
+) -> Result<Response> {
+    let erased = audit
+        .run_change(call, |erased| Some(numbers(erased)))
+        .await?;
+    let status = if erased.is_complete {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    };
+    Ok(json(status, &erased))
+}
+
+fn numbers(erased: &Erased) -> String {
+    let rest = if erased.is_complete {
+        ""
+    } else {
+        "; not complete"
+    };
+    format!(
+        "erased records: {}, copies: {}{rest}",
+        erased.records, erased.copies
+    )
+}

@@ -1,0 +1,350 @@
+//! Errors in JSON, and their mapping from service errors (*pure*).
+//!
+//! Clients rely on the codes: a code that promises "no side effects" is used only if nothing was or will be stored.
+//! Errors are JSON, whatever format the client accepts.
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use serde::Serialize;
+
+use crate::api::http::body::BodyError;
+pub(crate) use crate::api::http::error::{Code, HttpError};
+use crate::api::http::error::{advise_feed, see_log};
+use crate::api::http::respond::{json_bytes, to_json};
+use crate::api::http::uri::BadQuery;
+use crate::service::{self, durable};
+use crate::types::event::Declined;
+use crate::types::record::StreamPosition;
+
+/// Result of a handler.
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// An error response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Error {
+    /// An error with a code and a message.
+    Coded(HttpError),
+    /// 412: the stream has this fencing token.
+    FencingTokenMismatch(String),
+    /// 412: the next record gets this sequence number.
+    SeqNumMismatch(u64),
+    /// 416: the read starts at or after this tail.
+    BeyondTail(StreamPosition),
+    /// 409 or 412: events cannot be appended or read for this reason.
+    Declined(Declined),
+}
+
+/// The response to a request for the tail, and the body of a 416.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct TailResponse {
+    pub(crate) tail: StreamPosition,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum ConditionBody<'a> {
+    FencingTokenMismatch(&'a str),
+    SeqNumMismatch(u64),
+}
+
+#[derive(Serialize)]
+struct DeclinedBody {
+    code: &'static str,
+    message: String,
+    #[serde(flatten)]
+    numbers: BTreeMap<&'static str, u64>,
+}
+
+impl From<Declined> for DeclinedBody {
+    fn from(declined: Declined) -> Self {
+        let (code, numbers) = match declined {
+            Declined::ConditionFailed { position } => {
+                ("condition_failed", [("position", position)].into())
+            }
+            Declined::IdInUse { position } => ("id_in_use", [("position", position)].into()),
+            Declined::BeyondEnd { after, events } => {
+                ("beyond_end", [("after", after), ("events", events)].into())
+            }
+            Declined::OtherHistory => ("other_history", BTreeMap::new()),
+            Declined::OtherEdition => ("other_edition", BTreeMap::new()),
+            Declined::UnknownMark => ("unknown_mark", BTreeMap::new()),
+            Declined::EventsGone { oldest } => ("events_gone", [("oldest", oldest)].into()),
+        };
+        Self {
+            code,
+            message: declined.to_string(),
+            numbers,
+        }
+    }
+}
+
+impl Error {
+    /// An error with a code.
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+        Self::Coded(HttpError::new(code, message))
+    }
+
+    /// A value outside its limits, or a contradiction.
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(Code::Invalid, message)
+    }
+
+    /// The error for a body that could not be read. `malformed` is the code for a corrupt body.
+    pub(crate) fn from_body(error: &BodyError, malformed: Code) -> Self {
+        let code = match error {
+            BodyError::TooLarge(_) => Code::Invalid,
+            BodyError::TimedOut => Code::RequestTimeout,
+            BodyError::OutOfMemory(_) => Code::RateLimited,
+            BodyError::Truncated(_) => Code::ClientHangup,
+            BodyError::UnknownEncoding(_) => Code::BadHeader,
+            BodyError::Corrupt { .. } => malformed,
+        };
+        Self::new(code, error.to_string())
+    }
+
+    /// The error for an append that has failed.
+    pub(crate) fn of_append(error: service::Error) -> Self {
+        let advice = "create it with `PUT /v1/streams/{stream}`, or set `create_stream_on_append` with `PATCH /v1/basins/{basin}`";
+        match error {
+            service::Error::StreamNotFound(_) => {
+                Self::new(Code::StreamNotFound, format!("{error}: {advice}"))
+            }
+            error => error.into(),
+        }
+    }
+
+    /// The error for a request that the object store did not fulfil. The log gets the details.
+    fn of_store(code: Code, message: &str, source: &(dyn std::error::Error + 'static)) -> Self {
+        tracing::error!(answer = message, error = source, "the object store failed");
+        Self::new(code, see_log(message))
+    }
+
+    /// Status of the response.
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::Coded(error) => error.code.status(),
+            Self::FencingTokenMismatch(_) | Self::SeqNumMismatch(_) => {
+                StatusCode::PRECONDITION_FAILED
+            }
+            Self::BeyondTail(_) => StatusCode::RANGE_NOT_SATISFIABLE,
+            Self::Declined(Declined::ConditionFailed { .. }) => StatusCode::PRECONDITION_FAILED,
+            Self::Declined(_) => StatusCode::CONFLICT,
+        }
+    }
+
+    /// JSON body of the response. A streamed response that fails ends with it.
+    pub(crate) fn body(&self) -> Vec<u8> {
+        match self {
+            Self::Coded(error) => error.body(),
+            Self::FencingTokenMismatch(current) => {
+                to_json(&ConditionBody::FencingTokenMismatch(current))
+            }
+            Self::SeqNumMismatch(next) => to_json(&ConditionBody::SeqNumMismatch(*next)),
+            Self::BeyondTail(tail) => to_json(&TailResponse { tail: *tail }),
+            Self::Declined(declined) => to_json(&DeclinedBody::from(*declined)),
+        }
+    }
+}
+
+impl From<HttpError> for Error {
+    fn from(error: HttpError) -> Self {
+        Self::Coded(error)
+    }
+}
+
+impl From<Declined> for Error {
+    fn from(declined: Declined) -> Self {
+        Self::Declined(declined)
+    }
+}
+
+impl From<BadQuery> for Error {
+    fn from(error: BadQuery) -> Self {
+        Self::new(Code::BadQuery, error.to_string())
+    }
+}
+
+impl From<service::Error> for Error {
+    fn from(error: service::Error) -> Self {
+        use service::Error as E;
+        let message = error.to_string();
+        match error {
+            E::BasinNotFound(_) => Self::new(Code::BasinNotFound, message),
+            E::StreamNotFound(name) => {
+                Self::new(Code::StreamNotFound, advise_feed(message, &name, "basin"))
+            }
+            E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
+            E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
+            E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
+            E::Invalid(_) if error.denial().is_some() => Self::new(Code::PermissionDenied, message),
+            E::Invalid(_) if error.is_other_history() => Declined::OtherHistory.into(),
+            E::Invalid(_) => Self::new(Code::Invalid, message),
+            E::InvalidKey { .. } => Self::new(
+                Code::BadHeader,
+                format!("header `s2-encryption-key`: {message}"),
+            ),
+            E::DecryptionFailed { .. } => Self::new(Code::DecryptionFailed, message),
+            E::FencingTokenMismatch { current } => Self::FencingTokenMismatch(current),
+            E::SeqNumMismatch { next } => Self::SeqNumMismatch(next),
+            E::BeyondTail { tail } => Self::BeyondTail(tail),
+            E::RateLimited(_) => Self::new(Code::RateLimited, message),
+            E::Unavailable { .. } if error.is_unfinished() => Self::new(Code::Unavailable, message),
+            E::Unavailable { source, .. } => Self::of_store(Code::Unavailable, &message, &*source),
+            // `storage` promises nothing about side effects, so it fits both.
+            E::Storage { source, .. } | E::Indefinite { source, .. } => {
+                Self::of_store(Code::Storage, &message, &*source)
+            }
+        }
+    }
+}
+
+/// An error of a bucket or a Durable Stream, in JSON.
+pub(crate) fn from_durable(error: durable::Error) -> Error {
+    let code = match &error {
+        durable::Error::BucketNotFound(_) => Code::BasinNotFound,
+        durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_) => {
+            Code::StreamNotFound
+        }
+        _ => Code::Invalid,
+    };
+    match error {
+        durable::Error::Other(error) => error.into(),
+        error => Error::new(code, error.to_string()),
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Coded(error) => error.into_response(),
+            _ => json_bytes(self.status(), self.body()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::encryption::Cipher;
+
+    #[test]
+    fn a_denial_is_403_and_a_request_that_quotes_one_is_422() {
+        let denial = service::Denial::FeedNotCovered;
+        let quoted = Error::from(service::Error::invalid(denial.to_string()));
+        assert_eq!(quoted.status(), StatusCode::UNPROCESSABLE_ENTITY);
+        let denied = Error::from(service::Error::from(denial));
+        assert_eq!(denied.status(), StatusCode::FORBIDDEN);
+    }
+
+    #[test]
+    fn every_service_error_has_its_status_and_body() {
+        use service::Error as E;
+        let source = || -> service::Source { std::sync::Arc::new(std::io::Error::other("lost")) };
+        let tail = StreamPosition {
+            seq_num: 3,
+            timestamp: u64::MAX,
+        };
+        let table = [
+            (
+                E::BasinNotFound("b".into()),
+                404,
+                r#""code":"basin_not_found""#,
+            ),
+            (
+                E::StreamNotFound("s".into()),
+                404,
+                r#""code":"stream_not_found""#,
+            ),
+            (
+                E::BasinDeletionPending("b".into()),
+                409,
+                r#""code":"basin_deletion_pending""#,
+            ),
+            (
+                E::AlreadyExists {
+                    kind: "stream",
+                    name: "s".into(),
+                },
+                409,
+                r#""code":"resource_already_exists","message":"stream `s` already exists""#,
+            ),
+            (
+                E::TransactionConflict("b".into()),
+                409,
+                r#""code":"transaction_conflict""#,
+            ),
+            (
+                E::Invalid("why".into()),
+                422,
+                r#"{"code":"invalid","message":"why"}"#,
+            ),
+            (
+                E::InvalidKey {
+                    cipher: Cipher::Aegis256,
+                    why: "why".into(),
+                },
+                400,
+                "header `s2-encryption-key`: the stream is encrypted with `aegis-256`, but why",
+            ),
+            (
+                E::DecryptionFailed { seq_num: 7 },
+                400,
+                r#""code":"decryption_failed""#,
+            ),
+            (
+                E::FencingTokenMismatch {
+                    current: "t".into(),
+                },
+                412,
+                r#"{"fencing_token_mismatch":"t"}"#,
+            ),
+            (
+                E::SeqNumMismatch { next: u64::MAX },
+                412,
+                r#"{"seq_num_mismatch":18446744073709551615}"#,
+            ),
+            (
+                E::BeyondTail { tail },
+                416,
+                r#"{"tail":{"seq_num":3,"timestamp":18446744073709551615}}"#,
+            ),
+            (
+                E::RateLimited("slow".into()),
+                429,
+                r#""code":"rate_limited""#,
+            ),
+            (
+                E::Unavailable {
+                    message: "m".into(),
+                    source: source(),
+                },
+                503,
+                r#""code":"unavailable""#,
+            ),
+            (
+                E::Storage {
+                    message: "m".into(),
+                    source: source(),
+                },
+                500,
+                r#""code":"storage""#,
+            ),
+            (
+                E::Indefinite {
+                    message: "m".into(),
+                    source: source(),
+                },
+                500,
+                r#""code":"storage""#,
+            ),
+        ];
+        for (error, status, part) in table {
+            let response = Error::from(error);
+            assert_eq!(response.status().as_u16(), status, "{part}");
+            let body = String::from_utf8(response.body()).unwrap();
+            assert!(body.contains(part), "{body}");
+        }
+    }
+}

@@ -1,0 +1,439 @@
+//! Erases records and their copies. `docs/design/erasure.md` has the rules.
+//!
+//! This file checks a request and stores its erasure. `stages` does the work, for requests, sweeps and repairs.
+
+mod stages;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use stages::load_unless_lost;
+pub(crate) use stages::{Mode, Stages};
+
+use crate::engine::{Eraser, ManifestVersion, Stream, Task};
+use crate::runtime::freeze::Stopwatch;
+use crate::service::context::Context;
+use crate::service::error::{Cause, Error, Result, stream_error};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::protection::Removal;
+use crate::service::s2::Streams;
+use crate::storage::erasures::StoredErasure;
+use crate::storage::format::backup::RestoreMarker;
+use crate::storage::format::erased::{Fingerprints, Form};
+use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
+use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
+use crate::storage::{self, key, key::CatalogEntry};
+use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
+use crate::types::error::Invalid;
+use crate::types::id::Incarnation;
+use crate::types::name::{BasinName, ContainerName, StreamName};
+use crate::types::query::Query;
+use crate::types::time::Deadline;
+
+/// Time after which the sweeper continues an erasure that its client has left.
+const SWEEP_AFTER_MS: u64 = 5 * 60 * 1_000;
+/// Longest time for reading the records at the positions of a request.
+const READ_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Erases records. A call works for a few seconds, and its repetition continues.
+#[derive(Clone, Copy, Debug)]
+pub struct Erasures<'a> {
+    pub(in crate::service) context: &'a Context,
+    pub(in crate::service) feeds: &'a Feeds,
+    pub(in crate::service) streams: &'a Streams,
+}
+
+impl<'a> Erasures<'a> {
+    pub(crate) fn stages(self, mode: Mode) -> Stages<'a> {
+        Stages {
+            context: self.context,
+            feeds: self.feeds,
+            mode,
+        }
+    }
+
+    /// Erases records of an S2 stream or of a feed, and their copies. After [`Error::Indefinite`], the erasure may have begun.
+    pub async fn erase(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<Erased> {
+        if request.is_dry_run {
+            let preview = Box::pin(self.preview(container, name, request)).await?;
+            return Ok(preview.erased);
+        }
+        request
+            .check()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        self.check_no_restore(container).await?;
+        let erasure = self.plan_in_live_stream(container, name, request).await?;
+        Box::pin(self.run(erasure)).await
+    }
+
+    /// Counts what the request of a dry run would erase.
+    pub(crate) async fn preview(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<Preview> {
+        request
+            .check()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        let mut erasure = self.plan_in_live_stream(container, name, request).await?;
+        self.add_fingerprints(&mut erasure).await?;
+        let deadline = self.context.deadline();
+        let mut terms = TermCounts::new(erasure.query().as_ref());
+        let mut own = erasure.own().clone();
+        self.read(&erasure, Task::CountTerms(&mut terms), &mut own, deadline)
+            .await?;
+        let has_searched_stream = own.next >= own.end;
+        erasure.parts = vec![own];
+        if has_searched_stream {
+            let stages = self.stages(Mode::Count);
+            Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
+            stages.advance(&mut erasure, deadline).await?;
+        }
+        Ok(Preview {
+            erased: erasure.progress(),
+            terms,
+        })
+    }
+
+    /// Checks a request against the current version of its stream, and plans its erasure.
+    async fn plan_in_live_stream(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<Erasure> {
+        let (stream, version) = self.open(container, name, request).await?;
+        let version = version.filter(|found| found.doc.header.is_live());
+        let version = version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?;
+        self.feeds.view().check(&version.doc)?;
+        let version = Box::pin(self.feeds.caught_up(version)).await?;
+        let history = version.doc.header.history();
+        if request.history.is_some_and(|given| given != history) {
+            return Err(Error::other_history());
+        }
+        check_selector(&request.selector, name, &version.doc)?;
+        Ok(self.plan(container, &stream, &version.doc, &request.selector))
+    }
+
+    /// Deletes a stream unless it is deleted already, and erases the copies of its records.
+    pub async fn delete_and_erase(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
+        let container = basin.into();
+        self.check_no_restore(&container).await?;
+        let deleted = Box::pin(self.streams.delete_stream(basin, name)).await;
+        let refusal = match deleted {
+            Ok(()) => {
+                let erased = self.erase_deleted(&container, name, None).await;
+                return erased.map_err(interrupted);
+            }
+            // A stream that is found afterwards need not be a new one: it may have lost its pointer to the express store.
+            Err(Error::StreamNotFound(_)) => Error::TransactionConflict(name.to_string()),
+            Err(error) if error.is_protected() => error,
+            Err(error) => return Err(error),
+        };
+        self.erase_deleted(&container, name, Some(refusal)).await
+    }
+
+    /// Erases the copies of the records of a deleted stream. `refusal` is the error of a request
+    /// that has not deleted anything. It counts only if the stream is live.
+    async fn erase_deleted(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        refusal: Option<Error>,
+    ) -> Result<Erased> {
+        let request = Erase::everything();
+        let (stream, version) = self.open(container, name, &request).await?;
+        let manifest = match version {
+            Some(version) => version.doc.clone(),
+            None => self.stand_in(&stream.identity),
+        };
+        let is_live = manifest.header.is_live();
+        if is_live && let Some(refusal) = refusal {
+            return Err(refusal);
+        }
+
+        let mut erasure = self.plan(container, &stream, &manifest, &request.selector);
+        // A stream that was created since the deletion keeps its records.
+        let end = if is_live { 0 } else { u64::MAX };
+        erasure.origin.tail = end;
+        erasure.origin.last_timestamp = end;
+        let erased = Box::pin(self.run(erasure.clone())).await?;
+        if erased.is_complete {
+            let checked = check_not_revived(&stream, &erasure).await;
+            checked.map_err(interrupted)?;
+        }
+        Ok(erased)
+    }
+
+    /// Fails during a restore, which applies only the erasures that the store had when it began.
+    async fn check_no_restore(self, container: &ContainerName) -> Result<()> {
+        let store = self.context.store();
+        let keys = RestoreMarker::keys_concerning(container);
+        let markers = try_join_all(keys.iter().map(|key| store.get(key))).await?;
+        let is_running = markers.iter().flatten().any(|object| {
+            RestoreMarker::decode(&object.bytes, object.last_modified_ms)
+                .is_recent(self.context.now_ms())
+        });
+        if !is_running {
+            return Ok(());
+        }
+        let message = format!(
+            "nothing was erased, because a restore of {container} could bring it back: repeat the request when `leat restore` \
+             has run to its end, or a day after it was interrupted"
+        );
+        Err(Error::unfinished(message))
+    }
+
+    /// A tombstone for a name without a manifest. A restored store has no trace of deleted streams,
+    /// apart from the copies of their records.
+    fn stand_in(self, identity: &Identity) -> Manifest {
+        let mut entry = CatalogEntry::unknown(
+            identity.name.clone(),
+            Incarnation::from_bytes([0; Incarnation::BYTES]),
+        );
+        entry.created_at_ms = self.context.now_ms();
+        Manifest::tombstone_of_creation(identity, None, &entry, String::new())
+    }
+
+    /// Checks the protection, and loads the manifest of a name. It may be a tombstone.
+    async fn open(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<(Arc<Stream>, Option<Arc<ManifestVersion>>)> {
+        let header = self
+            .feeds
+            .load_header(container)
+            .await?
+            .filter(|header| header.is_live());
+        let header = header.ok_or_else(|| Error::BasinNotFound(container.as_str().to_owned()))?;
+        if !header.protection().allows_erasure && !request.is_dry_run {
+            Removal::Erasure.check_header(&header, container)?;
+        }
+        let identity = Identity {
+            kind: container.into(),
+            container: header.incarnation,
+            name: name.clone(),
+        };
+        let stream = self.context.engine.stream(&identity);
+        let version = load_unless_lost(self.context, &identity).await?;
+        Ok((stream, version))
+    }
+
+    /// Plans the erasure of the selected records of a manifest. The plan has no fingerprints yet.
+    fn plan(
+        self,
+        container: &ContainerName,
+        stream: &Stream,
+        version: &Manifest,
+        selector: &Selector,
+    ) -> Erasure {
+        let origin = Origin {
+            created_at_ms: version.created_at_ms,
+            shown_as: shown_as(version),
+            tail: version.log.next_seq_num,
+            last_timestamp: version.log.last_timestamp,
+            has_copies: Form::of(version).has_copies(),
+            is_feed: version.is_feed(),
+            history: Some(version.header.history().0),
+        };
+        let query = if let Selector::Query(query) = selector {
+            Some(query)
+        } else {
+            None
+        };
+        let own = Part::new(&stream.identity, version);
+        let mut erasure = Erasure::new(container, origin, own, query);
+        if let Selector::Positions(positions) = selector {
+            erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
+        }
+        // The clock of a writer may be ahead.
+        erasure.started_ms = self.context.now_ms().max(version.log.last_arrival_ms);
+        erasure
+    }
+
+    /// Continues the unfinished erasure of the same request, or else begins this one.
+    async fn run(self, mut erasure: Erasure) -> Result<Erased> {
+        let store = self.context.store();
+        let deadline = Deadline::after(self.context.deadline().remaining() / 2);
+        let stages = self.stages(Mode::Erase);
+        let earlier = StoredErasure::list(store, erasure.key_prefix()).await?;
+        let unfinished = earlier
+            .erasures
+            .into_iter()
+            .find(|earlier| earlier.doc.finished_ms.is_none());
+        if let Some(mut earlier) = unfinished {
+            stages
+                .advance_stored(&mut earlier, deadline)
+                .await
+                .map_err(interrupted)?;
+            let progress = earlier.doc.progress();
+            if !progress.is_complete {
+                return Ok(progress);
+            }
+            let selects_more = self.selects_more(&erasure, &earlier.doc).await;
+            if !selects_more.map_err(interrupted)? {
+                return Ok(progress);
+            }
+        }
+
+        self.add_fingerprints(&mut erasure).await?;
+        Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
+        let mut stored = StoredErasure::new(erasure);
+
+        // The due marker and the stored erasure come before any change of a stream (I-38).
+        let step = Stopwatch::start(self.context.engine.clock());
+        let due_ms = key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS);
+        stored.schedule(store, due_ms).await?;
+        if step.is_overdue() {
+            return Err(storage::Error::Expired { key: stored.key }.into());
+        }
+        stored
+            .save(store)
+            .await
+            .map_err(|error| interrupted(error.into()))?;
+        stages
+            .advance_stored(&mut stored, deadline)
+            .await
+            .map_err(interrupted)?;
+        Ok(stored.doc.progress())
+    }
+
+    /// Whether a repeated request may select records that were appended after its first erasure had begun.
+    async fn selects_more(self, repeated: &Erasure, first: &Erasure) -> Result<bool> {
+        // A repair may have renumbered the records, so the two tails cannot be compared.
+        if first.repaired.is_some() {
+            return Ok(true);
+        }
+        if repeated.origin.tail <= first.origin.tail {
+            return Ok(false);
+        }
+        let mut newer = repeated.own().clone();
+        newer.next = first.origin.tail;
+        newer.end = repeated.origin.tail;
+        let deadline = Deadline::after(READ_TIME_MAX);
+        self.read(repeated, Task::CountSelected, &mut newer, deadline)
+            .await?;
+        Ok(newer.erased > 0 || newer.next < newer.end)
+    }
+
+    /// Reads the records at the positions of an erasure, to recognise them and their copies later. Fails at a command.
+    async fn add_fingerprints(self, erasure: &mut Erasure) -> Result<()> {
+        if erasure.positions.is_empty() {
+            return Ok(());
+        }
+        let mut own = erasure.own().clone();
+        let mut found = Fingerprints::default();
+        let deadline = Deadline::after(READ_TIME_MAX);
+        self.read(erasure, Task::Fingerprint(&mut found), &mut own, deadline)
+            .await?;
+        erasure.positions.extend(found.by_position);
+        erasure.placeholders = found.placeholders;
+        if let Some(position) = found.command {
+            return Err(Error::Invalid(format!(
+                "the record at position {position} is a command, which cannot be erased: leave it out"
+            )));
+        }
+        if own.next < own.end {
+            return Err(Error::RateLimited(
+                "reading these records takes too long: send fewer positions".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Runs a task that changes nothing on the stream of an erasure.
+    async fn read(
+        self,
+        erasure: &Erasure,
+        task: Task<'_>,
+        own: &mut Part,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let stream = self.context.engine.stream(&own.identity());
+        let rule = Rule::new(erasure, None);
+        let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(deadline)).await;
+        done.map_err(|error| stream_error(&stream.identity.name, error))
+    }
+}
+
+/// Fails if a repair has brought back another stream of the name since an erasure was planned. That repair may have looked for
+/// erasures before this one was stored.
+async fn check_not_revived(stream: &Stream, erasure: &Erasure) -> Result<()> {
+    let name = &stream.identity.name;
+    let current = stream.reload().await;
+    let current = current.map_err(|error| stream_error(name, error))?;
+    if current.is_some_and(|current| erasure.misses_revived(&current.doc)) {
+        return Err(Error::TransactionConflict(name.to_string()));
+    }
+    Ok(())
+}
+
+/// Fails unless a request can be applied to this stream.
+fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) -> Result<()> {
+    let form = Form::of(version);
+    if matches!(form, Form::Plain) && version.log.durable.is_some() {
+        return Err(Error::invalid(format!(
+            "`{name}` is a Durable Stream, whose messages may be cached for good: delete it, and erase its copies in the feed"
+        )));
+    }
+    match selector {
+        Selector::Positions(positions) => {
+            let tail = version.log.next_seq_num;
+            match positions.range(tail..).next() {
+                Some(position) => Err(Error::invalid(format!(
+                    "stream `{name}` has no position {position}: its next record gets {tail}"
+                ))),
+                None => Ok(()),
+            }
+        }
+        Selector::Query(query) => check_query(query, name, form),
+    }
+}
+
+/// Fails unless a query can select records of this form.
+fn check_query(query: &Query, name: &StreamName, form: Form) -> Result<()> {
+    let has_types_or_tags = query
+        .items()
+        .iter()
+        .any(|item| !item.types.is_empty() || !item.tags.is_empty());
+    let why = match form {
+        Form::Encrypted => format!(
+            "stream `{name}` is encrypted, which hides its types and tags from a query: erase by `positions`"
+        ),
+        Form::Plain if query.names_stream() => {
+            "only a query for a feed can name a `stream`: leave it out".to_owned()
+        }
+        Form::Messages if has_types_or_tags => {
+            "the events of a bucket have no types and tags: select them by `stream`".to_owned()
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::invalid(why))
+}
+
+/// An error after the first change, which must not promise that nothing was written.
+fn interrupted(error: Error) -> Error {
+    let cause = match &error {
+        Error::Indefinite { .. } => "the outcome of a change is unknown".to_owned(),
+        _ if matches!(error.typed_cause(), Some(Cause::LostStream)) => {
+            "a stream with copies has lost its manifest; run `leat repair` first".to_owned()
+        }
+        Error::Storage { message, .. } => format!("{message}; run `leat repair` first"),
+        other => other.to_string(),
+    };
+    let message =
+        format!("the erasure may have begun, but is not complete ({cause}): repeat the request");
+    Error::Indefinite {
+        message,
+        source: Arc::new(error),
+    }
+}

@@ -1,0 +1,433 @@
+//! Events: appends with conditions, reads by query, saved states and erasures.
+
+mod checks;
+pub(crate) mod erasure;
+mod reader;
+mod states;
+
+pub use reader::EventReader;
+pub(crate) use reader::PageSize;
+
+use std::sync::Arc;
+
+use metrics::counter;
+
+use crate::engine::{self, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex};
+use crate::runtime::telemetry::EVENT_APPENDS;
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::events::checks::{check_no_stream, check_queryable, encrypted};
+use crate::service::events::reader::Opened;
+use crate::service::events::states::SavedStates;
+use crate::service::feed::FeedReading;
+use crate::service::lifecycle::absence::check_nothing_lost;
+use crate::service::lifecycle::container::Called;
+use crate::service::s2::{StreamRef, Streams};
+use crate::storage::format::basin::BasinRecord;
+use crate::types::config::{RetentionPolicy, StreamConfigLayer};
+use crate::types::error::Invalid;
+use crate::types::event::{
+    Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent,
+};
+use crate::types::feed::FeedConfig;
+use crate::types::name::{BasinName, StreamName};
+use crate::types::query::{Pattern, Query};
+use crate::types::record::{AppendInput, Record, Rejection, check_record_count};
+use crate::types::time::Deadline;
+
+/// Attempts of an append whose stream is deleted after it was created for the append.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Appends and reads the events of S2 streams and feeds.
+#[derive(Clone, Debug)]
+pub struct Events(pub(crate) Streams);
+
+impl Events {
+    /// Appends events, all or none, unless they are a repeat or the condition fails. The inner error says why nothing was stored.
+    ///
+    /// The first append gives the stream its index, and infinite retention unless somebody has chosen another one.
+    pub async fn append(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
+        self.append_among(target, events, condition, None).await
+    }
+
+    /// Like [`Events::append`]. With `ids_among`, the id of the first event is looked for only among the events of that query.
+    pub(crate) async fn append_among(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+        ids_among: Option<&Query>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
+        let input =
+            to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::invalid(why))?;
+        let outcome = self
+            .append_input(target, &input, condition.as_ref(), ids_among)
+            .await;
+        let label = match &outcome {
+            Ok(Ok(Appended {
+                is_repeat: false, ..
+            })) => "stored",
+            Ok(Ok(_)) => "repeated",
+            Ok(Err(Declined::ConditionFailed { .. })) => "condition_failed",
+            Ok(Err(_)) => "conflict",
+            Err(_) => "failed",
+        };
+        counter!(EVENT_APPENDS, "outcome" => label).increment(1);
+        outcome
+    }
+
+    async fn append_input(
+        &self,
+        target: &StreamRef,
+        input: &AppendInput,
+        condition: Option<&Condition>,
+        ids_among: Option<&Query>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
+        let StreamRef {
+            basin,
+            name,
+            config,
+            ..
+        } = target;
+        for _ in 0..ATTEMPTS_MAX {
+            let deadline = self.0.context.deadline();
+            // The inner error has a message for the client, in place of the one that `call_stream` would choose.
+            let append = |stream| async move {
+                let append = engine::Events(&stream).append(input, condition, ids_among, deadline);
+                match Box::pin(append).await {
+                    Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
+                        Ok(Err(encrypted(name)))
+                    }
+                    Err(engine::Error::Overloaded(_)) if is_being_indexed(&stream) => {
+                        Ok(Err(being_indexed(name)))
+                    }
+                    outcome => outcome.map(Ok),
+                }
+            };
+            let record = match self
+                .0
+                .containers
+                .call_stream::<BasinRecord, _, _>(basin, name, append)
+                .await?
+            {
+                Called::Done(outcome) => match outcome? {
+                    EventOutcome::Appended(appended) => return Ok(Ok(appended)),
+                    EventOutcome::Declined(why) => return Ok(Err(why)),
+                    EventOutcome::NotReady => match Box::pin(self.prepare(basin, name)).await {
+                        Ok(()) | Err(Error::StreamNotFound(_)) => continue,
+                        Err(error) => return Err(error),
+                    },
+                },
+                Called::NoStream(record) => record,
+            };
+            let creatable = self.check_creatable(&record, name);
+            let declined = condition.and_then(decline_without_events);
+            if creatable.is_err() || declined.is_some() {
+                Box::pin(self.check_never_stored(&record, name)).await?;
+            }
+            creatable?;
+            if let Some(why) = declined {
+                return Ok(Err(why));
+            }
+            let config = StreamConfigLayer {
+                retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
+                ..*config
+            };
+            Box::pin(self.create(&record, name, config)).await?;
+        }
+        Err(Error::TransactionConflict(name.to_string()))
+    }
+
+    /// Creates a stream that was not found, unless that would hide lost events. Appends that wait meanwhile find it.
+    async fn create(
+        &self,
+        basin: &BasinRecord,
+        name: &StreamName,
+        config: StreamConfigLayer,
+    ) -> Result<()> {
+        let stream = self
+            .0
+            .containers
+            .stream_in::<BasinRecord>(basin.header.incarnation, name);
+        let create = Box::pin(async {
+            if stream.known_live().is_err() {
+                self.check_never_stored(basin, name).await?;
+                self.0.provision(&basin.name, name, config, None).await?;
+            }
+            Ok(())
+        });
+        let creations = &self.0.lifecycle.creations;
+        creations.run(stream.identity.hash(), config, create).await
+    }
+
+    /// Prepares a stream for events: it gets an index, and infinite retention unless somebody has chosen another one.
+    async fn prepare(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+        let (stream, _) = self.0.live_stream(basin, name).await?;
+        let failed = |error| stream_error(name, error);
+        let prepare = Box::pin(async {
+            // An earlier run may have done the work.
+            let version = stream.known_live().map_err(failed)?;
+            check_nothing_lost(&self.0.lifecycle, &stream.identity, Some(&version.doc)).await?;
+            if version.doc.header.has_default_retention() {
+                self.0.keep_events(basin, name).await?;
+            }
+            StreamIndex(&stream).start().await.map_err(failed)
+        });
+        let preparations = &self.0.lifecycle.preparations;
+        preparations.run(stream.identity.hash(), (), prepare).await
+    }
+
+    /// Fails unless a stream that was not found has no events anywhere.
+    async fn check_never_stored(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
+        let stream = self
+            .0
+            .containers
+            .stream_in::<BasinRecord>(basin.header.incarnation, name);
+        let known = stream.known();
+        check_nothing_lost(
+            &self.0.lifecycle,
+            &stream.identity,
+            known.as_ref().map(|known| &known.doc),
+        )
+        .await
+    }
+
+    /// Fails unless an append of events would create this stream.
+    fn check_creatable(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
+        if !basin.config.create_stream_on_append || !self.0.feeds.view().has_streams() {
+            return Err(Error::StreamNotFound(name.to_string()));
+        }
+        if basin.config.stream_cipher.is_some() {
+            Err(encrypted(name))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Begins a read. A stream that the first append would create counts as empty until then.
+    pub async fn read(&self, target: &StreamRef, mut read: EventRead) -> Result<EventReader> {
+        read.query
+            .check()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        let opened = match self.open(target, &read).await? {
+            Called::Done(opened) => {
+                let manifest = opened.reader.manifest();
+                // The S2 API creates a lost stream again. A stream with an index was checked before it got that.
+                if manifest.header.event_index().is_none() && !manifest.is_feed() {
+                    let identity = &opened.reader.stream().identity;
+                    Box::pin(check_nothing_lost(
+                        &self.0.lifecycle,
+                        identity,
+                        Some(manifest),
+                    ))
+                    .await?;
+                }
+                Some(opened)
+            }
+            Called::NoStream(basin) => {
+                Box::pin(self.check_never_stored(&basin, &target.name)).await?;
+                self.check_counts_as_empty(&basin, &target.name, &read)?;
+                None
+            }
+        };
+        if let Some(selection) = self.0.feeds.view().selection() {
+            read.query.prefix_streams(selection.hidden_prefix());
+        }
+        Ok(EventReader::new(self.clone(), target.clone(), read, opened))
+    }
+
+    /// Fails unless a read may take a stream that does not exist for an empty one.
+    fn check_counts_as_empty(
+        &self,
+        basin: &BasinRecord,
+        name: &StreamName,
+        read: &EventRead,
+    ) -> Result<()> {
+        let is_feed = basin
+            .header
+            .feed_link()
+            .is_some_and(|link| link.config.name == *name);
+        // The reader of a feed would take an empty page for an empty basin.
+        if is_feed || *name == FeedConfig::default().name || read.query.names_stream() {
+            return Err(Error::StreamNotFound(name.to_string()));
+        }
+        self.check_creatable(basin, name)
+    }
+
+    /// The stream of a read, or its basin if it does not exist.
+    async fn open(
+        &self,
+        StreamRef { basin, name, .. }: &StreamRef,
+        read: &EventRead,
+    ) -> Result<Called<Opened, BasinRecord>> {
+        let load = |stream: Arc<Stream>| async move {
+            let mut version = stream.live_within(read.max_age).await?;
+            if !read.max_age.is_zero() && knows_later_version(read, &version) {
+                version = stream.refresh_live().await?;
+            }
+            Ok((stream, version))
+        };
+        let (stream, version) = match self
+            .0
+            .containers
+            .call_stream::<BasinRecord, _, _>(basin, name, load)
+            .await?
+        {
+            Called::Done(found) => found,
+            Called::NoStream(record) => return Ok(Called::NoStream(record)),
+        };
+        let feed = FeedReading::open(&self.0.feeds, &version).await?;
+        check_queryable(&version, name)?;
+        if feed.is_none() {
+            check_no_stream(&read.query).map_err(|Invalid(why)| Error::invalid(why))?;
+        }
+        Ok(Called::Done(Opened {
+            reader: Reader::new(stream, version, 0),
+            feed,
+            sees_all: self.0.feeds.view().has_streams(),
+        }))
+    }
+
+    /// The saved states.
+    pub(crate) fn states(&self) -> SavedStates<'_> {
+        SavedStates(&self.0)
+    }
+
+    /// Gives a stream or feed an index, and builds it for a few seconds. A repeated call continues, and so does the sweeper.
+    ///
+    /// As with its first event, a stream gets infinite retention unless somebody has chosen another one.
+    pub async fn index(&self, StreamRef { basin, name, .. }: &StreamRef) -> Result<IndexStatus> {
+        let deadline = Deadline::after(self.0.context.deadline().remaining() / 2);
+        let (stream, version) = self.0.live_stream(basin, name).await?;
+        self.0.feeds.view().check(&version.doc)?;
+        check_queryable(&version, name)?;
+        if version.doc.header.event_index().is_none() {
+            Box::pin(self.prepare(basin, name)).await?;
+        }
+        let work = async {
+            let completed = StreamIndex(&stream)
+                .complete(deadline)
+                .await?
+                .ok_or(engine::Error::NoStream)?;
+            let is_complete = match completed.outcome {
+                // If the sweeper has replaced a chunk, the next call continues with the new one.
+                Err(engine::Error::Missing(_))
+                    if stream
+                        .reload()
+                        .await?
+                        .is_some_and(|now| now.doc.levels != completed.version.doc.levels) =>
+                {
+                    false
+                }
+                outcome => outcome?,
+            };
+            let version = &completed.version;
+            let indexed_to = completed.indexed_to;
+            let has_references = is_complete && version.doc.is_feed();
+            let last_bare_reference = if has_references {
+                last_bare_reference(&stream, version).await?
+            } else {
+                None
+            };
+            Ok(IndexStatus {
+                indexed_to,
+                tail: version.doc.log.next_seq_num,
+                is_complete,
+                last_bare_reference,
+            })
+        };
+        Box::pin(work)
+            .await
+            .map_err(|error| stream_error(name, error))
+    }
+}
+
+/// Why a condition fails on a stream that does not exist, if it names something that only a stream with events has.
+fn decline_without_events(condition: &Condition) -> Option<Declined> {
+    if condition.history.is_some() {
+        return Some(Declined::OtherHistory);
+    }
+    let after = condition.after?;
+    Some(Declined::BeyondEnd { after, events: 0 })
+}
+
+/// Whether the bounds, the history or the mark of a read may come from a later version than this one.
+fn knows_later_version(read: &EventRead, version: &ManifestVersion) -> bool {
+    let tail = version.doc.log.next_seq_num;
+    let has_later_end = read.before.is_some_and(|before| before > tail);
+    let has_other_history = read
+        .history
+        .is_some_and(|history| history != version.doc.header.history());
+    let has_unknown_mark = read
+        .since
+        .is_some_and(|since| version.doc.erased_since(since).is_none());
+    read.first_position() > tail || has_later_end || has_other_history || has_unknown_mark
+}
+
+async fn last_bare_reference(
+    stream: &Arc<Stream>,
+    version: &Arc<ManifestVersion>,
+) -> engine::Result<Option<u64>> {
+    let mut rest = 0..version.doc.log.next_seq_num;
+    while !rest.is_empty() {
+        let page = engine::Events(stream)
+            .read(
+                version,
+                Pattern::BareReference,
+                Direction::Backwards,
+                rest,
+                Limit { count: 1, bytes: 0 },
+            )
+            .await?;
+        if let Some(last) = page.records.first() {
+            return Ok(Some(last.seq_num));
+        }
+        rest = page.rest;
+    }
+    Ok(None)
+}
+
+fn to_input(
+    events: Vec<NewEvent>,
+    condition: Option<&Condition>,
+) -> std::result::Result<AppendInput, Invalid> {
+    check_record_count(events.len())
+        .map_err(|Invalid(why)| Invalid(why.replace("records", "events")))?;
+    if let Some(condition) = condition {
+        condition.fail_if_events_match.check_as_condition()?;
+        let has_id = events.first().is_some_and(|first| first.id.is_some());
+        if condition.fail_if_events_match.tolerated() > 0 && !has_id {
+            return Err(Invalid(
+                "with `tolerate`, the first event needs an `id`: otherwise a repeat of the append would tolerate its own first copy"
+                    .to_owned(),
+            ));
+        }
+        check_no_stream(&condition.fail_if_events_match)?;
+    }
+    let mut records = Vec::with_capacity(events.len());
+    for (index, event) in events.into_iter().enumerate() {
+        let record = Record::try_from(event)
+            .map_err(|Invalid(why)| Invalid(format!("event {index}: {why}")))?;
+        records.push(record);
+    }
+    AppendInput::new(records, None, None)
+}
+
+/// Whether searches must still read many records.
+fn is_being_indexed(stream: &Stream) -> bool {
+    stream
+        .known()
+        .and_then(|known| known.doc.header.event_index())
+        .is_some_and(|index| index.is_incomplete)
+}
+
+fn being_indexed(name: &StreamName) -> Error {
+    Error::RateLimited(format!(
+        "the append took too long, probably because the index of stream `{name}` is still being built: \
+         try again, or repeat `PUT /v1/streams/{{stream}}/index` until it is complete"
+    ))
+}

@@ -1,0 +1,497 @@
+//! One read of events, page by page, which can wait for more.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::engine::{self, Limit, Page, Reader, States};
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::events::Events;
+use crate::service::feed::FeedReading;
+use crate::service::lifecycle::container::Called;
+use crate::service::s2::StreamRef;
+use crate::storage::format::state;
+use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::mark::Mark;
+use crate::types::query::{Pattern, Query, Source};
+use crate::types::record::{Header, ReadLimits, SequencedRecord};
+use crate::types::state::{Edition, Fold, StateName};
+use crate::types::time::Deadline;
+
+/// Time after which a page of a feed is returned although changes are still being collected.
+const COLLECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Pages of a feed, and time, after which a read with a filter returns what it has selected.
+const SELECT_PAGES_MAX: usize = 16;
+const SELECT_TIME_MAX: Duration = Duration::from_millis(500);
+/// Largest state in a response, in pages. A gateway needs up to eight bytes for each byte of an event, and two for JSON.
+const STATE_PAGES_MAX: u64 = 4;
+/// Time by which a wait can be longer, to find out whether events have expired.
+const EDITION_TIME_MAX: Duration = Duration::from_millis(500);
+/// Time between two looks for a stream that does not exist yet.
+const CREATION_POLL: Duration = Duration::from_millis(500);
+
+/// A stream that is being read.
+#[derive(Debug)]
+pub(super) struct Opened {
+    /// Has the version that is searched, and follows the stream.
+    pub(super) reader: Reader,
+    pub(super) feed: Option<Box<FeedReading>>,
+    /// Whether the caller may see all events of a feed.
+    pub(super) sees_all: bool,
+}
+
+/// A read of events. Its futures may be dropped at any time.
+#[derive(Debug)]
+pub struct EventReader {
+    events: Events,
+    target: StreamRef,
+    /// The read, with the bounds of its next page.
+    read: EventRead,
+    /// `None` until the stream exists.
+    opened: Option<Opened>,
+    page_bytes_max: u64,
+    may_begin_beyond_end: bool,
+    /// Edition of the last page.
+    edition: Option<Edition>,
+    /// Mark of the last page.
+    mark: Option<Mark>,
+}
+
+/// The most that a page has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageSize {
+    pub(crate) events: usize,
+    /// Metered bytes, unless the first event alone has more.
+    pub(crate) bytes: u64,
+}
+
+/// A place in a read.
+#[derive(Debug)]
+pub(crate) struct Bookmark {
+    after: Option<u64>,
+    before: Option<u64>,
+    state: Option<StateName>,
+}
+
+impl EventReader {
+    pub(super) fn new(
+        events: Events,
+        target: StreamRef,
+        read: EventRead,
+        opened: Option<Opened>,
+    ) -> Self {
+        Self {
+            events,
+            target,
+            read,
+            opened,
+            page_bytes_max: BATCH_METERED_BYTES_MAX,
+            may_begin_beyond_end: false,
+            edition: None,
+            mark: None,
+        }
+    }
+
+    /// Makes pages smaller than 1 MiB of metered bytes, unless their first event alone is larger.
+    pub(crate) fn limit_page_bytes(&mut self, bytes_max: u64) {
+        self.page_bytes_max = bytes_max.min(BATCH_METERED_BYTES_MAX);
+    }
+
+    /// Lets a read that begins beyond the end return an empty page, whose `head` is below its `after`.
+    pub(crate) fn allow_start_beyond_end(&mut self) {
+        self.may_begin_beyond_end = true;
+    }
+
+    /// The place at which the read continues.
+    pub(crate) fn bookmark(&self) -> Bookmark {
+        Bookmark {
+            after: self.read.after,
+            before: self.read.before,
+            state: self.read.state.clone(),
+        }
+    }
+
+    /// Returns to an earlier place, so that the pages since are read again.
+    pub(crate) fn return_to(&mut self, bookmark: Bookmark) {
+        self.read.after = bookmark.after;
+        self.read.before = bookmark.before;
+        self.read.state = bookmark.state;
+    }
+
+    /// Leaves the erasures that this page reports out of later pages.
+    pub(crate) fn confirm_erasures(&mut self, page: &EventPage) {
+        if page.erased.is_some() {
+            self.read.since = page.mark;
+        }
+    }
+
+    /// Whether the stream is a feed.
+    pub(crate) fn is_feed(&self) -> bool {
+        self.opened
+            .as_ref()
+            .is_some_and(|opened| opened.feed.is_some())
+    }
+
+    /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
+    /// although more follow. At the end it is empty, until [`wait`](Self::wait) has found new events.
+    ///
+    /// A read that cannot continue without a gap fails with [`Error::Invalid`], and the message of its [`Declined`].
+    pub async fn next_page(&mut self, limit: usize) -> Result<EventPage> {
+        let page = self.try_next_page(limit).await?;
+        page.map_err(|declined| Error::Invalid(declined.to_string()))
+    }
+
+    /// Checks that the stream has the history and the position at which the read continues.
+    fn check_position(&self) -> std::result::Result<(), Declined> {
+        let manifest = self.opened.as_ref().map(|opened| opened.reader.manifest());
+        let history = manifest.map(|manifest| manifest.header.history());
+        if self.read.history.is_some() && self.read.history != history {
+            return Err(Declined::OtherHistory);
+        }
+        let tail = manifest.map_or(0, |manifest| manifest.log.next_seq_num);
+        match self.read.after {
+            Some(after) if after >= tail && !self.may_begin_beyond_end => {
+                Err(Declined::BeyondEnd {
+                    after,
+                    events: tail,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`EventReader::next_page`]. The inner error says why the read cannot continue without a gap.
+    pub(crate) async fn try_next_page(
+        &mut self,
+        limit: usize,
+    ) -> Result<std::result::Result<EventPage, Declined>> {
+        let size = PageSize {
+            events: limit.min(BATCH_RECORDS_MAX),
+            bytes: self.page_bytes_max,
+        };
+        self.try_next_page_of(size).await
+    }
+
+    /// Reads a page of any size, for a caller that has the memory. A page with a state has the usual size.
+    pub(crate) async fn try_next_page_of(
+        &mut self,
+        size: PageSize,
+    ) -> Result<std::result::Result<EventPage, Declined>> {
+        if let Err(declined) = self.check_position() {
+            return Ok(Err(declined));
+        }
+        let mut page = None;
+        if self.read.state.is_some() {
+            page = Box::pin(self.page_with_state(size.events)).await?;
+        }
+        let page = match page {
+            Some(page) => Ok(page),
+            None => {
+                let limit = Limit {
+                    count: size.events,
+                    bytes: size.bytes,
+                };
+                self.page_after(self.read.after, limit).await?
+            }
+        };
+        self.read.state = None;
+        if let Ok(page) = &page {
+            self.edition = page.edition;
+            self.mark = page.mark;
+        }
+        Ok(page)
+    }
+
+    /// The first page of a read that asks for a state; `None` if there is no valid one (I-43).
+    async fn page_with_state(&mut self, limit: usize) -> Result<Option<EventPage>> {
+        let (Some(name), Some(opened)) = (&self.read.state, &self.opened) else {
+            return Ok(None);
+        };
+        // A state has all matches, and a caller with a selection sees only some.
+        if opened
+            .feed
+            .as_ref()
+            .is_some_and(|feed| feed.selection().is_some())
+        {
+            return Ok(None);
+        }
+        let fold = Fold {
+            name,
+            query: &self.read.query,
+        };
+        let states = States(opened.reader.stream());
+        let Some(state) = states.load(opened.reader.manifest(), fold).await else {
+            return Ok(None);
+        };
+        let state_bytes = state.data().len() as u64;
+        if state_bytes > STATE_PAGES_MAX * self.page_bytes_max {
+            return Ok(None);
+        }
+        let bytes = self.page_bytes_max.saturating_sub(state_bytes);
+        // The first event of a page may have any size, so a large state gets a page of its own.
+        let is_large = state_bytes > self.page_bytes_max / 8;
+        let count = if is_large {
+            0
+        } else {
+            limit.min(BATCH_RECORDS_MAX)
+        };
+        match self
+            .page_after(Some(state.position), Limit { count, bytes })
+            .await?
+        {
+            Ok(page) if page.edition == Some(state.edition) => Ok(Some(EventPage {
+                state: Some(state),
+                ..page
+            })),
+            // Events have expired since the state was loaded.
+            _ => {
+                self.read.after = None;
+                Ok(None)
+            }
+        }
+    }
+
+    /// The page that follows a position. The read continues after it.
+    async fn page_after(
+        &mut self,
+        after: Option<u64>,
+        limit: Limit,
+    ) -> Result<std::result::Result<EventPage, Declined>> {
+        let Self { read, opened, .. } = self;
+        let Some(opened) = opened else {
+            if read.since.is_some() {
+                return Ok(Err(Declined::UnknownMark));
+            }
+            return Ok(Ok(EventPage {
+                next: read.after,
+                ..EventPage::default()
+            }));
+        };
+        let began = opened.reader.version().clone();
+        let history = began.doc.header.history();
+        read.history = Some(history);
+        let first = after.map_or(0, |after| after.saturating_add(1));
+        let range = first..read.before.unwrap_or(u64::MAX);
+        let (
+            Page {
+                records,
+                rest,
+                oldest,
+            },
+            is_behind,
+        ) = opened.search(read, &range, limit).await?;
+        let manifest = opened.reader.manifest();
+        // The search of a feed may have moved on to another version.
+        if manifest.header.history() != history {
+            return Ok(Err(Declined::OtherHistory));
+        }
+        let asks_for_removed = after.is_some() && range.start < oldest.min(range.end);
+        let has_reached_them = read.direction == Direction::Forwards || rest.is_empty();
+        if asks_for_removed && has_reached_them {
+            return Ok(Err(Declined::EventsGone { oldest }));
+        }
+        let erased = read.since.and_then(|since| began.doc.erased_since(since));
+        if read.since.is_some() && erased.is_none() {
+            return Ok(Err(Declined::UnknownMark));
+        }
+        let end = range.end.min(manifest.log.next_seq_num);
+        let (head, next) = match read.direction {
+            Direction::Forwards => {
+                let head = if rest.is_empty() { end } else { rest.start }.checked_sub(1);
+                read.after = after.max(head);
+                (head, read.after)
+            }
+            Direction::Backwards => {
+                read.before = Some(rest.end);
+                (end.checked_sub(1), read.before)
+            }
+        };
+        let events = records
+            .into_iter()
+            .map(|record| StoredEvent::new(record, manifest.source()))
+            .collect();
+        Ok(Ok(EventPage {
+            events,
+            head,
+            next,
+            has_more: !rest.is_empty() || is_behind,
+            oldest,
+            history: read.history,
+            retention_secs: manifest.config.retention_policy.age_secs(),
+            edition: state::edition(&began.doc, oldest),
+            mark: began.doc.mark(),
+            erased,
+            state: None,
+        }))
+    }
+
+    /// Whether no event can follow the last page, because the read has reached its bound or goes backwards.
+    #[must_use]
+    pub fn has_reached_bound(&self) -> bool {
+        let next = self.read.first_position();
+        self.read.direction == Direction::Backwards
+            || self.read.before.is_some_and(|before| next >= before)
+    }
+
+    /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
+    pub async fn wait(&mut self, longest: Duration) -> Result<bool> {
+        let deadline = Deadline::after(longest);
+        let Some(Opened { reader, feed, .. }) = &mut self.opened else {
+            while self.opened.is_none() && !deadline.has_passed() {
+                tokio::time::sleep(CREATION_POLL.min(deadline.remaining())).await;
+                match self.events.open(&self.target, &self.read).await? {
+                    Called::Done(opened) => self.opened = Some(opened),
+                    Called::NoStream(basin) => {
+                        self.events
+                            .check_counts_as_empty(&basin, &self.target.name, &self.read)?;
+                    }
+                }
+            }
+            return Ok(self.opened.is_some());
+        };
+        if let Some(feed) = feed {
+            feed.follow();
+        }
+        // The search of a feed may have moved on to a version with further erasures.
+        if self.mark.is_some() && self.mark != reader.manifest().mark() {
+            return Ok(true);
+        }
+        let changed = reader.wait_for_change(longest).await;
+        if changed.map_err(|error| stream_error(&self.target.name, error))? {
+            return Ok(true);
+        }
+        // A trim takes effect some time after its commit, and events expire without one.
+        let Some(last_edition) = self.edition else {
+            return Ok(false);
+        };
+        let states = States(reader.stream());
+        let edition = tokio::time::timeout(EDITION_TIME_MAX, states.edition(reader.manifest()));
+        Ok(matches!(Box::pin(edition).await, Ok(Ok(Some(now))) if now != last_edition))
+    }
+}
+
+impl Opened {
+    /// Searches a range. For a feed, it collects the changes that the page needs, and also returns whether some are still missing.
+    async fn search(
+        &mut self,
+        read: &EventRead,
+        range: &Range<u64>,
+        limit: Limit,
+    ) -> Result<(Page, bool)> {
+        let deadline = Deadline::after(COLLECT_TIME_MAX);
+        loop {
+            let page = Box::pin(self.search_stored(read, range, limit)).await;
+            let reader = &mut self.reader;
+            let page = page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
+            let tail = reader.manifest().log.next_seq_num;
+            let Some(feed) = self
+                .feed
+                .as_mut()
+                .filter(|feed| feed.is_behind() && range.end > tail)
+            else {
+                return Ok((page, false));
+            };
+            let is_forwards = read.direction == Direction::Forwards;
+            if is_forwards
+                && (!page.rest.is_empty()
+                    || page.records.len() >= limit.count
+                    || deadline.has_passed())
+            {
+                return Ok((page, true));
+            }
+            // A backward read begins at the end, so it needs all changes.
+            reader.advance_to(if is_forwards { tail } else { u64::MAX });
+            match Box::pin(feed.advance(reader, ReadLimits::default())).await {
+                Err(_) if is_forwards && !page.records.is_empty() => return Ok((page, true)),
+                Err(error) => return Err(error),
+                Ok(()) if !feed.is_behind() && reader.manifest().log.next_seq_num == tail => {
+                    return Ok((page, false));
+                }
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Searches the version of the reader. In a feed, only the events that the caller has selected and may see count.
+    async fn search_stored(
+        &self,
+        read: &EventRead,
+        range: &Range<u64>,
+        limit: Limit,
+    ) -> engine::Result<Page> {
+        let events = engine::Events(self.reader.stream());
+        let version = self.reader.version();
+        let all = Query::all();
+        let selection = match &self.feed {
+            Some(feed) if limit.count > 0 => feed.selection(),
+            _ => None,
+        };
+        let Some(selection) = selection else {
+            return events
+                .read(
+                    version,
+                    Pattern::Query(&read.query),
+                    read.direction,
+                    range.clone(),
+                    limit,
+                )
+                .await;
+        };
+        // With the index, the ends of pages would show where the query matches events that the caller may not see.
+        let query = if self.sees_all || selection.includes_streams_of(&read.query) {
+            &read.query
+        } else {
+            &all
+        };
+        let mut page = Page {
+            records: Vec::new(),
+            rest: range.clone(),
+            oldest: 0,
+        };
+        let mut bytes = 0;
+        let deadline = Deadline::after(SELECT_TIME_MAX);
+        for _ in 0..SELECT_PAGES_MAX {
+            let whole = Limit {
+                count: BATCH_RECORDS_MAX,
+                bytes: BATCH_METERED_BYTES_MAX,
+            };
+            let found = events
+                .read(
+                    version,
+                    Pattern::Query(query),
+                    read.direction,
+                    page.rest.clone(),
+                    whole,
+                )
+                .await?;
+            page.rest = found.rest;
+            page.oldest = found.oldest;
+            let matches = |record: &&SequencedRecord| {
+                Header::terms(&record.headers, Source::Feed)
+                    .is_some_and(|terms| read.query.matches(&terms))
+            };
+            for record in found
+                .records
+                .iter()
+                .filter(matches)
+                .filter_map(|record| selection.select(record))
+            {
+                bytes += record.metered_bytes();
+                if page.records.len() == limit.count
+                    || bytes > limit.bytes && !page.records.is_empty()
+                {
+                    match read.direction {
+                        Direction::Forwards => page.rest.start = record.seq_num,
+                        Direction::Backwards => page.rest.end = record.seq_num + 1,
+                    }
+                    return Ok(page);
+                }
+                page.records.push(record);
+            }
+            if page.rest.is_empty() || page.records.len() == limit.count || deadline.has_passed() {
+                break;
+            }
+        }
+        Ok(page)
+    }
+}
