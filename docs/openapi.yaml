@@ -1499,7 +1499,9 @@ paths:
         - $ref: '#/components/parameters/Interval'
       responses: &metrics_responses
         '200':
-          description: Series of values
+          description: >-
+            Series of values. Those of `estimated-billable-usage` are `requests.write`, `requests.read`, `transfer.write`,
+            `transfer.read`, the same with the prefix `express.`, `storage` and `total`
           content:
             application/json:
               schema:
@@ -2361,7 +2363,9 @@ components:
     Interval:
       name: interval
       in: query
-      description: Length of an interval. The set determines which ones are supported, and the default
+      description: >-
+        Length of an interval. The default is `minute` for the sets of appends and reads, and otherwise `hour`. The `storage` of a
+        basin has only `hour`, and that of a stream only `minute`. `estimated-billable-usage` has `hour` and `day`
       schema: { type: string, enum: [minute, hour, day] }
     Ttl:
       name: stream-ttl
@@ -3109,7 +3113,7 @@ components:
         batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }
         park_after: { type: [integer, 'null'], minimum: 1, maximum: 10000, description: Failed attempts with a single event after which it is parked }
         pause_on_gone: { type: boolean, description: Whether the answer 410 pauses the subscription }
-        headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown }
+        headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown. A new `url` needs them again }
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         history: { type: [string, 'null'], description: 'The `history` in which `position`, `skip` or `park` was read. In another one, the request gets 409 `other_history`' }
