@@ -305,7 +305,7 @@ async fn usage(
     let history = service.usage(scope, period, interval).await?;
     Ok(respond(match shows {
         Shows::Active => {
-            let visible = Visible::basins(&access);
+            let visible = Visible::basins(access);
             let active = history
                 .active()
                 .into_iter()

@@ -2,7 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, request::Parts};
+use http::{HeaderName, HeaderValue, StatusCode, Version, request::Parts};
 
 use crate::api::destructive::check_query_in;
 use crate::api::http::compression;
