@@ -2,7 +2,8 @@
 //!
 //! It is a resource of its own, so that a client that replaces the configuration of a basin cannot lift it.
 
-use axum::{Router, response::Response, routing::get};
+use axum::routing::{MethodRouter, get};
+use axum::{Router, response::Response};
 use http::StatusCode;
 use serde::Serialize;
 
@@ -12,74 +13,38 @@ use crate::api::v1::error::{Result, from_durable};
 use crate::api::v1::extract::{InPath, Json};
 use crate::service::Service;
 use crate::types::name::{BasinName, BucketName, ContainerName};
-use crate::types::{access::Operation, config::Protection, display::duration};
+use crate::types::{access::Operation, config::Protection, display::duration, error::Invalid};
 
 /// Routes of the protection.
 pub(super) fn routes() -> Router<Api> {
     Router::new()
-        .route(
-            "/v1/basins/{basin}/protection",
-            get(of_basin).put(set_for_basin),
-        )
-        .route(
-            "/v1/buckets/{bucket}/protection",
-            get(of_bucket).put(set_for_bucket),
-        )
+        .route("/v1/basins/{basin}/protection", methods::<BasinName>())
+        .route("/v1/buckets/{bucket}/protection", methods::<BucketName>())
 }
 
-/// `GET /v1/basins/{basin}/protection`
-async fn of_basin(access: Access, InPath(name): InPath<BasinName>) -> Result<Response> {
-    let service = access.basin(Operation::GetBasinConfig, &name)?;
-    Ok(json(
-        StatusCode::OK,
-        &service.basins().basin_protection(&name).await?,
-    ))
+/// Methods of the protection of a basin or bucket. `N` is the name in the path.
+fn methods<N>() -> MethodRouter<Api>
+where
+    N: for<'a> TryFrom<&'a str, Error = Invalid> + Send + 'static,
+    for<'a> &'a N: Into<ContainerName>,
+{
+    get(|access, InPath(name): InPath<N>| show(access, (&name).into()))
+        .put(|access, InPath(name): InPath<N>, Json(wanted)| set(access, (&name).into(), wanted))
 }
 
-/// `GET /v1/buckets/{bucket}/protection`
-async fn of_bucket(access: Access, InPath(name): InPath<BucketName>) -> Result<Response> {
-    let service = access.basin(Operation::GetBasinConfig, &name)?;
-    Ok(json(
-        StatusCode::OK,
-        &service
-            .durable()
-            .buckets()
-            .bucket_protection(&name)
-            .await
-            .map_err(from_durable)?,
-    ))
+/// `GET`
+async fn show(access: Access, name: ContainerName) -> Result<Response> {
+    let service = access.basin(Operation::GetBasinConfig, name.clone())?;
+    let protection = service.containers().protection(&name).await;
+    Ok(json(StatusCode::OK, &protection.map_err(from_durable)?))
 }
 
-/// `PUT /v1/basins/{basin}/protection`
-async fn set_for_basin(
-    access: Access,
-    InPath(name): InPath<BasinName>,
-    Json(wanted): Json<Protection>,
-) -> Result<Response> {
-    let (service, audit) = authorize(&access, (&name).into(), wanted)?;
-    audit
-        .run(service.basins().set_basin_protection(&name, wanted))
-        .await?;
-    Ok(answer(service, (&name).into(), wanted).await)
-}
-
-/// `PUT /v1/buckets/{bucket}/protection`
-async fn set_for_bucket(
-    access: Access,
-    InPath(name): InPath<BucketName>,
-    Json(wanted): Json<Protection>,
-) -> Result<Response> {
-    let (service, audit) = authorize(&access, (&name).into(), wanted)?;
-    audit
-        .run(
-            service
-                .durable()
-                .buckets()
-                .set_bucket_protection(&name, wanted),
-        )
-        .await
-        .map_err(from_durable)?;
-    Ok(answer(service, (&name).into(), wanted).await)
+/// `PUT`
+async fn set(access: Access, name: ContainerName, wanted: Protection) -> Result<Response> {
+    let (service, audit) = authorize(&access, name.clone(), wanted)?;
+    let change = service.containers().set_protection(&name, wanted);
+    audit.run(change).await.map_err(from_durable)?;
+    Ok(answer(service, name, wanted).await)
 }
 
 /// The response to a change that has succeeded.

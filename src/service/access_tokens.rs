@@ -87,21 +87,17 @@ impl AccessTokens {
         };
         let key = key::token(&new.token.id);
         let bytes = new.encode();
+        let store = self.context.store();
         let mut expired: Option<ETag> = None;
         let mut attempts = 0;
         loop {
             let written = match &expired {
-                None => self.context.store().create(&key, bytes.clone()).await,
-                Some(etag) => {
-                    self.context
-                        .store()
-                        .replace(&key, bytes.clone(), etag)
-                        .await
-                }
+                None => store.create(&key, bytes.clone()).await,
+                Some(etag) => store.replace(&key, bytes.clone(), etag).await,
             };
             let Err(error) = written else { return Ok(()) };
             // Only a read shows whether a token exists, and its public key whether it is the new one.
-            expired = match self.context.store().get(&key).await? {
+            expired = match store.get(&key).await? {
                 Some(object) if object.bytes == bytes => return Ok(()),
                 _ if !matches!(error, store::Error::Conflict { .. }) => return Err(error.into()),
                 Some(object)
@@ -167,18 +163,11 @@ impl AccessTokens {
             };
             items.extend(found.into_iter().flatten().filter(is_wanted));
             if items.len() > limit {
-                items.truncate(limit);
-                return Ok(Page {
-                    items,
-                    has_more: true,
-                });
+                break;
             }
             pages.set_limit(page_keys(items.len()));
         }
-        Ok(Page {
-            items,
-            has_more: false,
-        })
+        Ok(Page::of_first(items, limit))
     }
 
     /// Loads a token; `None` if it was revoked meanwhile, or has expired and was removed.
@@ -200,20 +189,18 @@ impl AccessTokens {
         id: &TokenId,
         age_max: Duration,
     ) -> Result<Option<Arc<StoredToken>>> {
-        let mut known = self.cache.get(id);
-        if known
-            .as_ref()
-            .is_none_or(|known| known.since.elapsed() >= age_max)
-        {
-            let since = Stopwatch::start(self.context.engine.clock());
-            let found = self
-                .reload_token(id, known.and_then(|known| known.found))
-                .await?;
-            known = Some(Known { since, found });
-            self.cache
-                .insert(id.clone(), known.clone().expect("just set"));
-        }
-        let found = known.and_then(|known| known.found).map(|found| found.token);
+        let known = match self.cache.get(id) {
+            Some(known) if known.since.elapsed() < age_max => known,
+            outdated => {
+                let since = Stopwatch::start(self.context.engine.clock());
+                let found = outdated.and_then(|known| known.found);
+                let found = self.reload_token(id, found).await?;
+                let known = Known { since, found };
+                self.cache.insert(id.clone(), known.clone());
+                known
+            }
+        };
+        let found = known.found.map(|found| found.token);
         Ok(found.filter(|found| !found.token.has_expired(self.context.now_ms())))
     }
 

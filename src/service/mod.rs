@@ -248,29 +248,21 @@ impl Service {
                 are_several: is_busy || !stream.is_alone(),
             })
         };
+        let containers = self.containers();
         let find = async {
             match container {
-                ContainerName::Basin(basin) => self
-                    .parts
-                    .containers
-                    .call_stream::<BasinRecord, _, _>(basin, name, find)
-                    .await
-                    .ok()?
-                    .done(),
-                ContainerName::Bucket(bucket) => self
-                    .parts
-                    .containers
-                    .call_stream::<BucketRecord, _, _>(bucket, name, find)
-                    .await
-                    .ok()?
-                    .done(),
+                ContainerName::Basin(basin) => {
+                    let found = containers.call_existing::<BasinRecord, _, _>(basin, name, find);
+                    found.await.ok()
+                }
+                ContainerName::Bucket(bucket) => {
+                    let found = containers.call_existing::<BucketRecord, _, _>(bucket, name, find);
+                    found.await.ok()
+                }
             }
         };
-        let found = tokio::time::timeout(WRITERS_TIMEOUT, find)
-            .await
-            .ok()
-            .flatten();
-        found.unwrap_or(Writers {
+        let found = tokio::time::timeout(WRITERS_TIMEOUT, find).await;
+        found.ok().flatten().unwrap_or(Writers {
             owner: None,
             are_several: is_busy,
         })

@@ -36,12 +36,8 @@ use crate::types::usage::{Counter, Interval};
 impl Service {
     /// Reads one batch, and waits at the tail if the request allows that.
     pub async fn read(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadBatch> {
-        self.parts
-            .records
-            .read_session(target, request)
-            .await?
-            .first_batch()
-            .await
+        let mut session = self.read_session(target, request).await?;
+        session.first_batch().await
     }
 
     /// Creates a stream, or gives an existing one this configuration over the basin's default.
@@ -51,11 +47,8 @@ impl Service {
         name: &StreamName,
         config: StreamConfigLayer,
     ) -> Result<(StreamInfo, Provision)> {
-        self.parts
-            .streams
-            .ensure_config(basin, name, config)
-            .await
-            .map(|(info, provision, _)| (info, provision))
+        let (info, provision, _) = self.streams().ensure_config(basin, name, config).await?;
+        Ok((info, provision))
     }
 
     /// Lists one page of basins, including those that are being deleted.
@@ -204,13 +197,9 @@ impl Service {
         name: &BucketName,
         request: ListRequest<StreamNamePart>,
     ) -> durable::Result<StreamPage> {
-        Ok(self
-            .parts
-            .durable
-            .buckets()
-            .list_durable_and_damaged(name, request)
-            .await?
-            .0)
+        let buckets = self.parts.durable.buckets();
+        let (page, _damaged) = buckets.list_durable_and_damaged(name, request).await?;
+        Ok(page)
     }
 
     /// Deletes a stream.
@@ -249,12 +238,7 @@ impl Service {
 
     /// Returns the offset of the snapshot, if there is one.
     pub async fn snapshot_at(&self, target: &DurableRef) -> durable::Result<Option<u64>> {
-        Ok(self
-            .parts
-            .durable
-            .durable_properties(target)
-            .await?
-            .snapshot_at)
+        Ok(self.durable_properties(target).await?.snapshot_at)
     }
 
     /// Appends messages and closes the stream, whole or not at all.

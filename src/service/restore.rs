@@ -11,10 +11,9 @@ use bytes::Bytes;
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
 use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
-use crate::service::error::Error;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
-use crate::service::lifecycle::container::Containers;
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::PendingStream;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::event_index::EventIndex;
@@ -50,20 +49,7 @@ impl Restore<'_> {
         let incarnation = Incarnation::fresh();
         let entry = key::basin_entry(&saved.name, incarnation);
         self.context.store().put(&entry, Bytes::new()).await?;
-        let created =
-            self.containers
-                .change_container(&saved.name, |current: Option<&BasinRecord>| {
-                    let header = restored_header(
-                        current.map(|basin| &basin.header),
-                        &saved.header,
-                        incarnation,
-                    );
-                    Ok::<_, Error>(header.map(|header| BasinRecord {
-                        header,
-                        ..saved.clone()
-                    }))
-                });
-        let basin = created.await?;
+        let basin = self.restore_record(&saved.name, saved, incarnation).await?;
         if basin.header.incarnation != incarnation {
             self.context.remove_unused(&entry).await;
         }
@@ -72,33 +58,28 @@ impl Restore<'_> {
 
     /// Creates a bucket like the saved one, unless the name is in use. Yields the bucket that has the name.
     pub(crate) async fn restore_bucket(self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
-        let created =
-            self.containers
-                .change_container(&saved.name, |current: Option<&BucketRecord>| {
-                    let header = restored_header(
-                        current.map(|bucket| &bucket.header),
-                        &saved.header,
-                        Incarnation::fresh(),
-                    );
-                    Ok(header.map(|header| BucketRecord {
-                        header,
-                        ..saved.clone()
-                    }))
-                });
-        Ok(created.await?)
+        let incarnation = Incarnation::fresh();
+        Ok(self.restore_record(&saved.name, saved, incarnation).await?)
     }
-}
 
-/// Header of a restored basin or bucket; `None` if the name is in use.
-fn restored_header(
-    current: Option<&DocumentHeader>,
-    saved: &DocumentHeader,
-    new: Incarnation,
-) -> Option<DocumentHeader> {
-    let is_free = current.is_none_or(|current| current.state == State::Tombstone);
-    is_free.then(|| {
-        DocumentHeader::of_new_incarnation(current, new, State::Live).with_protection_of(saved)
-    })
+    /// Commits a saved record as this incarnation, unless the name is in use. Yields the record that has the name.
+    async fn restore_record<C: ContainerRecord>(
+        self,
+        name: &C::Id,
+        saved: &C,
+        incarnation: Incarnation,
+    ) -> Result<C, C::Error> {
+        let create = |current: Option<&C>| {
+            let current = current.map(C::header);
+            if current.is_some_and(|current| current.state != State::Tombstone) {
+                return Ok(None);
+            }
+            let header = DocumentHeader::of_new_incarnation(current, incarnation, State::Live)
+                .with_protection_of(saved.header());
+            Ok(Some(saved.clone().with_header(header)))
+        };
+        self.containers.change_container(name, create).await
+    }
 }
 
 /// A stream that is listed, and waits for its chunks and its first commit.
@@ -175,10 +156,10 @@ impl<'a> Restoration<'a> {
                     .await?
             }
         };
-        if let Some(new) = self.pending.manifest.header.membership() {
-            let member = returning_member(&self.pending.manifest, new.feed.clone(), new.created_ms);
-            self.pending
-                .manifest
+        let manifest = &mut self.pending.manifest;
+        if let Some(new) = manifest.header.membership() {
+            let member = returning_member(manifest, new.feed.clone(), new.created_ms);
+            manifest
                 .header
                 .set_feed_role(Some(FeedRole::Member(member)));
         }
@@ -198,16 +179,9 @@ impl<'a> Restoration<'a> {
     /// Uploads a chunk of the saved manifest.
     pub(crate) async fn put_chunk(&self, chunk: Ref, bytes: Bytes) -> Result<(), storage::Error> {
         let Manifest { hash, header, .. } = &self.pending.manifest;
-        self.put(
-            key::chunk(
-                self.pending.manifest.data_class(),
-                hash,
-                header.incarnation,
-                chunk.id,
-            ),
-            bytes,
-        )
-        .await
+        let class = self.pending.manifest.data_class();
+        let key = key::chunk(class, hash, header.incarnation, chunk.id);
+        self.put(key, bytes).await
     }
 
     /// Commits the stream, after all chunks were uploaded. Yields `None` if another writer came first.
@@ -215,14 +189,10 @@ impl<'a> Restoration<'a> {
         let committed = async {
             self.pending.manifest.levels = self.put_index().await?;
             self.check_time(key::manifest(&self.pending.manifest.hash))?;
-            self.pending
-                .stream
-                .commit(
-                    self.tombstone.as_deref(),
-                    &self.pending.manifest,
-                    self.restore.context.deadline(),
-                )
-                .await
+            let base = self.tombstone.as_deref();
+            let deadline = self.restore.context.deadline();
+            let stream = self.pending.stream;
+            stream.commit(base, &self.pending.manifest, deadline).await
         };
         let outcome = committed.await;
         if self.pending.conclude(outcome).await? == Attempt::Conflict {
@@ -273,13 +243,8 @@ impl<'a> Restoration<'a> {
 
     async fn put(&self, key: String, bytes: Bytes) -> Result<(), storage::Error> {
         self.check_time(key.clone())?;
-        self.restore
-            .context
-            .store()
-            .put(&key, bytes)
-            .await
-            .map(drop)
-            .map_err(storage::Error::Store)
+        let written = self.restore.context.store().put(&key, bytes).await;
+        written.map(drop).map_err(storage::Error::Store)
     }
 
     /// Fails once the marker is due. After its visit, nothing would remove what is written.
@@ -294,10 +259,8 @@ impl<'a> Restoration<'a> {
     }
 
     fn note(&self) -> Option<String> {
-        key::restore_note(
-            &self.pending.manifest.hash,
-            self.pending.manifest.header.incarnation,
-        )
+        let Manifest { hash, header, .. } = &self.pending.manifest;
+        key::restore_note(hash, header.incarnation)
     }
 }
 

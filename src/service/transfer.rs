@@ -102,11 +102,8 @@ impl Transfer<'_> {
     ) -> std::result::Result<Arc<ManifestVersion>, C::Error> {
         let fill = |manifest: &mut Manifest| {
             let durable = |content_type| {
-                Box::new(DurableState::new(
-                    content_type,
-                    Lifetime::Unlimited,
-                    self.context.now_ms(),
-                ))
+                let now_ms = self.context.now_ms();
+                Box::new(DurableState::new(content_type, Lifetime::Unlimited, now_ms))
             };
             manifest.config = empty.config.resolve(self.context.default_storage_class);
             manifest.log.next_seq_num = empty.next_seq_num;
@@ -125,12 +122,8 @@ impl Transfer<'_> {
                 incarnation: Incarnation::fresh(),
                 cipher: empty.cipher,
             };
-            if self
-                .feeds
-                .try_create::<C>(container, new, fill)
-                .await?
-                .is_none()
-            {
+            let created = self.feeds.try_create::<C>(container, new, fill).await?;
+            if created.is_none() {
                 if !backoff.may_retry().await {
                     return Err(Error::TransactionConflict(stream.identity.name.to_string()).into());
                 }
@@ -154,11 +147,8 @@ pub(crate) fn read_version(
         limits: ReadLimits::default(),
         wait_secs: Some(0),
     };
-    Ok(ReadSession::new(
-        Reader::new(stream, version, from),
-        cipher,
-        request,
-    ))
+    let reader = Reader::new(stream, version, from);
+    Ok(ReadSession::new(reader, cipher, request))
 }
 
 /// Finds the records of a version that match a query. Unlike events, they have their headers as they are stored.

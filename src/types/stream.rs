@@ -67,6 +67,15 @@ pub struct Page<T> {
     pub has_more: bool,
 }
 
+impl<T> Page<T> {
+    /// The first `limit` of the entries that a listing has found. Any further one shows that more follow.
+    pub(crate) fn of_first(mut items: Vec<T>, limit: usize) -> Self {
+        let has_more = items.len() > limit;
+        items.truncate(limit);
+        Self { items, has_more }
+    }
+}
+
 /// Request for one page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListRequest<N> {

@@ -9,8 +9,9 @@ use crate::runtime::cpu;
 use crate::service::durable::messages::{BadBody, messages};
 use crate::service::durable::{DurableRef, DurableStreams};
 use crate::service::error::durable::{Error, Result, stream_error};
+use crate::storage::format::bucket::BucketRecord;
 use crate::types::durable::{
-    AppendConditions, Closing, ContentType, Producer, Refusal, Refused, StateTag, WriterSeq,
+    AppendConditions, Closing, ContentType, Producer, Refusal, StateTag, WriterSeq,
 };
 use crate::types::error::Invalid;
 use crate::types::record::{AppendInput, Rejection};
@@ -111,7 +112,10 @@ pub(crate) async fn append_durable(
             }
         }
     };
-    let refused = match durable.call_durable(target, append).await? {
+    let containers = &durable.containers;
+    let appended =
+        containers.call_existing::<BucketRecord, _, _>(&target.bucket, &target.name, append);
+    let refused = match appended.await? {
         Ok(ack) => {
             let tag = StateTag {
                 incarnation: ack.incarnation,
@@ -132,24 +136,14 @@ pub(crate) async fn append_durable(
         },
         Refusal::AlreadyClosed => Outcome::AlreadyClosed,
         _ => {
-            return Err(stream_error(
-                &target.name,
-                Rejection::Refused(refused).into(),
-            ));
+            let error = Rejection::Refused(refused).into();
+            return Err(stream_error(&target.name, error));
         }
     };
-    let Refused {
-        incarnation,
-        tail,
-        is_closed,
-        ..
-    } = refused;
-    Ok(Appended {
-        outcome,
-        tag: StateTag {
-            incarnation,
-            tail,
-            is_closed,
-        },
-    })
+    let tag = StateTag {
+        incarnation: refused.incarnation,
+        tail: refused.tail,
+        is_closed: refused.is_closed,
+    };
+    Ok(Appended { outcome, tag })
 }

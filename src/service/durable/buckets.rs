@@ -17,7 +17,6 @@ use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::records::set_bucket_state;
 use crate::service::lifecycle::{EntryState, Lifecycle};
-use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::bucket::BucketRecord;
 use crate::storage::key::{self, CatalogEntry};
@@ -25,7 +24,7 @@ use crate::store::{ListQuery, Pages};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{BucketName, StreamName, StreamNamePart};
 use crate::types::stream::{ListRequest, ListedBucket, Page};
-use crate::types::{config::Protection, error::describe, id::Incarnation};
+use crate::types::{error::describe, id::Incarnation};
 
 /// Buckets or streams that a listing loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
@@ -89,28 +88,21 @@ impl Buckets<'_> {
             limit: LIST_PAGE_NAMES_MAX,
         });
         let mut items = Vec::new();
-        while let Some(listed) = pages.next(self.context.store()).await? {
+        while items.len() <= limit
+            && let Some(listed) = pages.next(self.context.store()).await?
+        {
             let loads = listed.into_iter().filter_map(|listed| {
                 let name = BucketName::try_from(listed.key.strip_prefix(key::BUCKETS)?).ok()?;
                 Some(self.load_bucket(name, listed.last_modified_ms))
             });
             let mut loaded = futures::stream::iter(loads).buffered(LOADS_AT_ONCE);
-            while let Some(bucket) = loaded.try_next().await? {
-                match bucket {
-                    Some(_) if items.len() == limit => {
-                        return Ok(Page {
-                            items,
-                            has_more: true,
-                        });
-                    }
-                    bucket => items.extend(bucket),
-                }
+            while items.len() <= limit
+                && let Some(bucket) = loaded.try_next().await?
+            {
+                items.extend(bucket);
             }
         }
-        Ok(Page {
-            items,
-            has_more: false,
-        })
+        Ok(Page::of_first(items, limit))
     }
 
     /// Loads a listed bucket. Returns `None` if it was deleted.
@@ -119,45 +111,38 @@ impl Buckets<'_> {
         name: BucketName,
         listed_ms: u64,
     ) -> ServiceResult<Option<ListedBucket>> {
-        let found = match load::<BucketRecord>(self.context.store(), &name).await {
+        let created_at_ms = match self.containers.load_existing::<BucketRecord>(&name).await {
             Err(error) if error.is_damaged() => {
                 tracing::error!(error = %describe(&error), "listing a bucket whose record is damaged");
-                return Ok(Some(ListedBucket {
-                    name,
-                    created_at_ms: listed_ms,
-                }));
+                Some(listed_ms)
             }
-            found => found?,
+            found => found?.map(|bucket| bucket.created_at_ms),
         };
-        let found = found.filter(|found| found.doc.header.state != State::Tombstone);
-        Ok(found.map(|found| ListedBucket {
+        Ok(created_at_ms.map(|created_at_ms| ListedBucket {
             name,
-            created_at_ms: found.doc.created_at_ms,
+            created_at_ms,
         }))
     }
 
     /// Creates a bucket.
     pub(crate) async fn create_bucket(self, name: &BucketName) -> Result<()> {
-        let created = self
-            .containers
-            .change_container(name, |current: Option<&BucketRecord>| {
-                if BucketRecord::check_open(current.cloned(), name).is_ok() {
-                    return Err(Error::BucketExists(name.to_string()));
-                }
-                Ok(Some(self.new_bucket(name, current)))
-            });
-        created.await.map(|_| ())
+        let create = |current: Option<&BucketRecord>| {
+            if BucketRecord::check_open(current.cloned(), name).is_ok() {
+                return Err(Error::BucketExists(name.to_string()));
+            }
+            Ok(Some(self.new_bucket(name, current)))
+        };
+        self.containers.change_container(name, create).await?;
+        Ok(())
     }
 
     /// Creates a bucket unless it exists.
     pub(crate) async fn ensure_bucket(self, name: &BucketName) -> Result<BucketRecord> {
-        let ensured = self
-            .containers
-            .change_container(name, |current: Option<&BucketRecord>| {
-                let is_open = BucketRecord::check_open(current.cloned(), name).is_ok();
-                Ok((!is_open).then(|| self.new_bucket(name, current)))
-            });
-        ensured.await
+        let ensure = |current: Option<&BucketRecord>| {
+            let is_open = BucketRecord::check_open(current.cloned(), name).is_ok();
+            Ok((!is_open).then(|| self.new_bucket(name, current)))
+        };
+        self.containers.change_container(name, ensure).await
     }
 
     fn new_bucket(self, name: &BucketName, tombstone: Option<&BucketRecord>) -> BucketRecord {
@@ -169,35 +154,6 @@ impl Buckets<'_> {
             name: name.clone(),
             created_at_ms: self.context.now_ms(),
         }
-    }
-
-    /// Returns the protection of a bucket.
-    pub(crate) async fn bucket_protection(self, name: &BucketName) -> Result<Protection> {
-        Ok(self
-            .containers
-            .open_container::<BucketRecord>(name)
-            .await?
-            .header
-            .protection())
-    }
-
-    /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
-    pub(crate) async fn set_bucket_protection(
-        self,
-        name: &BucketName,
-        wanted: Protection,
-    ) -> Result<()> {
-        let changed = self
-            .containers
-            .change_container(name, |current: Option<&BucketRecord>| {
-                let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
-                let differs = next.header.protection() != wanted;
-                Ok(differs.then_some(BucketRecord {
-                    header: next.header.with_protection(wanted),
-                    ..next
-                }))
-            });
-        changed.await.map(drop)
     }
 
     /// Deletes an empty bucket.
@@ -229,11 +185,9 @@ impl Buckets<'_> {
     /// Replaces exactly this version of a bucket. Returns whether it was still current.
     async fn replace_bucket(self, version: &BucketRecord, state: State) -> Result<bool> {
         let next = version.next(state);
-        let changed = self
-            .containers
-            .change_container(&version.name, |current: Option<&BucketRecord>| {
-                Ok((current == Some(version)).then(|| next.clone()))
-            });
+        let change =
+            |current: Option<&BucketRecord>| Ok((current == Some(version)).then(|| next.clone()));
+        let changed = self.containers.change_container(&version.name, change);
         match changed.await {
             Ok(bucket) => Ok(bucket == next),
             Err(Error::BucketNotFound(_)) => Ok(false),
@@ -264,23 +218,19 @@ impl Buckets<'_> {
         let stream = self
             .containers
             .stream_in::<BucketRecord>(bucket, &entry.name);
-        match self
+        let abandoned_after_ms = self.durable.abandoned_after_ms();
+        let state = self
             .lifecycle
-            .resolve_entry(&stream, entry, self.durable.abandoned_after_ms())
-            .await?
-        {
+            .resolve_entry(&stream, entry, abandoned_after_ms);
+        match state.await? {
             EntryState::BeingCreated | EntryState::Lost(_) => Ok(false),
             EntryState::Live(found) => {
-                self.durable
-                    .deletion()
-                    .end_if_unusable(&stream, &found, 0)
-                    .await
+                let deletion = self.durable.deletion();
+                deletion.end_if_unusable(&stream, &found, 0).await
             }
             EntryState::Ended => {
-                self.context
-                    .store()
-                    .delete(&key::catalog_entry(bucket, entry))
-                    .await?;
+                let key = key::catalog_entry(bucket, entry);
+                self.context.store().delete(&key).await?;
                 Ok(true)
             }
         }
@@ -288,12 +238,8 @@ impl Buckets<'_> {
 
     /// Returns the properties of a bucket.
     pub(crate) async fn bucket(self, name: &BucketName) -> Result<BucketInfo> {
-        let incarnation = self
-            .containers
-            .open_container::<BucketRecord>(name)
-            .await?
-            .header
-            .incarnation;
+        let record = self.containers.open_container::<BucketRecord>(name).await?;
+        let incarnation = record.header.incarnation;
         let mut streams = 0;
         scan_catalog(self.context, incarnation, |_| streams += 1).await?;
         Ok(BucketInfo { streams })
@@ -305,12 +251,8 @@ impl Buckets<'_> {
         name: &BucketName,
         request: ListRequest<StreamNamePart>,
     ) -> Result<(StreamPage, Vec<StreamName>)> {
-        let incarnation = self
-            .containers
-            .open_container::<BucketRecord>(name)
-            .await?
-            .header
-            .incarnation;
+        let record = self.containers.open_container::<BucketRecord>(name).await?;
+        let incarnation = record.header.incarnation;
         let Page { items, has_more } = list_catalog(self.context, incarnation, &request).await?;
         let next_after = if has_more {
             items.last().map(|entry| entry.name.clone())

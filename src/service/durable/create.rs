@@ -19,6 +19,7 @@ use crate::service::error::durable::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
+use crate::service::lifecycle::current_version;
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StreamConfigLayer, TimestampingMode};
@@ -92,10 +93,7 @@ impl Creator<'_> {
 
     async fn find_existing(self, stream: &Arc<Stream>, creation: &Creation) -> Result<Existing> {
         let name = &stream.identity.name;
-        let found = stream
-            .refresh()
-            .await
-            .map_err(|error| stream_error(name, error))?;
+        let found = current_version(stream).await?;
         let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) else {
             return match creation.expected {
                 Expected::Anything | Expected::Nothing => Ok(Existing::None(found)),
@@ -111,11 +109,8 @@ impl Creator<'_> {
             how,
         };
         if let Err(why) = durable.check_usable(self.context.now_ms()) {
-            let has_ended = self
-                .durable
-                .deletion()
-                .end_if_unusable(stream, live, 0)
-                .await?;
+            let deletion = self.durable.deletion();
+            let has_ended = deletion.end_if_unusable(stream, live, 0).await?;
             return if why == Unusable::Deleted && !has_ended {
                 Err(taken(
                     "was deleted, but its name is reserved until its forks are deleted",
@@ -180,11 +175,6 @@ impl Creator<'_> {
     }
 
     async fn content(self, creation: &Creation) -> Result<Content> {
-        let refused = |why| Error::Refused {
-            why,
-            tail: 0,
-            is_closed: false,
-        };
         let mut content = match &creation.fork {
             Some(fork) => self.durable.forks().fork_content(fork, creation).await?,
             None => {
@@ -193,12 +183,8 @@ impl Creator<'_> {
                     .clone()
                     .unwrap_or_else(ContentType::octet_stream);
                 let lifetime = creation.lifetime.unwrap_or_default();
-                Content::new(
-                    DurableState::new(content_type, lifetime, self.context.now_ms()),
-                    0,
-                    Vec::new(),
-                    None,
-                )
+                let durable = DurableState::new(content_type, lifetime, self.context.now_ms());
+                Content::new(durable, 0, Vec::new(), None)
             }
         };
         let content_type = content.durable.content_type.clone();
@@ -236,11 +222,8 @@ impl Creator<'_> {
         content: Content,
     ) -> Result<Option<StreamProperties>> {
         let identity = &stream.identity;
-        let now_ms = self
-            .context
-            .engine
-            .arrival_ms(&stream.identity.hash())
-            .await?;
+        let engine = &self.context.engine;
+        let now_ms = engine.arrival_ms(&identity.hash()).await?;
         let id = StreamId {
             bucket: identity.container,
             name: identity.name.clone(),
@@ -252,23 +235,13 @@ impl Creator<'_> {
             ..StreamConfigLayer::default()
         };
         let config = config.resolve(self.context.default_storage_class);
-        let inline_max = self
-            .context
-            .engine
-            .options()
-            .manifest_limits
-            .inline_bytes_max;
+        let inline_max = engine.options().manifest_limits.inline_bytes_max;
         let mut durable = content.durable.clone();
         let start = content.start;
         let fork_source = durable.fork_source.clone();
         let inline = content.inline(now_ms, inline_max);
         let is_complete = inline.is_some();
         if is_complete {
-            let refused = |why| Error::Refused {
-                why,
-                tail: 0,
-                is_closed: false,
-            };
             durable
                 .record(&content.conditions, now_ms)
                 .map_err(refused)?;
@@ -373,13 +346,11 @@ impl Creator<'_> {
             .sum();
         let is_too_large =
             bytes > DURABLE_APPEND_BYTES_MAX || next.len() + own.len() > DURABLE_APPEND_RECORDS_MAX;
-        if is_too_large
-            && self
-                .append_part(stream, std::mem::take(&mut next), partial())
-                .await?
-                .is_none()
-        {
-            return Ok(None);
+        if is_too_large {
+            let ready = std::mem::take(&mut next);
+            if self.append_part(stream, ready, partial()).await?.is_none() {
+                return Ok(None);
+            }
         }
         next.extend(own);
         let last = AppendConditions {
@@ -412,17 +383,10 @@ impl Creator<'_> {
     /// Ends a stream whose creation failed, so that the next attempt need not wait until it looks abandoned.
     async fn end_incomplete(self, stream: &Stream, incarnation: Incarnation) {
         let ended = async {
-            let found = stream
-                .refresh()
-                .await
-                .map_err(|error| stream_error(&stream.identity.name, error))?;
+            let found = current_version(stream).await?;
             let is_own = |found: &Arc<ManifestVersion>| {
-                let stage = found
-                    .doc
-                    .log
-                    .durable
-                    .as_deref()
-                    .map(|durable| durable.stage);
+                let durable = found.doc.log.durable.as_deref();
+                let stage = durable.map(|durable| durable.stage);
                 found.doc.header.incarnation == incarnation && stage == Some(Stage::Creating)
             };
             match found.filter(is_own) {
@@ -433,5 +397,14 @@ impl Creator<'_> {
         if let Err(error) = ended.await {
             tracing::warn!(error = describe(&error), stream = %stream.identity.name, "ending an incomplete stream failed; a later creation will");
         }
+    }
+}
+
+/// The error for first messages that a stream refuses before it exists.
+fn refused(why: Refusal) -> Error {
+    Error::Refused {
+        why,
+        tail: 0,
+        is_closed: false,
     }
 }

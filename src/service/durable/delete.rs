@@ -13,7 +13,7 @@ use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::{EntryState, Lifecycle};
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
-use crate::storage::format::{bucket::BucketRecord, identity::Identity, manifest::Manifest};
+use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::storage::key::CatalogEntry;
 use crate::store::Purpose;
 use crate::types::durable::Unusable;
@@ -58,13 +58,10 @@ impl Deletion<'_> {
                 Err(error @ Error::Other(ServiceError::Storage { .. }))
                     if *condition == Precondition::default() =>
                 {
-                    let bucket = self
+                    let (_, stream) = self
                         .containers
-                        .open_container::<BucketRecord>(&target.bucket)
+                        .open_stream::<BucketRecord>(&target.bucket, name)
                         .await?;
-                    let stream = self
-                        .containers
-                        .stream_in::<BucketRecord>(bucket.header.incarnation, name);
                     return if self.lifecycle.end_if_damaged(&stream).await? {
                         Ok(())
                     } else {
@@ -87,12 +84,11 @@ impl Deletion<'_> {
                     let has_no_new_fork = |now: &DurableState| {
                         now.forks.iter().all(|fork| durable.forks.contains(fork))
                     };
+                    let may_end = |now: &Manifest, durable: &DurableState| {
+                        holds(now) && has_no_new_fork(durable)
+                    };
                     self.keep_for_forks(&stream, &found, holds).await?
-                        || self
-                            .end_if(&stream, &found, |now, durable| {
-                                holds(now) && has_no_new_fork(durable)
-                            })
-                            .await?
+                        || self.end_if(&stream, &found, may_end).await?
                 }
                 Err(why @ (Unusable::Deleted | Unusable::BeingCreated)) => {
                     return Err(unusable(name, why));
@@ -242,17 +238,11 @@ impl Deletion<'_> {
     ) -> Result<bool> {
         let incarnation = found.doc.header.incarnation;
         let may_end = |manifest: &Manifest| {
-            manifest
-                .log
-                .durable
-                .as_deref()
-                .is_some_and(|durable| may_end(manifest, durable))
+            let durable = manifest.log.durable.as_deref();
+            durable.is_some_and(|durable| may_end(manifest, durable))
         };
-        if !self
-            .lifecycle
-            .end_stream(stream, incarnation, may_end)
-            .await?
-        {
+        let ended = self.lifecycle.end_stream(stream, incarnation, may_end);
+        if !ended.await? {
             let is_live = |known: &ManifestVersion| {
                 known.doc.header.is_live() && known.doc.header.incarnation == incarnation
             };
@@ -261,25 +251,13 @@ impl Deletion<'_> {
             }
         }
         if let Some(fork_source) = &durable_state(&found.doc)?.fork_source {
-            let Identity {
-                container: bucket,
-                name,
-                ..
-            } = stream.identity.clone();
+            let fork = StreamId {
+                bucket: stream.identity.container,
+                name: stream.identity.name.clone(),
+                incarnation,
+            };
             // The stream has ended, so the call must not fail. Its source finds that out when it is deleted or swept.
-            if let Err(error) = self
-                .durable
-                .forks()
-                .remove_fork(
-                    fork_source,
-                    &StreamId {
-                        bucket,
-                        name,
-                        incarnation,
-                    },
-                )
-                .await
-            {
+            if let Err(error) = self.durable.forks().remove_fork(fork_source, &fork).await {
                 tracing::warn!(error = describe(&error), stream = %stream.identity.name, "cannot remove an ended fork from its source");
             }
         }

@@ -18,7 +18,7 @@ use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
 use crate::storage::format::durable_state::{DurableState, ForkSource, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
-use crate::types::{durable::Unusable, id::Incarnation, record::Record};
+use crate::types::{durable::Unusable, id::Incarnation, name::StreamName, record::Record};
 
 /// Metered bytes that are read before the fork is created, because they may fit into its creating commit.
 const READ_AHEAD_BYTES_MAX: u64 = 64 * 1024;
@@ -45,13 +45,8 @@ impl Forks<'_> {
             return Err(ServiceError::read_only(&target.name).into());
         }
         let state = durable_state(&version.doc)?;
-        match state.check_usable(self.context.now_ms()) {
-            Ok(()) => {}
-            Err(Unusable::Deleted) => return Err(Error::SourceDeleted(target.name.to_string())),
-            Err(Unusable::BeingCreated | Unusable::Expired) => {
-                return Err(Error::StreamNotFound(target.name.to_string()));
-            }
-        }
+        let usable = state.check_usable(self.context.now_ms());
+        usable.map_err(|why| unusable_source(&target.name, why))?;
         if let Some(wanted) = &creation.content_type
             && !wanted.matches(&state.content_type)
         {
@@ -124,20 +119,16 @@ impl Forks<'_> {
             return Ok((end, None));
         }
         let batch = read_exactly(stream, version, at, 1).await?;
-        let body = batch
-            .records
-            .into_iter()
-            .next()
-            .map(|record| record.body)
-            .unwrap_or_default();
+        let message = batch.records.into_iter().next();
+        let body = message.map(|record| record.body).unwrap_or_default();
         match usize::try_from(beyond) {
-            Ok(beyond) if beyond <= body.len() => Ok((
-                at,
-                Some(Record {
+            Ok(beyond) if beyond <= body.len() => {
+                let partial = Record {
                     body: body.slice(..beyond),
                     ..Record::default()
-                }),
-            )),
+                };
+                Ok((at, Some(partial)))
+            }
             _ => Err(Error::Invalid(format!(
                 "the message at the fork offset has {} bytes, but the fork asks for {beyond} of them",
                 body.len()
@@ -174,16 +165,11 @@ impl Forks<'_> {
         fork: &ForkOf,
         fork_source: &ForkSource,
     ) -> Result<bool> {
-        let bucket = match self
-            .containers
-            .open_container::<BucketRecord>(&fork.source.bucket)
-            .await
-        {
-            Ok(bucket) => bucket.header.incarnation,
+        let bucket: BucketRecord = match self.containers.open_container(&fork.source.bucket).await {
             Err(Error::BucketNotFound(_)) => return Ok(false),
-            Err(error) => return Err(error),
+            found => found?,
         };
-        Ok(fork_source.stream.bucket == bucket
+        Ok(fork_source.stream.bucket == bucket.header.incarnation
             && fork_source.stream.name == fork.source.name
             && fork.at.is_none_or(|at| at == fork_source.at)
             && fork.beyond == fork_source.beyond)
@@ -219,8 +205,7 @@ impl Forks<'_> {
                     Some(Error::TooManyForks(name.to_string()))
                 }
                 Ok(()) => None,
-                Err(Unusable::Deleted) => Some(Error::SourceDeleted(name.to_string())),
-                Err(_) => Some(Error::StreamNotFound(name.to_string())),
+                Err(why) => Some(unusable_source(name, why)),
             };
             refused.is_none().then(|| manifest.with_durable(durable))
         };
@@ -245,11 +230,8 @@ impl Forks<'_> {
             .refresh_live()
             .await
             .map_err(|error| stream_error(&source.name, error))?;
-        let ended = self
-            .durable
-            .deletion()
-            .ended_forks(&durable_state(&found.doc)?.forks)
-            .await?;
+        let forks = &durable_state(&found.doc)?.forks;
+        let ended = self.durable.deletion().ended_forks(forks).await?;
         self.retain_forks(&stream, source.incarnation, |fork| !ended.contains(fork))
             .await?;
         Ok(!ended.is_empty())
@@ -287,15 +269,11 @@ impl Forks<'_> {
             self.retain_forks(&stream, source.incarnation, |other| *other != fork)
                 .await?;
             // A source that was restored after its fork has another incarnation.
-            if let Some(restored) = stream.known().filter(|found| {
-                found.doc.header.incarnation != source.incarnation
-                    && found
-                        .doc
-                        .log
-                        .durable
-                        .as_deref()
-                        .is_some_and(|durable| durable.forks.contains(&fork))
-            }) {
+            if let Some(restored) = stream.known()
+                && restored.doc.header.incarnation != source.incarnation
+                && let Some(durable) = &restored.doc.log.durable
+                && durable.forks.contains(&fork)
+            {
                 source.incarnation = restored.doc.header.incarnation;
                 continue;
             }
@@ -320,5 +298,13 @@ impl Forks<'_> {
             fork = source;
             source = next.stream;
         }
+    }
+}
+
+/// The error for a stream that cannot be used as the source of a fork.
+fn unusable_source(name: &StreamName, why: Unusable) -> Error {
+    match why {
+        Unusable::Deleted => Error::SourceDeleted(name.to_string()),
+        Unusable::BeingCreated | Unusable::Expired => Error::StreamNotFound(name.to_string()),
     }
 }

@@ -26,7 +26,7 @@ pub(crate) use precondition::Precondition;
 pub use read::{ReadFrom, StreamReader};
 pub use snapshots::StreamSnapshot;
 
-use crate::engine::{self, ManifestVersion, Stream, Updated};
+use crate::engine::{ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::durable::buckets::Buckets;
 use crate::service::durable::create::Creator;
@@ -36,7 +36,7 @@ use crate::service::durable::snapshots::Snapshots;
 use crate::service::error::durable::unusable;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
-use crate::service::lifecycle::container::{Called, Containers};
+use crate::service::lifecycle::container::Containers;
 use crate::storage::format::{
     bucket::BucketRecord, durable_state::DurableState, manifest::Manifest,
 };
@@ -116,31 +116,20 @@ impl StreamProperties {
 
 /// The durable state of a live stream of this kind.
 fn durable_state(manifest: &Manifest) -> Result<&DurableState> {
-    let name = || {
-        manifest
-            .identity
-            .as_ref()
-            .map(|identity| identity.name.to_string())
-            .unwrap_or_default()
-    };
-    manifest
-        .log
-        .durable
-        .as_deref()
-        .ok_or_else(|| Error::StreamNotFound(name()))
+    manifest.log.durable.as_deref().ok_or_else(|| {
+        let identity = manifest.identity.as_ref();
+        let name = identity.map(|identity| identity.name.to_string());
+        Error::StreamNotFound(name.unwrap_or_default())
+    })
 }
 
 /// Names the state of a live stream, for conditions.
 fn state_tag(manifest: &Manifest) -> StateTag {
-    let is_closed = manifest
-        .log
-        .durable
-        .as_ref()
-        .is_some_and(|durable| durable.is_closed);
+    let durable = manifest.log.durable.as_deref();
     StateTag {
         incarnation: manifest.header.incarnation,
         tail: manifest.log.next_seq_num,
-        is_closed,
+        is_closed: durable.is_some_and(|durable| durable.is_closed),
     }
 }
 
@@ -231,14 +220,10 @@ impl DurableStreams {
 
     /// Returns the properties of a stream. Does not renew its lifetime.
     pub(crate) async fn durable_properties(&self, target: &DurableRef) -> Result<StreamProperties> {
-        let version = self
-            .feeds
-            .caught_up(self.usable_stream(target).await?.1)
-            .await?;
-        Ok(StreamProperties::new(
-            &version.doc,
-            durable_state(&version.doc)?,
-        ))
+        let (_, version) = self.usable_stream(target).await?;
+        let version = self.feeds.caught_up(version).await?;
+        let durable = durable_state(&version.doc)?;
+        Ok(StreamProperties::new(&version.doc, durable))
     }
 
     /// A stream that can be used, with its current version.
@@ -256,11 +241,9 @@ impl DurableStreams {
         &self,
         target: &DurableRef,
     ) -> Result<(Arc<Stream>, Arc<ManifestVersion>)> {
-        let refresh = |stream: Arc<Stream>| async move {
-            let version = stream.refresh_live().await?;
-            Ok((stream, version))
-        };
-        self.call_durable(target, refresh).await
+        self.containers
+            .live_stream::<BucketRecord>(&target.bucket, &target.name)
+            .await
     }
 
     /// Checks that a stream can be used now, and returns its durable state.
@@ -273,25 +256,6 @@ impl DurableStreams {
         let usable = durable.check_usable(self.context.now_ms());
         usable.map_err(|why| unusable(&stream.identity.name, why))?;
         Ok(durable)
-    }
-
-    /// Runs a call on a stream that must exist.
-    async fn call_durable<T, F>(
-        &self,
-        target: &DurableRef,
-        call: impl Fn(Arc<Stream>) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = engine::Result<T>>,
-    {
-        match self
-            .containers
-            .call_stream::<BucketRecord, _, _>(&target.bucket, &target.name, call)
-            .await?
-        {
-            Called::Done(done) => Ok(done),
-            Called::NoStream(_) => Err(Error::StreamNotFound(target.name.to_string())),
-        }
     }
 
     /// Time without a commit after which a creation counts as abandoned.
@@ -309,12 +273,10 @@ impl DurableStreams {
             let durable = manifest.log.durable.as_deref()?;
             let is_usable =
                 manifest.header.incarnation == incarnation && durable.check_usable(now_ms).is_ok();
-            let renewed = if is_usable {
-                durable.renewed(now_ms)
-            } else {
-                None
-            };
-            renewed.map(|durable| manifest.with_durable(durable))
+            if !is_usable {
+                return None;
+            }
+            Some(manifest.with_durable(durable.renewed(now_ms)?))
         };
         if renewed(&version.doc).is_none() {
             return version;

@@ -116,15 +116,11 @@ impl Snapshots<'_> {
             let (stream, version) = self.durable.usable_stream(target).await?;
             let snapshot = match durable_state(&version.doc)?.snapshot_ref.clone() {
                 None => None,
-                Some(SnapshotRef {
-                    at,
-                    content_type,
-                    object,
-                }) => {
-                    match stream.load_side_object(&version.doc, object).await {
+                Some(named) => {
+                    match stream.load_side_object(&version.doc, named.object).await {
                         Ok(bytes) => Some(StreamSnapshot {
-                            at,
-                            content_type,
+                            at: named.at,
+                            content_type: named.content_type,
                             bytes,
                         }),
                         // A newer snapshot has replaced it. Nothing was read yet, so the request starts over.
@@ -146,22 +142,20 @@ impl Snapshots<'_> {
 
 /// Checks that a snapshot may stand at this offset: among the messages that are kept, and not before the current one.
 fn check_position(manifest: &Manifest, at: u64) -> Result<()> {
-    let current = durable_state(manifest)?
-        .snapshot_ref
-        .as_ref()
-        .map(|snapshot| snapshot.at);
-    if let Some(current) = current.filter(|current| at < *current) {
-        return Err(Error::OlderSnapshot { current });
-    }
-    if at < manifest.log.trim_point {
-        return Err(Error::Trimmed {
-            start: manifest.log.trim_point,
+    if let Some(current) = &durable_state(manifest)?.snapshot_ref
+        && at < current.at
+    {
+        return Err(Error::OlderSnapshot {
+            current: current.at,
         });
     }
-    if at > manifest.log.next_seq_num {
-        return Err(Error::SnapshotBeyondTail {
-            tail: manifest.log.next_seq_num,
-        });
+    let start = manifest.log.trim_point;
+    if at < start {
+        return Err(Error::Trimmed { start });
+    }
+    let tail = manifest.log.next_seq_num;
+    if at > tail {
+        return Err(Error::SnapshotBeyondTail { tail });
     }
     Ok(())
 }

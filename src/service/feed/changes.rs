@@ -43,12 +43,8 @@ impl Backlog {
         hash: StreamHash,
         hints: Option<&ChangeHints>,
     ) -> ServiceResult<Option<Self>> {
-        let stream = match feed
-            .engine
-            .find_stream(&hash)
-            .await
-            .map_err(|error| feed.error(error))?
-        {
+        let found = feed.engine.find_stream(&hash).await;
+        let stream = match found.map_err(|error| feed.error(error))? {
             FoundByHash::Stream(stream)
                 if stream.identity.container == feed.stream.identity.container =>
             {
@@ -207,12 +203,8 @@ impl ChangeReader<'_> {
                 last_ms,
             });
         }
-        if from == tail
-            && log
-                .durable
-                .as_deref()
-                .is_some_and(|durable| durable.is_closed)
-        {
+        let durable = log.durable.as_deref();
+        if from == tail && durable.is_some_and(|durable| durable.is_closed) {
             self.at_ms = self.at_ms.max(log.last_arrival_ms);
             self.push(EventKind::Closed, tail..tail, None);
         }

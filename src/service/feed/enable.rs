@@ -9,10 +9,10 @@ use futures::{FutureExt, StreamExt};
 
 use crate::engine;
 use crate::service::context::Context;
-use crate::service::error::durable::{Error, Result};
+use crate::service::error::durable::Result;
 use crate::service::error::{Error as ServiceError, Result as ServiceResult, stream_error};
 use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of, unfinished};
-use crate::service::lifecycle::container::{ContainerRecord, Containers};
+use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::{EntryState, Lifecycle, live_version};
@@ -188,12 +188,8 @@ impl FeedSetup<'_> {
             }
             self.advance_feed(&linked).boxed().await?;
         }
-        Ok(self
-            .feeds
-            .members()
-            .clear_ended_feed(feed, deadline)
-            .boxed()
-            .await?)
+        let members = self.feeds.members();
+        Ok(members.clear_ended_feed(feed, deadline).boxed().await?)
     }
 
     /// The header of an open basin or bucket, and the retention of a new feed in it: that of its new streams.
@@ -224,31 +220,9 @@ impl FeedSetup<'_> {
         let next = |header: &DocumentHeader| {
             let mut next = header.next(header.incarnation, State::Live);
             next.set_feed_role(change(header)?.map(FeedRole::Container));
-            Ok::<_, ServiceError>((next.feed_role() != header.feed_role()).then_some(next))
+            Ok((next.feed_role() != header.feed_role()).then_some(next))
         };
-        match container {
-            ContainerName::Basin(name) => {
-                let change = |current: Option<&BasinRecord>| {
-                    let basin = BasinRecord::check_open(current.cloned(), name)?;
-                    Ok(next(&basin.header)?.map(|header| BasinRecord { header, ..basin }))
-                };
-                self.containers
-                    .change_container(name, change)
-                    .await
-                    .map(|basin: BasinRecord| basin.header)
-                    .map_err(Error::from)
-            }
-            ContainerName::Bucket(name) => {
-                let change = |current: Option<&BucketRecord>| {
-                    let bucket = BucketRecord::check_open(current.cloned(), name)?;
-                    Ok(next(&bucket.header)?.map(|header| BucketRecord { header, ..bucket }))
-                };
-                self.containers
-                    .change_container(name, change)
-                    .await
-                    .map(|bucket: BucketRecord| bucket.header)
-            }
-        }
+        self.containers.change_header(container, next).await
     }
 
     /// Fails if an ordinary stream has the name of a new feed.
@@ -394,23 +368,15 @@ impl FeedSetup<'_> {
             first.log.next_seq_num = link.first_seq_num;
             if identity.kind == StreamKind::Durable {
                 let json = ContentType::new("application/json").expect("the content type is valid");
-                first.log.durable = Some(Box::new(DurableState::new(
-                    json,
-                    Lifetime::Unlimited,
-                    self.context.now_ms(),
-                )));
+                let durable = DurableState::new(json, Lifetime::Unlimited, self.context.now_ms());
+                first.log.durable = Some(Box::new(durable));
             }
         };
+        let feeds = self.feeds;
         match &link.feed.container {
-            ContainerName::Basin(name) => {
-                self.feeds
-                    .try_create::<BasinRecord>(name, new, fill)
-                    .await?
-            }
+            ContainerName::Basin(name) => feeds.try_create::<BasinRecord>(name, new, fill).await?,
             ContainerName::Bucket(name) => {
-                self.feeds
-                    .try_create::<BucketRecord>(name, new, fill)
-                    .await?
+                feeds.try_create::<BucketRecord>(name, new, fill).await?
             }
         };
         Ok(())
@@ -515,12 +481,9 @@ impl FeedSetup<'_> {
             .await?;
         let mut allowed = Ok(());
         let change = |now: &Manifest| {
-            let old_secs = now.config.retention_policy.age_secs();
-            allowed = match retention_policy.age_secs() {
-                Some(secs) if old_secs.is_none_or(|old_secs| secs < old_secs) => {
-                    Removal::Retention(secs).check_header(container, &feed.container)
-                }
-                _ => Ok(()),
+            allowed = match Removal::of_retention(now.config.retention_policy, retention_policy) {
+                Some(removal) => removal.check_header(container, &feed.container),
+                None => Ok(()),
             };
             if allowed.is_err() || !has_events_of(now, feed) {
                 return None;

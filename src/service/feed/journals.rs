@@ -67,28 +67,23 @@ pub(super) fn advance(
     let mut finished = Vec::new();
     collected.journals.clear();
     collected.journal_ends.clear();
-    for JournalChanges {
-        id,
-        streams,
-        end,
-        has_ended,
-    } in journals
-    {
-        let left = || streams.iter().filter(|(hash, _)| unfinished.contains(hash));
-        let from = left().map(|(_, newest)| *newest).fold(*end, u64::min);
-        collected.journals.insert(*id, from);
+    for journal in journals {
+        let JournalChanges { id, end, .. } = *journal;
+        let left = || {
+            journal
+                .streams
+                .iter()
+                .filter(|(hash, _)| unfinished.contains(hash))
+        };
+        let from = left().map(|(_, newest)| *newest).fold(end, u64::min);
+        collected.journals.insert(id, from);
         let unfinished: BTreeSet<_> = left().map(|(hash, _)| *hash).collect();
-        if *has_ended && unfinished.is_empty() {
-            finished.push(*id);
+        if journal.has_ended && unfinished.is_empty() {
+            finished.push(id);
         }
         if unfinished.len() <= feed.limit(UNFINISHED_MAX) {
-            collected.journal_ends.insert(
-                *id,
-                JournalEnd {
-                    end: *end,
-                    unfinished,
-                },
-            );
+            let known = JournalEnd { end, unfinished };
+            collected.journal_ends.insert(id, known);
         }
     }
     finished

@@ -46,14 +46,9 @@ impl Markers<'_> {
     pub(crate) async fn mark_feed(self, feed: &FeedRef) -> Result<String> {
         let key = Marked::Feed(ObjectId::fresh()).key(feed.id);
         let deadline = self.context.deadline();
-        self.context
-            .store()
-            .put(key::ANY_FEED, bytes::Bytes::new())
-            .await?;
-        self.context
-            .store()
-            .put(&key, FeedMarker::encode(feed, None))
-            .await?;
+        let store = self.context.store();
+        store.put(key::ANY_FEED, bytes::Bytes::new()).await?;
+        store.put(&key, FeedMarker::encode(feed, None)).await?;
         // After a long freeze, the sweeper may have removed it.
         if deadline.has_passed() {
             Err(storage::Error::Expired { key }.into())
@@ -63,15 +58,12 @@ impl Markers<'_> {
     }
 
     pub(super) async fn first_markers(self, feed: Incarnation) -> Result<Vec<Listed>> {
-        Ok(self
-            .context
-            .store()
-            .list(ListQuery {
-                prefix: Marked::prefix(feed),
-                start_after: None,
-                limit: PAGE_KEYS,
-            })
-            .await?)
+        let query = ListQuery {
+            prefix: Marked::prefix(feed),
+            start_after: None,
+            limit: PAGE_KEYS,
+        };
+        Ok(self.context.store().list(query).await?)
     }
 
     pub(super) async fn feed_of(self, markers: &[Listed]) -> Result<Option<FeedRef>> {

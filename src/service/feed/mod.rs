@@ -59,9 +59,9 @@ use crate::service::feed::markers::Markers;
 use crate::service::feed::members::Members;
 use crate::service::feed::obstacles::{Obstacles, Subject};
 use crate::service::feed::sweep::FeedSweep;
-use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::{NewStream, PendingStream};
+use crate::service::lifecycle::{Lifecycle, current_version};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, Membership};
@@ -147,10 +147,7 @@ impl Feed {
 
     /// The current version of the stream with the events.
     async fn refresh(&self) -> Result<Arc<ManifestVersion>> {
-        self.stream
-            .refresh()
-            .await
-            .map_err(|error| self.error(error))?;
+        current_version(&self.stream).await?;
         self.known()
     }
 

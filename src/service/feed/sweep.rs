@@ -85,12 +85,8 @@ impl FeedSweep<'_> {
             return Ok(());
         };
         self.feeds.setup().continue_feed(&named, deadline).await?;
-        let Some(feed) = self
-            .feeds
-            .open_feed(&named.container)
-            .await?
-            .filter(|feed| feed.id() == id)
-        else {
+        let feed = self.feeds.open_feed(&named.container).await?;
+        let Some(feed) = feed.filter(|feed| feed.id() == id) else {
             return Ok(());
         };
         for marker in markers

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use futures::future::{FutureExt, try_join};
 use quick_cache::sync::Cache;
 
-use crate::engine::{self, Stream};
+use crate::engine::{self, ManifestVersion, Stream};
 use crate::runtime::telemetry::count_cache;
 use crate::service::context::Context;
-use crate::service::error::Error as ServiceError;
+use crate::service::error::{Error as ServiceError, durable};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::load;
-use crate::storage::cas::header::{Document, DocumentHeader};
-use crate::storage::format::identity::Identity;
+use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
 use crate::storage::key::StreamKind;
+use crate::types::config::Protection;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 
@@ -43,6 +44,9 @@ pub(crate) trait ContainerRecord:
     /// A live manifest found under a cached incarnation is valid, because a container ends only after its streams. That a
     /// stream does not exist must be checked with the record itself (I-9).
     fn cache(containers: &Containers) -> &Cache<Self::Id, Incarnation>;
+
+    /// This record with another header.
+    fn with_header(self, header: DocumentHeader) -> Self;
 
     /// The record, if its streams can be used.
     fn check_open(record: Option<Self>, name: &Self::Id) -> Result<Self, Self::Error>;
@@ -119,6 +123,16 @@ impl Containers {
         C::cache(self).remove(name);
     }
 
+    /// Loads the record of a container that has not ended, by a request sent now. Its deletion may have begun.
+    pub(crate) async fn load_existing<C: ContainerRecord>(
+        &self,
+        name: &C::Id,
+    ) -> Result<Option<C>, storage::Error> {
+        let found = load::<C>(self.context.store(), name).await?;
+        let record = found.map(|found| found.doc);
+        Ok(record.filter(|record| record.header().state != State::Tombstone))
+    }
+
     /// Loads the record of an open container, by a request sent now.
     pub(crate) async fn open_container<C: ContainerRecord>(
         &self,
@@ -173,6 +187,67 @@ impl Containers {
                 Outcome::Conflict(current) => base = Some(current),
             }
         }
+    }
+
+    /// Changes only the header of an open basin or bucket, like [`Containers::change_container`]. Yields it as it is then.
+    pub(crate) async fn change_header(
+        &self,
+        name: &ContainerName,
+        change: impl Fn(&DocumentHeader) -> Result<Option<DocumentHeader>, ServiceError> + Send,
+    ) -> durable::Result<DocumentHeader> {
+        Ok(match name {
+            ContainerName::Basin(name) => {
+                self.change_header_of::<BasinRecord>(name, change).await?
+            }
+            ContainerName::Bucket(name) => {
+                self.change_header_of::<BucketRecord>(name, change).await?
+            }
+        })
+    }
+
+    async fn change_header_of<C: ContainerRecord>(
+        &self,
+        name: &C::Id,
+        change: impl Fn(&DocumentHeader) -> Result<Option<DocumentHeader>, ServiceError> + Send,
+    ) -> Result<DocumentHeader, C::Error> {
+        let change = move |current: Option<&C>| {
+            let record = C::check_open(current.cloned(), name)?;
+            Ok(change(record.header())?.map(|header| record.with_header(header)))
+        };
+        Ok(self.change_container(name, change).await?.header().clone())
+    }
+
+    /// Returns the protection of a basin or bucket.
+    pub(crate) async fn protection(&self, name: &ContainerName) -> durable::Result<Protection> {
+        let header = match name {
+            ContainerName::Basin(name) => self.open_container::<BasinRecord>(name).await?.header,
+            ContainerName::Bucket(name) => self.open_container::<BucketRecord>(name).await?.header,
+        };
+        Ok(header.protection())
+    }
+
+    /// Protects a basin or bucket, or lifts its protection. The change cancels the deletion of a bucket that is under way.
+    pub(crate) async fn set_protection(
+        &self,
+        name: &ContainerName,
+        wanted: Protection,
+    ) -> durable::Result<()> {
+        let change = |header: &DocumentHeader| {
+            let next = header.next(header.incarnation, State::Live);
+            Ok((next.protection() != wanted).then(|| next.with_protection(wanted)))
+        };
+        self.change_header(name, change).await.map(drop)
+    }
+
+    /// Loads the record of an open container, by a request sent now. Also yields the handle of a stream in it, which need not exist.
+    pub(crate) async fn open_stream<C: ContainerRecord>(
+        &self,
+        container: &C::Id,
+        name: &StreamName,
+    ) -> Result<(C, Arc<Stream>), C::Error> {
+        let record = self.open_container::<C>(container).await?;
+        let stream = self.stream_in::<C>(record.header().incarnation, name);
+        Ok((record, stream))
     }
 
     /// The handle of a stream in this incarnation of a container. Sends no request.
@@ -262,5 +337,36 @@ impl Containers {
             record = Some(current);
         }
         Err(ServiceError::TransactionConflict(name.to_string()).into())
+    }
+
+    /// Like [`Containers::call_stream`], but fails if the stream does not exist.
+    pub(crate) async fn call_existing<C, T, F>(
+        &self,
+        container: &C::Id,
+        name: &StreamName,
+        call: impl Fn(Arc<Stream>) -> F,
+    ) -> Result<T, C::Error>
+    where
+        C: ContainerRecord,
+        F: Future<Output = engine::Result<T>>,
+    {
+        let called = self.call_stream::<C, T, F>(container, name, call).await?;
+        called
+            .done()
+            .ok_or_else(|| C::stream_error(name, engine::Error::NoStream))
+    }
+
+    /// A stream whose manifest is live, with its current version.
+    pub(crate) async fn live_stream<C: ContainerRecord>(
+        &self,
+        container: &C::Id,
+        name: &StreamName,
+    ) -> Result<(Arc<Stream>, Arc<ManifestVersion>), C::Error> {
+        let refresh = |stream: Arc<Stream>| async move {
+            let version = stream.refresh_live().await?;
+            Ok((stream, version))
+        };
+        self.call_existing::<C, _, _>(container, name, refresh)
+            .await
     }
 }

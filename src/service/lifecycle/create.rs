@@ -105,12 +105,8 @@ impl<'a> PendingStream<'a> {
             incarnation,
             cipher,
         };
-        let manifest = Manifest::new(
-            identity,
-            tombstone.map(|tombstone| &tombstone.doc),
-            &entry,
-            String::new(),
-        );
+        let earlier = tombstone.map(|tombstone| &tombstone.doc);
+        let manifest = Manifest::new(identity, earlier, &entry, String::new());
         let mut pending = Self::new(lifecycle, stream, manifest);
         fill(&mut pending.manifest);
         stream.choose_place(&mut pending.manifest);
@@ -158,11 +154,8 @@ impl<'a> PendingStream<'a> {
         &self,
         tombstone: Option<&ManifestVersion>,
     ) -> Result<bool, storage::Error> {
-        let store = self
-            .lifecycle
-            .context
-            .engine
-            .store_of(self.stream.identity.container);
+        let engine = &self.lifecycle.context.engine;
+        let store = engine.store_of(self.stream.identity.container);
         let remove = self
             .lifecycle
             .remove_entry(self.stream, tombstone.map(|tombstone| &tombstone.doc));
@@ -202,13 +195,9 @@ impl<'a> PendingStream<'a> {
             .create(tombstone, manifest, self.lifecycle.context.deadline())
             .await;
         if outcome.as_ref().is_err_and(storage::Error::is_indefinite) {
-            let visit = stream
-                .schedule_visit(
-                    manifest.header.incarnation,
-                    manifest.created_at_ms + UNKNOWN_VISIT_MS,
-                )
-                .await;
-            if let Err(error) = visit {
+            let incarnation = manifest.header.incarnation;
+            let at_ms = manifest.created_at_ms + UNKNOWN_VISIT_MS;
+            if let Err(error) = stream.schedule_visit(incarnation, at_ms).await {
                 tracing::debug!(%error, "cannot ask the sweeper to check a creation soon");
             }
         }

@@ -173,11 +173,7 @@ impl Lifecycle {
     ) -> Result<EntryState> {
         let deadline = self.context.deadline();
         loop {
-            let found = stream
-                .refresh()
-                .await
-                .map_err(|error| stream_error(&entry.name, error))?;
-            let tombstone = match found {
+            let tombstone = match current_version(stream).await? {
                 Some(live) if live.doc.header.is_live() => return Ok(EntryState::Live(live)),
                 // No creation is based on a version in state `Deleting`.
                 Some(dead)
@@ -217,11 +213,14 @@ impl Lifecycle {
     }
 }
 
+/// The current version of a stream, which may be a tombstone.
+pub(crate) async fn current_version(stream: &Stream) -> Result<Option<Arc<ManifestVersion>>> {
+    let found = stream.refresh().await;
+    found.map_err(|error| stream_error(&stream.identity.name, error))
+}
+
 /// The current version of a stream, if it exists.
 pub(crate) async fn live_version(stream: &Stream) -> Result<Option<Arc<ManifestVersion>>> {
-    let found = stream
-        .refresh()
-        .await
-        .map_err(|error| stream_error(&stream.identity.name, error))?;
+    let found = current_version(stream).await?;
     Ok(found.filter(|found| found.doc.header.is_live()))
 }

@@ -13,7 +13,7 @@ use crate::storage::cas::document::load;
 use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::basin::BasinRecord;
 use crate::store::Store;
-use crate::types::config::{BasinConfig, StorageClass, StreamConfig};
+use crate::types::config::{BasinConfig, RetentionPolicy, StorageClass, StreamConfig};
 use crate::types::display::duration;
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::record::AppendInput;
@@ -40,6 +40,13 @@ pub(crate) enum Removal {
 }
 
 impl Removal {
+    /// The removal that a change of retention is, if the new one is shorter.
+    pub(crate) fn of_retention(old: RetentionPolicy, new: RetentionPolicy) -> Option<Self> {
+        let secs = new.age_secs()?;
+        let is_shorter = old.age_secs().is_none_or(|old_secs| secs < old_secs);
+        is_shorter.then_some(Self::Retention(secs))
+    }
+
     /// Fails if this record of a container is protected.
     pub(crate) fn check<C: ContainerRecord>(self, record: &C, name: &C::Id) -> Result<()> {
         self.check_header(record.header(), &C::container_name(name))
@@ -88,11 +95,8 @@ pub(crate) fn check_stream_config(
     old: StreamConfig,
     new: StreamConfig,
 ) -> Result<()> {
-    let old_retention_secs = old.retention_policy.age_secs();
-    if let Some(secs) = new.retention_policy.age_secs()
-        && old_retention_secs.is_none_or(|old_secs| secs < old_secs)
-    {
-        return Removal::Retention(secs).check(basin, &basin.name);
+    if let Some(removal) = Removal::of_retention(old.retention_policy, new.retention_policy) {
+        return removal.check(basin, &basin.name);
     }
 
     // An age of 0 means that an empty stream is never deleted.

@@ -26,6 +26,10 @@ impl ContainerRecord for BasinRecord {
         &containers.basins
     }
 
+    fn with_header(self, header: DocumentHeader) -> Self {
+        Self { header, ..self }
+    }
+
     fn check_open(record: Option<Self>, name: &BasinName) -> Result<Self> {
         match record {
             Some(basin) if basin.header.state == State::Live => Ok(basin),
@@ -61,6 +65,10 @@ impl ContainerRecord for BucketRecord {
 
     fn cache(containers: &Containers) -> &Cache<BucketName, Incarnation> {
         &containers.buckets
+    }
+
+    fn with_header(self, header: DocumentHeader) -> Self {
+        Self { header, ..self }
     }
 
     fn check_open(record: Option<Self>, name: &BucketName) -> durable::Result<Self> {

@@ -10,12 +10,11 @@ use crate::service::error::{Error, Result};
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::protection::check_basin_config;
 use crate::storage::basin_catalog::BasinCatalog;
-use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::key::{self, creation_digest};
 use crate::store::{ListQuery, Pages};
-use crate::types::config::{BasinConfig, BasinConfigPatch, Protection};
+use crate::types::config::{BasinConfig, BasinConfigPatch};
 use crate::types::name::{BasinName, BasinNamePart, RequestToken};
 use crate::types::stream::{BasinInfo, ListRequest, Page, Provision};
 use crate::types::{error::describe, id::Incarnation, limits::LIST_PAGE_NAMES_MAX};
@@ -40,35 +39,6 @@ impl Basins {
         }
     }
 
-    /// Returns the protection of a basin.
-    pub(crate) async fn basin_protection(&self, name: &BasinName) -> Result<Protection> {
-        Ok(self
-            .containers
-            .open_container::<BasinRecord>(name)
-            .await?
-            .header
-            .protection())
-    }
-
-    /// Protects a basin, or lifts its protection.
-    pub(crate) async fn set_basin_protection(
-        &self,
-        name: &BasinName,
-        wanted: Protection,
-    ) -> Result<()> {
-        let changed = self
-            .containers
-            .change_container(name, |current: Option<&BasinRecord>| {
-                let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
-                let differs = next.header.protection() != wanted;
-                Ok(differs.then_some(BasinRecord {
-                    header: next.header.with_protection(wanted),
-                    ..next
-                }))
-            });
-        changed.await.map(drop)
-    }
-
     /// Lists one page of basins, including those that are being deleted.
     pub(crate) async fn list_basins(
         &self,
@@ -88,14 +58,14 @@ impl Basins {
             limit: (limit + 1).min(LIST_PAGE_NAMES_MAX),
         });
         let mut items: Vec<BasinInfo> = Vec::new();
-        while let Some(listed) = pages.next(self.context.store()).await? {
+        while items.len() <= limit
+            && let Some(listed) = pages.next(self.context.store()).await?
+        {
             let mut names: Vec<_> = listed
                 .iter()
                 .filter_map(|listed| {
-                    Some((
-                        key::parse_basin_entry(&listed.key)?,
-                        listed.last_modified_ms,
-                    ))
+                    let name = key::parse_basin_entry(&listed.key)?;
+                    Some((name, listed.last_modified_ms))
                 })
                 .collect();
             // An interrupted creation may have left an entry of the same name.
@@ -108,23 +78,11 @@ impl Basins {
                 .buffered(LOADS_AT_ONCE)
                 .try_collect()
                 .await?;
-            for basin in basins.into_iter().flatten() {
-                if items.last().is_some_and(|last| last.name == basin.name) {
-                    continue;
-                }
-                if items.len() == limit {
-                    return Ok(Page {
-                        items,
-                        has_more: true,
-                    });
-                }
-                items.push(basin);
-            }
+            items.extend(basins.into_iter().flatten());
+            // The entries of a name may lie on two pages.
+            items.dedup_by(|next, basin| next.name == basin.name);
         }
-        Ok(Page {
-            items,
-            has_more: false,
-        })
+        Ok(Page::of_first(items, limit))
     }
 
     /// Adds missing entries to the list of basins, unless a process has done so since this time.
@@ -142,11 +100,8 @@ impl Basins {
         listed_ms: u64,
     ) -> BoxFuture<'_, Result<Option<BasinInfo>>> {
         Box::pin(async move {
-            match load::<BasinRecord>(self.context.store(), &name).await {
-                Ok(found) => {
-                    let found = found.filter(|found| found.doc.header.state != State::Tombstone);
-                    Ok(found.map(|found| info(&found.doc)))
-                }
+            match self.containers.load_existing(&name).await {
+                Ok(found) => Ok(found.as_ref().map(info)),
                 // A basin that is missing in the list would look deleted, although its streams still exist.
                 Err(error) if error.is_damaged() => {
                     tracing::error!(error = %describe(&error), "listing a basin whose record is damaged");
@@ -227,34 +182,31 @@ impl Basins {
         let mut has_entry = false;
         loop {
             let mut provision = Provision::Noop;
-            let changed = self.containers.change_container(
-                name,
-                |current: Option<&BasinRecord>| match current {
-                    Some(basin) if basin.header.is_live() => {
-                        let next = existing(basin)?;
-                        provision = if next.is_some() {
-                            Provision::Updated
-                        } else {
-                            Provision::Noop
-                        };
-                        Ok(next)
-                    }
-                    Some(basin) if basin.header.state == State::Deleting => {
-                        Err(Error::BasinDeletionPending(name.to_string()))
-                    }
-                    tombstone => {
-                        provision = Provision::Created;
-                        let tombstone = tombstone.map(|basin| &basin.header);
-                        let header =
-                            DocumentHeader::of_new_incarnation(tombstone, incarnation, State::Live);
-                        Ok(has_entry.then(|| BasinRecord {
-                            header,
-                            ..new.clone()
-                        }))
-                    }
-                },
-            );
-            match changed.await {
+            let change = |current: Option<&BasinRecord>| match current {
+                Some(basin) if basin.header.is_live() => {
+                    let next = existing(basin)?;
+                    provision = if next.is_some() {
+                        Provision::Updated
+                    } else {
+                        Provision::Noop
+                    };
+                    Ok(next)
+                }
+                Some(basin) if basin.header.state == State::Deleting => {
+                    Err(Error::BasinDeletionPending(name.to_string()))
+                }
+                tombstone => {
+                    provision = Provision::Created;
+                    let tombstone = tombstone.map(|basin| &basin.header);
+                    let header =
+                        DocumentHeader::of_new_incarnation(tombstone, incarnation, State::Live);
+                    Ok(has_entry.then(|| BasinRecord {
+                        header,
+                        ..new.clone()
+                    }))
+                }
+            };
+            match self.containers.change_container(name, change).await {
                 // It must be listed before it exists. Otherwise an interruption could leave a basin that nobody sees.
                 Err(Error::BasinNotFound(_)) if !has_entry => {
                     self.context.store().put(&entry, Bytes::new()).await?;
@@ -289,19 +241,13 @@ impl Basins {
         name: &BasinName,
         patch: BasinConfigPatch,
     ) -> Result<BasinConfig> {
-        self.context.check_class(
-            patch
-                .apply(BasinConfig::default())
-                .default_stream_config
-                .storage_class,
-        )?;
-        let basin = self
-            .containers
-            .change_container(name, |current: Option<&BasinRecord>| {
-                let basin = BasinRecord::check_open(current.cloned(), name)?;
-                reconfigured(&basin, patch.apply(basin.config))
-            });
-        Ok(basin.await?.config)
+        let named = patch.apply(BasinConfig::default()).default_stream_config;
+        self.context.check_class(named.storage_class)?;
+        let change = |current: Option<&BasinRecord>| {
+            let basin = BasinRecord::check_open(current.cloned(), name)?;
+            reconfigured(&basin, patch.apply(basin.config))
+        };
+        Ok(self.containers.change_container(name, change).await?.config)
     }
 }
 

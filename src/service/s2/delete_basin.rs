@@ -131,19 +131,17 @@ impl BasinDeletion {
         to: State,
     ) -> Result<()> {
         let now_ms = self.context.now_ms();
-        let moved = self
-            .containers
-            .change_container(name, |current: Option<&BasinRecord>| {
-                let basin = current.filter(|basin| {
-                    basin.header.incarnation == incarnation && basin.header.state == from
-                });
-                basin.map_or(Ok(()), |basin| Removal::Container.check(basin, name))?;
-                Ok(basin.map(|basin| BasinRecord {
-                    deleted_at_ms: Some(basin.deleted_at_ms.unwrap_or(now_ms)),
-                    ..basin.next(to)
-                }))
+        let change = |current: Option<&BasinRecord>| {
+            let basin = current.filter(|basin| {
+                basin.header.incarnation == incarnation && basin.header.state == from
             });
-        match moved.await {
+            basin.map_or(Ok(()), |basin| Removal::Container.check(basin, name))?;
+            Ok(basin.map(|basin| BasinRecord {
+                deleted_at_ms: Some(basin.deleted_at_ms.unwrap_or(now_ms)),
+                ..basin.next(to)
+            }))
+        };
+        match self.containers.change_container(name, change).await {
             Ok(_) | Err(Error::BasinDeletionPending(_) | Error::BasinNotFound(_)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -169,10 +167,7 @@ impl BasinDeletion {
             .map(|found| found.doc.header);
         match found {
             Some(found) if found.incarnation != incarnation || found.state == State::Tombstone => {
-                self.context
-                    .store()
-                    .delete(&key::basin_entry(name, incarnation))
-                    .await?;
+                self.unlist_basin(name, incarnation).await?;
                 Ok(DeletionProgress::AlreadyCompleted)
             }
             Some(found) if found.state == State::Deleting => {
@@ -214,11 +209,13 @@ impl BasinDeletion {
         }
         self.move_basin(name, incarnation, State::Deleting, State::Tombstone)
             .await?;
-        Ok(self
-            .context
-            .store()
-            .delete(&key::basin_entry(name, incarnation))
-            .await?)
+        self.unlist_basin(name, incarnation).await
+    }
+
+    /// Removes an incarnation that has ended from the list of basins.
+    async fn unlist_basin(&self, name: &BasinName, incarnation: Incarnation) -> Result<()> {
+        let key = key::basin_entry(name, incarnation);
+        Ok(self.context.store().delete(&key).await?)
     }
 
     /// Ends the stream of a catalog entry, or the creation that wrote the entry.
@@ -248,10 +245,7 @@ impl BasinDeletion {
                 EntryState::Lost(lost) => lost.remove(self.context.store()).await?,
             }
         }
-        Ok(self
-            .context
-            .store()
-            .delete(&key::catalog_entry(basin, &entry))
-            .await?)
+        let key = key::catalog_entry(basin, &entry);
+        Ok(self.context.store().delete(&key).await?)
     }
 }

@@ -165,14 +165,11 @@ impl Records {
         check_batch(self.context.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
         // A batch for the first position is likely to create its stream.
-        if input.match_seq_num == Some(0)
-            && let Some(basin) = Box::pin(
-                self.containers
-                    .find_missing::<BasinRecord>(&target.basin, &target.name),
-            )
-            .await?
-        {
-            return Box::pin(self.append_to_missing(basin, target, &input)).await;
+        if input.match_seq_num == Some(0) {
+            let missing = self.containers.find_missing(&target.basin, &target.name);
+            if let Some(basin) = Box::pin(missing).await? {
+                return Box::pin(self.append_to_missing(basin, target, &input)).await;
+            }
         }
         let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
         match self
@@ -201,12 +198,8 @@ impl Records {
             return Ok(ack);
         }
         let append = |stream| {
-            append(
-                stream,
-                target.key.clone(),
-                input.clone(),
-                self.context.deadline(),
-            )
+            let deadline = self.context.deadline();
+            append(stream, target.key.clone(), input.clone(), deadline)
         };
         Box::pin(self.call_or_create(target, Use::Append, append)).await?
     }
@@ -315,12 +308,8 @@ impl Records {
             } else {
                 stream.resolve_start(&version, &request).await?
             };
-            Ok(Ok(ReadSession::new(
-                Reader::new(stream, version, start),
-                cipher,
-                request,
-            )
-            .of_feed(feed)))
+            let session = ReadSession::new(Reader::new(stream, version, start), cipher, request);
+            Ok(Ok(session.of_feed(feed)))
         };
         self.call_or_create(target, Use::Read, open).await?
     }

@@ -6,16 +6,14 @@ use crate::engine::{ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
-use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::catalog::list_catalog;
-use crate::service::lifecycle::container::{Called, Containers};
+use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::{Removal, check_not_feed, check_stream_config};
+use crate::service::lifecycle::{Lifecycle, current_version};
 use crate::service::s2::settings::{Defaults, Settings};
-use crate::storage::cas::document::load;
-use crate::storage::cas::header::State;
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
-use crate::storage::key::{CatalogEntry, creation_digest};
+use crate::storage::key::creation_digest;
 use crate::store::Purpose;
 use crate::types::config::{StreamConfig, StreamConfigLayer, StreamConfigPatch};
 use crate::types::id::Incarnation;
@@ -50,27 +48,15 @@ impl Streams {
         request: ListRequest<StreamNamePart>,
     ) -> Result<Page<StreamInfo>> {
         // A basin that is being deleted lists the streams that are left.
-        let found = load::<BasinRecord>(self.context.store(), basin)
-            .await?
-            .map(|found| found.doc.header);
-        let found = found.filter(|header| matches!(header.state, State::Live | State::Deleting));
-        let incarnation = found
-            .ok_or_else(|| Error::BasinNotFound(basin.to_string()))?
-            .incarnation;
+        let found = self.containers.load_existing::<BasinRecord>(basin).await?;
+        let record = found.ok_or_else(|| Error::BasinNotFound(basin.to_string()))?;
+        let incarnation = record.header.incarnation;
         let Page { items, has_more } = list_catalog(&self.context, incarnation, &request).await?;
-        let items = items.into_iter();
-        let items = items.map(
-            |CatalogEntry {
-                 name,
-                 created_at_ms,
-                 cipher,
-                 ..
-             }| StreamInfo {
-                name,
-                created_at_ms,
-                cipher,
-            },
-        );
+        let items = items.into_iter().map(|entry| StreamInfo {
+            name: entry.name,
+            created_at_ms: entry.created_at_ms,
+            cipher: entry.cipher,
+        });
         Ok(Page {
             items: items.collect(),
             has_more,
@@ -111,10 +97,8 @@ impl Streams {
             }
             let record = self.containers.open_container::<BasinRecord>(basin).await?;
             let defaults = self.defaults(&record);
-            match self
-                .set_config(&record, name, |now| defaults.replace(now, config))
-                .await
-            {
+            let apply = |now: &Manifest| defaults.replace(now, config);
+            match self.set_config(&record, name, apply).await {
                 Ok((manifest, provision)) => {
                     return Ok((info(name, &manifest), provision, manifest.config));
                 }
@@ -149,11 +133,9 @@ impl Streams {
         let defaults = self.defaults(&record);
         let apply = |now: &Manifest| defaults.patch(now, patch);
         // A shorter retention frees space.
-        Ok(Purpose::Reclaim
-            .scope(self.set_config(&record, name, apply))
-            .await?
-            .0
-            .config)
+        let changed = Purpose::Reclaim.scope(self.set_config(&record, name, apply));
+        let (manifest, _) = changed.await?;
+        Ok(manifest.config)
     }
 
     /// Makes the retention of a stream infinite, unless somebody has chosen the one that it has.
@@ -220,14 +202,8 @@ impl Streams {
         self.context.check_class(config.storage_class)?;
         let mut backoff = self.context.backoff();
         loop {
-            let record = self.containers.open_container::<BasinRecord>(basin).await?;
-            let stream = self
-                .containers
-                .stream_in::<BasinRecord>(record.header.incarnation, name);
-            let found = stream
-                .refresh()
-                .await
-                .map_err(|error| stream_error(name, error))?;
+            let (record, stream) = self.containers.open_stream(basin, name).await?;
+            let found = current_version(&stream).await?;
             if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
                 return Ok((live.doc.clone(), Provision::Noop));
             }
@@ -340,18 +316,9 @@ impl Streams {
         basin: &BasinName,
         name: &StreamName,
     ) -> Result<(Arc<Stream>, Arc<ManifestVersion>)> {
-        let refresh = |stream: Arc<Stream>| async move {
-            let version = stream.refresh_live().await?;
-            Ok((stream, version))
-        };
-        match self
-            .containers
-            .call_stream::<BasinRecord, _, _>(basin, name, refresh)
-            .await?
-        {
-            Called::Done(found) => Ok(found),
-            Called::NoStream(_) => Err(Error::StreamNotFound(name.to_string())),
-        }
+        self.containers
+            .live_stream::<BasinRecord>(basin, name)
+            .await
     }
 }
 

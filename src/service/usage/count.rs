@@ -1,6 +1,6 @@
 //! Counts the streams and bytes of a basin or bucket.
 
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 
 use crate::service::context::Context;
 use crate::service::error::{Error as ServiceError, Result, stream_error};
@@ -26,11 +26,7 @@ pub(crate) async fn count_container(
     name: &ContainerName,
     at_secs: u64,
 ) -> Option<Contents> {
-    let kind = match name {
-        ContainerName::Basin(_) => StreamKind::S2,
-        ContainerName::Bucket(_) => StreamKind::Durable,
-    };
-    let counted = count_streams(context, kind, container, at_secs).await;
+    let counted = count_streams(context, name.into(), container, at_secs).await;
     counted
         .inspect_err(
             |error| tracing::warn!(%name, error = %describe(error), "cannot count stored data"),
@@ -67,14 +63,9 @@ async fn count_streams(
     let mut bytes = 0;
     let mut existing = 0;
     let mut loads = std::pin::pin!(loads.buffer_unordered(LOADS_AT_ONCE));
-    while let Some(found) = loads.next().await {
-        match found {
-            Ok(found) => {
-                bytes += i128::from(found.unwrap_or(0));
-                existing += i128::from(found.is_some());
-            }
-            Err(error) => return Err(error),
-        }
+    while let Some(found) = loads.try_next().await? {
+        bytes += i128::from(found.unwrap_or(0));
+        existing += i128::from(found.is_some());
     }
     let of_all = |sum: i128| i64::try_from(sum * i128::from(added) / loaded).unwrap_or(i64::MAX);
     Ok(Contents {

@@ -4,14 +4,13 @@ use std::ops::Range;
 
 use crate::engine;
 use crate::service::context::Context;
-use crate::service::error::{Error as ServiceError, Result, stream_error};
+use crate::service::error::{Result, stream_error};
 use crate::service::feed::View;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
+use crate::service::lifecycle::live_version;
 use crate::service::usage::history::{History, Scope};
 use crate::service::usage::streams::{RecordAt, read_usage};
 use crate::service::usage::write::{LATE_SECS_MAX, UsageWriter};
-use crate::storage::cas::document::load;
-use crate::storage::cas::header::State;
 use crate::storage::format::arrivals::{Arrivals, size_known_since_ms};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
@@ -147,21 +146,12 @@ impl UsageQuery<'_> {
         container: &C::Id,
         name: &StreamName,
     ) -> Result<Option<Manifest>> {
-        let found = load::<C>(self.context.store(), container)
-            .await
-            .map_err(ServiceError::from)?;
-        let Some(found) = found.filter(|found| found.doc.header().state != State::Tombstone) else {
+        let Some(record) = self.containers.load_existing::<C>(container).await? else {
             return Ok(None);
         };
-        let stream = self
-            .containers
-            .stream_in::<C>(found.doc.header().incarnation, name);
-        let version = stream
-            .refresh()
-            .await
-            .map_err(|error| stream_error(name, error))?;
-        Ok(version
-            .filter(|version| version.doc.header.is_live())
-            .map(|version| version.doc.clone()))
+        let incarnation = record.header().incarnation;
+        let stream = self.containers.stream_in::<C>(incarnation, name);
+        let version = live_version(&stream).await?;
+        Ok(version.map(|version| version.doc.clone()))
     }
 }
