@@ -10,6 +10,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
 use crate::service::subscriptions::payload::{self, Batch, Event};
+use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::signing::sign_standard;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::webhooks::Call;
@@ -75,10 +76,8 @@ impl<'a> Attempt<'a> {
         };
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
         let late = |_| {
-            Err(Refusal::new(
-                attempt.timeout_cause,
-                format!("no answer within {} ms", timeout.as_millis()),
-            ))
+            let message = format!("no answer within {} ms", timeout.as_millis());
+            Err(Refusal::new(attempt.timeout_cause, message))
         };
         let mut refusal = match sent.unwrap_or_else(late) {
             Ok(sent) => return sent,
@@ -158,24 +157,19 @@ impl<'a> Attempt<'a> {
             })
         };
         for (name, sealed) in &settings.headers {
-            headers.push((
-                name.clone(),
-                String::from_utf8_lossy(&open("headers", sealed)?).into_owned(),
-            ));
+            let value = String::from_utf8_lossy(&open("headers", sealed)?).into_owned();
+            headers.push((name.clone(), value));
         }
         let hidden: Vec<_> = headers.iter().map(|(_, value)| value.clone()).collect();
         let signature = match &settings.secret {
-            None => subscriptions
-                .webhook_keys()
-                .await?
-                .sign(&body, subscriptions.context.now_ms()),
+            None => {
+                let keys = subscriptions.webhook_keys().await?;
+                keys.sign(&body, subscriptions.context.now_ms())
+            }
             Some(sealed) => {
-                let (signature, signed) = sign_standard(
-                    self.doc,
-                    &open("secret", sealed)?,
-                    &body,
-                    subscriptions.context.now_ms(),
-                );
+                let secret = open("secret", sealed)?;
+                let now_ms = subscriptions.context.now_ms();
+                let (signature, signed) = sign_standard(self.doc, &secret, &body, now_ms);
                 headers.extend(signed);
                 signature
             }
@@ -244,20 +238,13 @@ impl<'a> Attempt<'a> {
 
     async fn body(&self, bytes_max: u64) -> Result<Body> {
         let batch = self.batch(bytes_max).await?;
-        let (json, count) = batch.encode(
-            self.doc,
-            0..batch.events.len(),
-            self.doc.settings.batch_bytes.unwrap_or(u64::MAX),
-        );
+        let json_bytes_max = self.doc.settings.batch_bytes.unwrap_or(u64::MAX);
+        let (json, count) = batch.encode(self.doc, 0..batch.events.len(), json_bytes_max);
+        let sent = batch.events.iter().take(count);
         Ok(Body {
             json: json.into(),
             span: Span::of(&batch, count),
-            positions: batch
-                .events
-                .iter()
-                .take(count)
-                .map(Event::position)
-                .collect(),
+            positions: sent.map(Event::position).collect(),
         })
     }
 
@@ -270,13 +257,8 @@ impl<'a> Attempt<'a> {
             ..
         } = self.doc;
         if let Some((position, copy)) = progress.batches.to_resend() {
-            let event = Box::pin(
-                self.source
-                    .subscriptions
-                    .parking()
-                    .load(container, position, copy),
-            )
-            .await?;
+            let parking = self.source.subscriptions.parking();
+            let event = Box::pin(parking.load(container, position, copy)).await?;
             return Ok(Batch {
                 events: vec![event],
                 next: progress.position,
@@ -285,8 +267,7 @@ impl<'a> Attempt<'a> {
                 parked_in: copy.history.map(History),
             });
         }
-        let page = self
-            .source
+        let page = SourceReader(self.source)
             .read_range(settings, progress.position..self.due_end, bytes_max)
             .await?;
         let mut batch = Batch {
@@ -312,12 +293,8 @@ impl<'a> Attempt<'a> {
                 "its content type must be `application/json`",
             ));
         }
-        wake_streams::mark(
-            subscriptions.context.store(),
-            properties.incarnation,
-            &self.doc.entry(),
-        )
-        .await?;
+        let store = subscriptions.context.store();
+        wake_streams::mark(store, properties.incarnation, &self.doc.entry()).await?;
         let body = payload::wake_event(self.doc, subscriptions.context.now_ms());
         let append = Append {
             content_type: Some(properties.content_type),

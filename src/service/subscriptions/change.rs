@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt};
 
 use crate::service::durable;
+use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{Subscriptions, durable_ref, queues};
@@ -153,10 +155,8 @@ impl Change {
         if let Some(position) = self.position {
             move_to(source, &mut doc, position).await?;
         }
-        if let Some(url) = self
-            .url
-            .as_ref()
-            .filter(|url| doc.settings.url.as_ref() != Some(url))
+        if let Some(url) = &self.url
+            && doc.settings.url.as_ref() != Some(url)
         {
             // Otherwise a client could have the secrets of another one sent to itself.
             if !doc.settings.headers.is_empty() && self.tuning.headers.is_none() {
@@ -164,16 +164,12 @@ impl Change {
                     "a new `url` needs the `headers` again, or `{}` to remove them",
                 ));
             }
-            let refused = || {
-                Error::invalid(
+            let Some(current) = &mut doc.settings.url else {
+                return Err(Error::invalid(
                     "a subscription of type `pull-wake`, or with a `queue`, has no `url`",
-                )
+                ));
             };
-            doc.settings
-                .url
-                .as_mut()
-                .ok_or_else(refused)?
-                .clone_from(url);
+            current.clone_from(url);
         }
         if doc.settings.delivery() == Delivery::Events {
             self.tuning
@@ -181,7 +177,7 @@ impl Change {
                 .await?;
             // A retention that was shortened later must not block other changes.
             if self.tuning.delay_ms != Patch::Keep {
-                source.check_delay(&doc.settings)?;
+                Delay::new(source, &doc.settings).check()?;
             }
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
         } else if self.tuning != Tuning::default()
@@ -205,7 +201,8 @@ impl Change {
     async fn apply_to_events(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
         if let Some(position) = self.skip.or(self.park) {
             scan(source, doc).await?;
-            let next = source.next_event(doc).await?.map(|event| event.position());
+            let next = SourceReader(source).next_event(doc).await?;
+            let next = next.map(|event| event.position());
             if next != Some(position) {
                 let next = next.map_or_else(
                     || "no event waits".to_owned(),
@@ -216,11 +213,8 @@ impl Change {
                 )));
             }
             if self.park.is_some() {
-                let copy = source
-                    .subscriptions
-                    .parking()
-                    .copy(source, doc, position)
-                    .await?;
+                let parking = source.subscriptions.parking();
+                let copy = parking.copy(source, doc, position).await?;
                 doc.progress.batches.parked.insert(position, copy);
             }
             doc.progress.pass(position);
@@ -261,7 +255,8 @@ async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Resu
 pub(super) async fn resolve_position(source: &Source, position: u64) -> Result<u64> {
     let tail = source.tail()?;
     if position == 0 && tail > 0 {
-        return Ok(source.read(&Settings::default(), 0, 1).await?.expired);
+        let all = Settings::default();
+        return Ok(SourceReader(source).read(&all, 0, 1).await?.expired);
     }
     if position > tail {
         source.check_is_complete()?;
@@ -323,20 +318,14 @@ pub(super) async fn add_streams(
             properties => properties.map(|properties| (target.name, properties.tail)),
         }
     });
-    for (name, tail) in loads
-        .buffered(LOADS_AT_ONCE)
-        .try_collect::<Vec<_>>()
-        .await?
-    {
-        let full = || {
-            Error::invalid(
+    let tails: Vec<_> = loads.buffered(LOADS_AT_ONCE).try_collect().await?;
+    for (name, tail) in tails {
+        let Some(link) = doc.progress.link(name.as_str(), tail) else {
+            return Err(Error::invalid(
                 "the subscription tracks too many streams with pending work: acknowledge some",
-            )
+            ));
         };
-        doc.progress
-            .link(name.as_str(), tail)
-            .ok_or_else(full)?
-            .is_named = true;
+        link.is_named = true;
     }
     Ok(())
 }

@@ -102,9 +102,10 @@ impl Documents<'_> {
 
     /// Stores a subscription under a new incarnation, unless its name is in use. Yields the one that has the name then.
     pub(super) async fn create(self, new: &mut Subscription) -> Result<Subscription> {
+        let store = self.0.context.store();
         if new.stream.is_some() {
             // Without it, sweeps would not look for subscriptions.
-            self.0.context.store().put(ANY_FEED, Bytes::new()).await?;
+            store.put(ANY_FEED, Bytes::new()).await?;
         }
         for _ in 0..ATTEMPTS_MAX {
             // The base is loaded before the entry exists, so any later commit makes this creation fail.
@@ -121,14 +122,10 @@ impl Documents<'_> {
             let tombstone = base.as_ref().map(|base| &base.doc.header);
             new.header =
                 DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
-            self.0
-                .context
-                .store()
-                .put(&new.entry().key(), Bytes::new())
-                .await?;
+            store.put(&new.entry().key(), Bytes::new()).await?;
             match self.commit(base.as_ref(), new).await? {
                 Outcome::Committed(_) => return Ok(new.clone()),
-                Outcome::Conflict(_) => self.0.context.store().delete(&new.entry().key()).await?,
+                Outcome::Conflict(_) => store.delete(&new.entry().key()).await?,
             }
         }
         Err(busy(&new.entry()))
@@ -186,12 +183,8 @@ impl Documents<'_> {
         if changed.is_none() {
             return Ok(Arc::default());
         }
-        if let Some(known) = self
-            .0
-            .shared
-            .listings
-            .get(&key)
-            .filter(|known| known.changed == changed)
+        if let Some(known) = self.0.shared.listings.get(&key)
+            && known.changed == changed
         {
             return Ok(known);
         }

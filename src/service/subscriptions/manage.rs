@@ -12,6 +12,7 @@ use crate::service::error::Error as ServiceError;
 use crate::service::feed::Feeds;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::change::{Change, add_streams, check_named, resolve_position};
+use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
@@ -59,7 +60,9 @@ impl Management<'_> {
         history: Option<History>,
     ) -> Result<(Status, Provision)> {
         check_named(container.as_str(), &settings, &settings.streams, 0)?;
-        self.check_receiver(settings.url.as_deref()).await?;
+        self.subscriptions
+            .check_url(settings.url.as_deref())
+            .await?;
         let check_is_same = |found: &Subscription| {
             if found.container == *container && found.settings.is_repeated_by(&settings) {
                 Ok(())
@@ -68,37 +71,25 @@ impl Management<'_> {
             }
         };
         if let ContainerName::Bucket(bucket) = container
-            && self
-                .subscriptions
-                .source(&Topic::feed(container.clone()))
-                .await?
-                .is_none()
+            && self.active_feed(container).await?.is_none()
         {
-            self.durable_subscription(name)
-                .await?
-                .as_ref()
-                .map_or(Ok(()), check_is_same)?;
+            if let Some(found) = self.durable_subscription(name).await? {
+                check_is_same(&found)?;
+            }
             self.durable.buckets().ensure_bucket(bucket).await?;
-            let begun = self
-                .feeds
-                .setup()
-                .feed(container)
-                .await?
-                .filter(|feed| feed.state != FeedState::Removing)
-                .map(|feed| feed.config);
-            let config = begun.unwrap_or_else(|| FeedConfig {
-                bodies: false,
-                retention_policy: Some(IMPLICIT_FEED_RETENTION),
-                ..FeedConfig::default()
-            });
+            let config = match self.feeds.setup().feed(container).await? {
+                Some(begun) if begun.state != FeedState::Removing => begun.config,
+                _ => FeedConfig {
+                    bodies: false,
+                    retention_policy: Some(IMPLICIT_FEED_RETENTION),
+                    ..FeedConfig::default()
+                },
+            };
             Box::pin(self.feeds.setup().enable_feed(container, &config)).await?;
         }
-        let source = self
-            .required_source(container, &settings)
-            .await?
-            .collected()
-            .await?;
-        source.check_delay(&settings)?;
+        let source = self.required_source(container, &settings).await?;
+        let source = source.collected().await?;
+        Delay::new(&source, &settings).check()?;
         Positions(&source).check_given(history)?;
         let tail = source.tail()?;
         // A new subscription that began at the end of the stored events would get changes from before its creation.
@@ -137,15 +128,6 @@ impl Management<'_> {
         Ok((Status::committed(&source, stored, tail).await, provision))
     }
 
-    async fn check_receiver(self, url: Option<&str>) -> Result<()> {
-        let Some(url) = url else { return Ok(()) };
-        self.subscriptions
-            .webhooks()?
-            .check(url)
-            .await
-            .map_err(Error::UrlRejected)
-    }
-
     /// The feed or stream that these settings follow.
     async fn required_source(
         self,
@@ -158,12 +140,7 @@ impl Management<'_> {
         let name = StreamName::try_from(name.as_str())
             .map_err(|why| Error::invalid(format!("`stream`: {why}")))?;
         let containers = &self.subscriptions.containers;
-        let basin = containers
-            .open_container::<BasinRecord>(basin)
-            .await?
-            .header
-            .incarnation;
-        let stream = containers.stream_in::<BasinRecord>(basin, &name);
+        let (_, stream) = containers.open_stream::<BasinRecord>(basin, &name).await?;
         let topic = Topic {
             container: container.clone(),
             stream: Some(stream.identity.hash()),
@@ -187,12 +164,13 @@ impl Management<'_> {
         Err(Error::invalid(format!("stream `{name}` {why}")))
     }
 
+    async fn active_feed(self, container: &ContainerName) -> Result<Option<Source>> {
+        let topic = Topic::feed(container.clone());
+        self.subscriptions.source(&topic).await
+    }
+
     async fn required_feed(self, container: &ContainerName) -> Result<Source> {
-        if let Some(source) = self
-            .subscriptions
-            .source(&Topic::feed(container.clone()))
-            .await?
-        {
+        if let Some(source) = self.active_feed(container).await? {
             return Ok(source);
         }
         // Fails if the container is missing.
@@ -211,11 +189,8 @@ impl Management<'_> {
         let Some(found) = found.filter(|found| found.doc.header.is_live()) else {
             return Ok(None);
         };
-        Ok(self
-            .subscriptions
-            .source_of(&found.doc)
-            .await?
-            .map(|_| found.doc))
+        let source = self.subscriptions.source_of(&found.doc).await?;
+        Ok(source.map(|_| found.doc))
     }
 
     /// Loads a subscription of this container. Its feed may have ended.
@@ -259,10 +234,6 @@ impl Management<'_> {
         after: &str,
         limit: usize,
     ) -> Result<Page<Status>> {
-        let mut page = Page {
-            items: Vec::new(),
-            has_more: false,
-        };
         let feed = match self.required_feed(container).await {
             Err(Error::NoFeed(_)) => None,
             feed => Some(feed?),
@@ -287,20 +258,13 @@ impl Management<'_> {
         let found = loads
             .buffered(LOADS_AT_ONCE)
             .try_filter_map(|status| std::future::ready(Ok(status)));
-        page.items = found.take(limit + 1).try_collect().await?;
-        page.has_more = page.items.len() > limit;
-        page.items.truncate(limit);
-        Ok(page)
+        let items = found.take(limit + 1).try_collect().await?;
+        Ok(Page::of_first(items, limit))
     }
 
     async fn listed_status(self, entry: &Entry, feed: Option<Source>) -> Result<Option<Status>> {
-        let Some(doc) = load_listed(
-            self.context.store(),
-            entry,
-            feed.as_ref().map(|feed| feed.id),
-        )
-        .await?
-        else {
+        let feed_id = feed.as_ref().map(|feed| feed.id);
+        let Some(doc) = load_listed(self.context.store(), entry, feed_id).await? else {
             return Ok(None);
         };
         let source = if doc.stream.is_some() {
@@ -354,7 +318,7 @@ impl Management<'_> {
         doc: &Subscription,
         change: &Change,
     ) -> Result<Status> {
-        self.check_receiver(change.url.as_deref()).await?;
+        self.subscriptions.check_url(change.url.as_deref()).await?;
         let source = self.subscriptions.collected_source(doc).await?;
         Positions(&source).check_given(change.history)?;
         let tail = source.tail()?;

@@ -6,7 +6,8 @@
 //! |---|---|
 //! | `manage`, `change`, `status`, `workers` | requests of operators, and of workers |
 //! | `documents` | creates, changes and ends the stored documents |
-//! | `source`, `scan` | reads a feed or stream for a subscription, and finds its next work |
+//! | `source`, `reader` | the feed or stream that a subscription follows, and reads of its events |
+//! | `scan`, `delay` | finds the next work of a subscription, and when it is due |
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
@@ -19,6 +20,7 @@
 
 mod attempt;
 mod change;
+mod delay;
 mod documents;
 mod error;
 mod history;
@@ -27,6 +29,7 @@ mod outcome;
 mod parking;
 mod payload;
 mod queues;
+mod reader;
 mod scan;
 mod scheduler;
 mod secrets;
@@ -276,6 +279,13 @@ impl Subscriptions {
         webhooks.ok_or_else(|| Error::invalid("this process is not set up for webhooks"))
     }
 
+    /// Checks that this process may call a URL, if there is one.
+    async fn check_url(&self, url: Option<&str>) -> Result<()> {
+        let Some(url) = url else { return Ok(()) };
+        let checked = self.webhooks()?.check(url).await;
+        checked.map_err(Error::UrlRejected)
+    }
+
     async fn request_delivery(&self, topic: &Topic) {
         if let Some(queue) = self.shared.queue.get() {
             queue.request(topic).await;
@@ -284,14 +294,10 @@ impl Subscriptions {
 
     /// Derives the keys. Neither the store nor the root token alone is enough for that.
     pub(crate) async fn webhook_keys(&self) -> Result<Keys> {
-        let mut keys = Keys::derive(
-            self.signing_seed().await?,
-            &self.webhooks()?.root_keys().await,
-        );
-        self.shared
-            .former_keys
-            .add_to(&mut keys, &self.context)
-            .await;
+        let seed = self.signing_seed().await?;
+        let mut keys = Keys::derive(seed, &self.webhooks()?.root_keys().await);
+        let former_keys = &self.shared.former_keys;
+        former_keys.add_to(&mut keys, &self.context).await;
         Ok(keys)
     }
 
@@ -313,10 +319,8 @@ impl Subscriptions {
 
     /// The feed or stream of a subscription. Without it, the subscription has ended.
     async fn source_of(&self, doc: &Subscription) -> Result<Option<Source>> {
-        Ok(self
-            .source(&doc.topic())
-            .await?
-            .filter(|source| source.id == doc.feed))
+        let source = self.source(&doc.topic()).await?;
+        Ok(source.filter(|source| source.id == doc.feed))
     }
 
     /// The feed or stream of a subscription, after an attempt to collect all changes that were acknowledged until now.

@@ -15,6 +15,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
 use crate::storage::feed_role::parked_name;
 use crate::storage::format::subscription::{PARKED_MAX, Parked, Subscription};
@@ -68,7 +69,7 @@ impl Parking<'_> {
             };
             source.refresh().await?;
             Positions(source).origin(doc)?;
-            let event = match source.next_event(doc).await? {
+            let event = match SourceReader(source).next_event(doc).await? {
                 // More events may have expired since the attempt.
                 Some(Event::Expired { position: last, .. }) if last >= position => {
                     let count = (position + 1).saturating_sub(doc.progress.position);
@@ -85,15 +86,12 @@ impl Parking<'_> {
             let reason = Record::default().with_header(REASON, reason(source, doc, &event));
             let room = RECORD_METERED_BYTES_MAX.saturating_sub(reason.metered_bytes());
             let fits = |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() <= room);
-            let Event::Change(
-                event,
-                SequencedRecord {
-                    mut headers, body, ..
-                },
-            ) = event.shrunk(fits)
-            else {
+            let Event::Change(event, record) = event.shrunk(fits) else {
                 return Err(not_next());
             };
+            let SequencedRecord {
+                mut headers, body, ..
+            } = record;
             // After a repair, the position can mean another event, even one with the same timestamp.
             if let Some(copy) = doc.progress.batches.parked.get(&position)
                 && let Event::Change(other, record) =
@@ -107,19 +105,15 @@ impl Parking<'_> {
                 }
             }
             headers.extend(reason.headers);
-            let mut input = AppendInput::internal(
-                Record {
-                    timestamp: Some(self.0.context.now_ms()),
-                    headers,
-                    body,
-                },
-                None,
-            );
+            let record = Record {
+                timestamp: Some(self.0.context.now_ms()),
+                headers,
+                body,
+            };
+            let mut input = AppendInput::internal(record, None);
             input.fencing_token = Some(version.doc.log.fencing_token.clone());
-            match stream
-                .append(Arc::new(input), Some(version.doc.header.incarnation))
-                .await
-            {
+            let incarnation = version.doc.header.incarnation;
+            match stream.append(Arc::new(input), Some(incarnation)).await {
                 Ok(ack) => {
                     return Ok(Parked {
                         seq_num: ack.start.seq_num,
@@ -146,15 +140,8 @@ impl Parking<'_> {
                 "only a subscription of a basin parks events",
             ));
         };
-        let record = self
-            .0
-            .containers
-            .open_container::<BasinRecord>(basin)
-            .await?;
-        let stream = self
-            .0
-            .containers
-            .stream_in::<BasinRecord>(record.header.incarnation, &parked_name());
+        let containers = &self.0.containers;
+        let (record, stream) = containers.open_stream(basin, &parked_name()).await?;
         if let Some(version) = live_version(&stream).await? {
             return Ok(Some((stream, version)));
         }

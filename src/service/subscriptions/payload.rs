@@ -13,7 +13,7 @@ use crate::types::event::{History, StoredEvent};
 use crate::types::event_json::EventJson;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::query::{ID, Source, TAG, TYPE};
-use crate::types::record::{Record, SequencedRecord};
+use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::subscription::stream_path;
 
 /// Headers that the feed puts before those of a record.
@@ -52,21 +52,14 @@ impl Event {
             let Record {
                 mut headers, body, ..
             } = event.encode(EventForm::Headers, None);
-            headers.extend(
-                record
-                    .headers
-                    .iter()
-                    .filter(|header| names.iter().any(|name| header.name == name))
-                    .cloned(),
-            );
-            Self::Change(
-                event.clone(),
-                SequencedRecord {
-                    headers,
-                    body,
-                    ..*record
-                },
-            )
+            let is_kept = |header: &&Header| names.iter().any(|name| header.name == name);
+            headers.extend(record.headers.iter().filter(is_kept).cloned());
+            let reference = SequencedRecord {
+                headers,
+                body,
+                ..*record
+            };
+            Self::Change(event.clone(), reference)
         };
         Some(with_headers(&[TYPE, TAG, ID]))
             .filter(fits)

@@ -63,16 +63,8 @@ pub(super) async fn send(
         match client.send_batch(messages).await {
             Ok(()) => sent += count,
             Err(unsent) if sent + unsent.index > 0 => return Ok(sent + unsent.index),
-            Err(unsent) => {
-                return Err(failed(
-                    if unsent.is_invalid {
-                        Cause::Content
-                    } else {
-                        Cause::Outage
-                    },
-                    unsent.why,
-                ));
-            }
+            Err(unsent) if unsent.is_invalid => return Err(failed(Cause::Content, unsent.why)),
+            Err(unsent) => return Err(failed(Cause::Outage, unsent.why)),
         }
     }
     Ok(sent)

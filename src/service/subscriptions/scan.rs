@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 
+use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::source::{Page, Source};
+use crate::service::subscriptions::reader::{SelectedEvents, SourceReader};
+use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::wake_streams;
 use crate::storage::format::subscription::{Delivery, Settings, Subscription};
 use crate::types::feed::{EventKind, FeedEvent};
@@ -56,7 +58,7 @@ pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work
             break;
         }
         let _permit = source.subscriptions.shared.scans.acquire().await;
-        let page = source
+        let page = SourceReader(source)
             .read(&doc.settings, doc.progress.position, bytes_max)
             .await?;
         if doc.settings.delivery() != Delivery::Events {
@@ -83,7 +85,7 @@ pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work
 }
 
 /// Records the tails of the streams in a page. The position stops at a stream for which there is no room.
-async fn track(source: &Source, doc: &mut Subscription, page: &Page) -> Result<()> {
+async fn track(source: &Source, doc: &mut Subscription, page: &SelectedEvents) -> Result<()> {
     let Subscription {
         settings, progress, ..
     } = doc;
@@ -128,10 +130,8 @@ async fn without_wake_streams(
     let store = source.subscriptions.context.store();
     let bucket = source.topic.container.as_str();
     let lookups = futures::stream::iter(streams).map(|(stream, name)| async move {
-        Ok(wake_streams::find_sender(store, bucket, &name, stream)
-            .await?
-            .is_none()
-            .then_some(stream))
+        let sender = wake_streams::find_sender(store, bucket, &name, stream).await?;
+        Ok(sender.is_none().then_some(stream))
     });
     lookups
         .buffered(LOOKUPS_AT_ONCE)
@@ -142,16 +142,12 @@ async fn without_wake_streams(
 
 /// The work if this record is the next one to send.
 async fn work_for(source: &Source, settings: &Settings, record: &SequencedRecord) -> Result<Work> {
-    if record.seq_num < source.due_end(settings).await? {
+    let delay = Delay::new(source, settings);
+    if record.seq_num < delay.due_end().await? {
         return Ok(Work::Due {
             since_ms: record.timestamp,
         });
     }
-    let version = source.version()?;
-    let arrival_ms = Box::pin(source.stream.arrival_ms(&version.doc, record.seq_num))
-        .await
-        .map_err(|error| source.failed(error))?;
-    // If the record has just been trimmed, the next scan finds that at once.
-    let due_ms = arrival_ms.unwrap_or(0) + settings.delay_ms.unwrap_or(0);
+    let due_ms = delay.due_ms(record.seq_num).await?;
     Ok(Work::Delayed { due_ms })
 }

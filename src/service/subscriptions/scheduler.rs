@@ -101,14 +101,11 @@ pub(crate) async fn deliver(
         .iter()
         .map(|entry| (entry.stream, entry.topic()))
         .collect();
+    let deliveries = topics
+        .values()
+        .map(|topic| deliver_topic(subscriptions, topic, deadline, None));
     let mut all = Remaining::default();
-    for remaining in join_all(
-        topics
-            .values()
-            .map(|topic| deliver_topic(subscriptions, topic, deadline, None)),
-    )
-    .await
-    {
+    for remaining in join_all(deliveries).await {
         let Remaining { due, needs_poll } = remaining?;
         all = Remaining {
             due: all.due.into_iter().chain(due).min(),
@@ -264,19 +261,9 @@ impl Scheduler {
         collected.map(drop)
     }
 
-    async fn list(
-        &mut self,
-        Listing {
-            changed,
-            revised,
-            entries,
-        }: &Listing,
-    ) -> Result<()> {
-        let entries: Vec<_> = entries
-            .iter()
-            .filter(|entry| entry.stream == self.topic.stream)
-            .cloned()
-            .collect();
+    async fn list(&mut self, listing: &Listing) -> Result<()> {
+        let is_own = |entry: &&Entry| entry.stream == self.topic.stream;
+        let mut entries: Vec<_> = listing.entries.iter().filter(is_own).cloned().collect();
         self.source = if entries.is_empty() {
             // The deletion of the last one may have been interrupted.
             Documents(&self.subscriptions)
@@ -287,15 +274,15 @@ impl Scheduler {
             self.subscriptions.source(&self.topic).await?
         };
         let mut former = std::mem::take(&mut self.slots);
-        let entries = if self.source.is_some() {
-            entries
-        } else {
-            Vec::new()
-        };
+        if self.source.is_none() {
+            entries.clear();
+        }
         for entry in entries {
             let slot = match former.remove(&entry.incarnation) {
                 // One that seemed to have ended may have been listed before its document existed.
-                Some(slot) if *revised == self.revised && slot.next != Next::OnChange => slot,
+                Some(slot) if listing.revised == self.revised && slot.next != Next::OnChange => {
+                    slot
+                }
                 slot => {
                     let is_running = slot.is_some_and(|slot| slot.is_running);
                     Slot {
@@ -309,8 +296,8 @@ impl Scheduler {
             };
             self.slots.insert(slot.entry.incarnation, slot);
         }
-        self.listed = changed.clone();
-        self.revised = revised.clone();
+        self.listed = listing.changed.clone();
+        self.revised = listing.revised.clone();
         Ok(())
     }
 

@@ -30,13 +30,10 @@ impl Secrets {
             .as_ref()
             .first_chunk::<NONCE_LEN>()
             .expect("it has 32 bytes");
+        let unique = Nonce::assume_unique_for_key(nonce);
         let mut sealed = secret.to_vec();
         self.cipher
-            .seal_in_place_append_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::empty(),
-                &mut sealed,
-            )
+            .seal_in_place_append_tag(unique, Aad::empty(), &mut sealed)
             .expect("a secret is short");
         [&nonce, &*sealed].concat()
     }
@@ -44,15 +41,9 @@ impl Secrets {
     /// `None` if another store has sealed it.
     pub(super) fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, rest) = sealed.split_first_chunk()?;
-        Some(
-            self.cipher
-                .open_in_place(
-                    Nonce::assume_unique_for_key(*nonce),
-                    Aad::empty(),
-                    &mut rest.to_vec(),
-                )
-                .ok()?
-                .to_vec(),
-        )
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut buffer = rest.to_vec();
+        let secret = self.cipher.open_in_place(nonce, Aad::empty(), &mut buffer);
+        Some(secret.ok()?.to_vec())
     }
 }

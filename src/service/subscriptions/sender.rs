@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::service::subscriptions::attempt::Attempt;
+use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
@@ -187,7 +188,7 @@ impl Sender {
             return Ok(Next::After(BATCH_PAUSE));
         }
         // The scan has found the next event due, even if the clock was set back since.
-        let due_end = self.source.due_end(&next.settings).await?;
+        let due_end = Delay::new(&self.source, &next.settings).due_end().await?;
         let due_end = due_end.max(next.progress.position + 1);
         let now_ms = subscriptions.context.now_ms();
         next.progress
@@ -278,11 +279,8 @@ impl Sender {
         metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => outcome).increment(1);
         let subscriptions = &self.source.subscriptions;
         let record = |current| {
-            std::future::ready(Ok(sent.record(
-                doc,
-                current,
-                subscriptions.context.now_ms(),
-            )))
+            let now_ms = subscriptions.context.now_ms();
+            std::future::ready(Ok(sent.record(doc, current, now_ms)))
         };
         let stored = Documents(subscriptions).change(&self.entry, record).await?;
         match sent {
@@ -354,12 +352,5 @@ async fn check_receiver(subscriptions: &Subscriptions, settings: &Settings) -> R
     if let Some(queue) = &settings.queue {
         queues::resolve(subscriptions, queue)?;
     }
-    if let Some(url) = &settings.url {
-        subscriptions
-            .webhooks()?
-            .check(url)
-            .await
-            .map_err(Error::UrlRejected)?;
-    }
-    Ok(())
+    subscriptions.check_url(settings.url.as_deref()).await
 }

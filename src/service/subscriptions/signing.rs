@@ -126,15 +126,8 @@ impl KeyList {
         self.until_ms
             .extend(own.iter().map(|key| (key.clone(), None)));
         if self.until_ms != stored {
-            context
-                .store()
-                .put(
-                    PUBLIC_KEYS,
-                    serde_json::to_vec(&self.until_ms)
-                        .expect("all keys are text")
-                        .into(),
-                )
-                .await?;
+            let json = serde_json::to_vec(&self.until_ms).expect("all keys are text");
+            context.store().put(PUBLIC_KEYS, json.into()).await?;
         }
         Ok(())
     }

@@ -1,8 +1,10 @@
 //! Compares a subscription with its feed or stream.
 
 use crate::service::durable;
+use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::scan::{Work, scan};
 use crate::service::subscriptions::source::Source;
 use crate::storage::format::identity::Identity;
@@ -62,7 +64,7 @@ impl Status {
             .filter(|error| !error.is_unfinished())
             .map(ToString::to_string);
         // The retention may have been shortened since the delay was set.
-        let delay_error = source.check_delay(&doc.settings).err();
+        let delay_error = Delay::new(source, &doc.settings).check().err();
         let blocked = blocked.or(delay_error.map(|error| error.to_string()));
         let (work, problem) = match scan(source, &mut scanned).await {
             // The operator needs the subscription to move it past events that are damaged or refused.
@@ -114,18 +116,15 @@ pub(super) async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option
         Some(arrived_ms) if source.feed.is_none() || arrived_ms < since_ms => arrived_ms,
         _ => since_ms,
     };
-    let age_ms = source
-        .subscriptions
-        .context
-        .now_ms()
-        .saturating_sub(since_ms);
+    let now_ms = source.subscriptions.context.now_ms();
+    let age_ms = now_ms.saturating_sub(since_ms);
     age_ms.saturating_sub(doc.settings.delay_ms.unwrap_or(0))
 }
 
 /// Arrival time of the oldest change that waits, if it can still be read.
 async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
     let (name, from) = if doc.settings.delivery() == Delivery::Events {
-        let Event::Change(event, _) = source.next_event(doc).await.ok()?? else {
+        let Event::Change(event, _) = SourceReader(source).next_event(doc).await.ok()?? else {
             return None;
         };
         if event.next_seq_num == event.seq_num {

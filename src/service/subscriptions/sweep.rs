@@ -129,24 +129,18 @@ async fn visit_topic(
             (None, ContainerName::Bucket(name)) => key::bucket(name),
         };
         // A deletion leaves a tombstone.
-        subscriptions
-            .context
-            .store()
-            .get(&record)
-            .await?
-            .ok_or_else(|| {
-                Error::invalid(format!("object `{record}` is missing: run `leat repair`"))
-            })?;
+        if subscriptions.context.store().get(&record).await?.is_none() {
+            let why = format!("object `{record}` is missing: run `leat repair`");
+            return Err(Error::invalid(why));
+        }
     }
     let mut visits = Vec::new();
     for (entry, written_ms) in entries {
         visits.push(async move {
             let found = Box::pin(visit(subscriptions, source, entry, *written_ms)).await;
             found.unwrap_or_else(|error| {
-                Found::failure(
-                    &error,
-                    &format!("subscription `{}` of {container}", entry.name),
-                )
+                let what = format!("subscription `{}` of {container}", entry.name);
+                Found::failure(&error, &what)
             })
         });
     }

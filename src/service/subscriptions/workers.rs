@@ -90,11 +90,8 @@ impl Workers<'_> {
         let keys = self.subscriptions.webhook_keys().await?;
         let claim = |mut doc: Subscription| async move {
             doc.progress.expire_lease(self.context.now_ms());
-            if let Some(wake) = doc
-                .progress
-                .wake
-                .as_ref()
-                .filter(|wake| wake.phase() == Phase::Leased)
+            if let Some(wake) = &doc.progress.wake
+                && wake.phase() == Phase::Leased
             {
                 return Err(Error::Claimed {
                     worker: wake.worker.clone(),

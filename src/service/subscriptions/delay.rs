@@ -1,0 +1,56 @@
+//! Decides which events must wait for the delay of a subscription.
+
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::source::Source;
+use crate::storage::format::subscription::Settings;
+use crate::types::display::duration;
+
+/// The delay of a subscription, if it has one, and the stream to which it applies.
+#[derive(Clone, Copy)]
+pub(super) struct Delay<'a> {
+    source: &'a Source,
+    delay_ms: Option<u64>,
+}
+
+impl<'a> Delay<'a> {
+    pub(super) fn new(source: &'a Source, settings: &Settings) -> Self {
+        let delay_ms = settings.delay_ms;
+        Self { source, delay_ms }
+    }
+
+    /// Refuses a delay that the events of the stream would not outlast.
+    pub(super) fn check(self) -> Result<()> {
+        match (self.delay_ms, self.source.retention_secs()?) {
+            (Some(delay_ms), Some(secs)) if delay_ms / 1_000 >= secs => {
+                Err(Error::invalid(format!(
+                    "`delay_ms` must be shorter than the retention of the stream, which deletes events after {}, got {delay_ms}",
+                    duration(secs)
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Position of the first event that must still wait (I-46). Without a delay, there is no such end.
+    pub(super) async fn due_end(self) -> Result<u64> {
+        let Self { source, delay_ms } = self;
+        let Some(delay_ms) = delay_ms else {
+            return Ok(u64::MAX);
+        };
+        let version = source.version()?;
+        let now_ms = source.subscriptions.context.now_ms();
+        let latest_ms = now_ms.saturating_sub(delay_ms);
+        let first = Box::pin(source.stream.first_arrived_after(&version.doc, latest_ms)).await;
+        first.map_err(|error| source.failed(error))
+    }
+
+    /// When the event at this position is due.
+    pub(super) async fn due_ms(self, position: u64) -> Result<u64> {
+        let Self { source, delay_ms } = self;
+        let version = source.version()?;
+        let arrival_ms = Box::pin(source.stream.arrival_ms(&version.doc, position)).await;
+        let arrival_ms = arrival_ms.map_err(|error| source.failed(error))?;
+        // If the record has just been trimmed, the next scan finds that at once.
+        Ok(arrival_ms.unwrap_or(0) + delay_ms.unwrap_or(0))
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads the events that a subscription selects from its feed or stream.
+
+use std::ops::Range;
+
+use crate::engine::{self, Limit};
+use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::source::Source;
+use crate::storage::feed_role::is_parked;
+use crate::storage::format::subscription::{Settings, Subscription};
+use crate::types::feed::{EventForm, EventKind, FeedEvent};
+use crate::types::limits::BATCH_RECORDS_MAX;
+use crate::types::record::{ReadLimits, Record, SequencedRecord};
+use crate::types::{event::Direction, query::Pattern};
+
+/// What one read has found: events of a feed, or the records of a stream in the same form.
+pub(super) struct SelectedEvents {
+    /// Events before them that have expired.
+    pub(super) expired: u64,
+    pub(super) events: Vec<(FeedEvent, SequencedRecord)>,
+    /// Position after them.
+    pub(super) next: u64,
+}
+
+impl SelectedEvents {
+    /// The events as a receiver gets them, if the read began at this position.
+    pub(super) fn into_events(self, from: u64) -> impl Iterator<Item = Event> {
+        let expired = (self.expired > 0).then(|| Event::Expired {
+            position: from + self.expired - 1,
+            count: self.expired,
+        });
+        let changes = self.events.into_iter();
+        let changes = changes.map(|(event, record)| Event::Change(event, record));
+        expired.into_iter().chain(changes)
+    }
+}
+
+/// Reads the known version of a feed or stream.
+#[derive(Clone, Copy)]
+pub(super) struct SourceReader<'a>(pub(super) &'a Source);
+
+impl SourceReader<'_> {
+    /// Reads the events that these settings select, from a position before the tail.
+    pub(super) async fn read(
+        self,
+        settings: &Settings,
+        from: u64,
+        bytes_max: u64,
+    ) -> Result<SelectedEvents> {
+        self.read_range(settings, from..u64::MAX, bytes_max).await
+    }
+
+    /// Like [`SourceReader::read`], up to the first event that is delayed.
+    pub(super) async fn read_range(
+        self,
+        settings: &Settings,
+        range: Range<u64>,
+        bytes_max: u64,
+    ) -> Result<SelectedEvents> {
+        if self.0.feed.is_none() {
+            return Box::pin(self.read_stream(settings, range, bytes_max)).await;
+        }
+        // Subscriptions of a feed have no delay.
+        let mut page = Box::pin(self.read_feed(range.start, bytes_max)).await?;
+        let selects = settings.selector();
+        let container = &self.0.topic.container;
+        // An earlier release may have added the parked events to the feed.
+        page.events
+            .retain(|event| selects(event) && !is_parked(container, &event.0.stream));
+        Ok(page)
+    }
+
+    /// The event at the position of a subscription, or the expired ones there.
+    pub(super) async fn next_event(self, doc: &Subscription) -> Result<Option<Event>> {
+        let from = doc.progress.position;
+        if from >= self.0.tail()? {
+            return Ok(None);
+        }
+        let page = self.read(&doc.settings, from, 1).await?;
+        Ok(page.into_events(from).next())
+    }
+
+    async fn read_stream(
+        self,
+        settings: &Settings,
+        range: Range<u64>,
+        bytes: u64,
+    ) -> Result<SelectedEvents> {
+        let version = self.0.version()?;
+        let query = settings.to_query();
+        let tail = version.doc.log.next_seq_num;
+        let from = range.start;
+        let end = range.end.min(tail);
+        // The count decides how much a search loads. A page of one byte has only the first match.
+        let count = if bytes == 1 { 1 } else { BATCH_RECORDS_MAX };
+        let limit = Limit { count, bytes };
+        let pattern = Pattern::Query(&query);
+        let events = engine::Events(&self.0.stream);
+        let read = events.read(&version, pattern, Direction::Forwards, from..end, limit);
+        let found = read.await.map_err(|error| self.0.failed(error))?;
+        let kind = if version.doc.cipher.is_some() {
+            EventKind::Reference
+        } else {
+            EventKind::Record
+        };
+        let records = found.records.into_iter();
+        let events = records.map(|record| self.in_feed_form(kind, &record));
+        let oldest = found.oldest.min(tail);
+        let next = if found.rest.is_empty() {
+            end.max(oldest)
+        } else {
+            found.rest.start
+        };
+        Ok(SelectedEvents {
+            expired: oldest.saturating_sub(from),
+            events: events.collect(),
+            next,
+        })
+    }
+
+    /// A record of the stream as a feed would have it, but at its own position.
+    fn in_feed_form(
+        self,
+        kind: EventKind,
+        record: &SequencedRecord,
+    ) -> (FeedEvent, SequencedRecord) {
+        let event = FeedEvent {
+            kind,
+            stream: self.0.stream.identity.name.clone(),
+            incarnation: self.0.id,
+            seq_num: record.seq_num,
+            next_seq_num: record.seq_num + 1,
+            timestamp: record.timestamp,
+        };
+        let content = (kind == EventKind::Record).then_some(record);
+        let Record { headers, body, .. } = event.encode(EventForm::Headers, content);
+        let record = SequencedRecord {
+            headers,
+            body,
+            ..*record
+        };
+        (event, record)
+    }
+
+    async fn read_feed(self, from: u64, bytes_max: u64) -> Result<SelectedEvents> {
+        let Self(source) = self;
+        let memory = source.subscriptions.context.engine.hold_batch(bytes_max);
+        let _memory = memory.await.map_err(|error| source.failed(error))?;
+        let version = source.version()?;
+        let limits = ReadLimits::default();
+        let read = source.stream.read_batch(&version, from, limits, bytes_max);
+        let batch = read.await.map_err(|error| source.failed(error))?;
+        // What a repair has put in the place of lost events counts as expired, so a page ends before it.
+        let parsed = batch
+            .records
+            .into_iter()
+            .map(|record| Some((FeedEvent::parse(&record)?, record)));
+        let events: Vec<_> = parsed
+            .skip_while(Option::is_none)
+            .map_while(|event| event)
+            .collect();
+        let first = events
+            .first()
+            .map_or(batch.next_seq_num, |(_, first)| first.seq_num);
+        Ok(SelectedEvents {
+            expired: first.saturating_sub(from),
+            next: first + events.len() as u64,
+            events,
+        })
+    }
+}
