@@ -52,32 +52,23 @@ struct StreamBody {
 
 /// `PUT /ds/{bucket}`
 pub(crate) async fn create(access: Access, BucketInPath(bucket): BucketInPath) -> Result<Response> {
-    access
-        .basin(Operation::CreateBasin, &bucket)?
-        .create_bucket(&bucket)
-        .await?;
-    Ok(json(
-        StatusCode::CREATED,
-        &InfoBody {
-            bucket_id: bucket.as_str(),
-            streams: 0,
-        },
-    ))
+    let service = access.basin(Operation::CreateBasin, &bucket)?;
+    service.create_bucket(&bucket).await?;
+    let body = InfoBody {
+        bucket_id: bucket.as_str(),
+        streams: 0,
+    };
+    Ok(json(StatusCode::CREATED, &body))
 }
 
 /// `GET /ds/{bucket}`
 pub(crate) async fn info(access: Access, BucketInPath(bucket): BucketInPath) -> Result<Response> {
-    let info = access
-        .basin(Operation::GetBasinConfig, &bucket)?
-        .bucket(&bucket)
-        .await?;
-    Ok(json(
-        StatusCode::OK,
-        &InfoBody {
-            bucket_id: bucket.as_str(),
-            streams: info.streams,
-        },
-    ))
+    let service = access.basin(Operation::GetBasinConfig, &bucket)?;
+    let body = InfoBody {
+        bucket_id: bucket.as_str(),
+        streams: service.bucket(&bucket).await?.streams,
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
 /// `DELETE /ds/{bucket}`
@@ -104,10 +95,8 @@ pub(crate) async fn list(
 ) -> Result<Response> {
     let query = Query::new(uri.query().unwrap_or_default());
     let part = |name| -> Result<_> {
-        Ok(StreamNamePart::parse(
-            &query.text(name)?.unwrap_or_default(),
-            name,
-        )?)
+        let text = query.text(name)?.unwrap_or_default();
+        Ok(StreamNamePart::parse(&text, name)?)
     };
     let asked = query.u64("limit")?.unwrap_or(LIST_PAGE_NAMES_MAX as u64);
     let limit = usize::try_from(asked)
@@ -130,11 +119,8 @@ pub(crate) async fn list(
     let visible = Visible::streams(&access);
     let (page, damaged) = match visible.narrow(request) {
         Some(request) => {
-            service
-                .durable()
-                .buckets()
-                .list_durable_and_damaged(&bucket, request)
-                .await?
+            let buckets = service.durable().buckets();
+            buckets.list_durable_and_damaged(&bucket, request).await?
         }
         None => (
             StreamPage {

@@ -55,6 +55,11 @@ impl Error {
         Self::new(StatusCode::CONFLICT, code, message)
     }
 
+    /// 503
+    fn unavailable(code: &'static str, message: String) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, code, message).header(header::RETRY_AFTER, 1)
+    }
+
     /// The error for an append that has failed.
     pub(crate) fn of_append(error: durable::Error) -> Self {
         match error {
@@ -122,8 +127,7 @@ impl Error {
             E::RateLimited(_) => Self::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message)
                 .header(header::RETRY_AFTER, 1),
             E::TransactionConflict(_) | E::BasinDeletionPending(_) => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", message)
-                    .header(header::RETRY_AFTER, 1)
+                Self::unavailable("busy", message)
             }
             E::AlreadyExists { .. } => Self::conflict("already_exists", message),
             E::Invalid(_) if error.denial().is_some() => {
@@ -138,25 +142,16 @@ impl Error {
                 Self::new(StatusCode::PRECONDITION_FAILED, "other_state", message)
             }
             E::Unavailable { .. } if error.is_unfinished() => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
-                    .header(header::RETRY_AFTER, 1)
+                Self::unavailable("unavailable", message)
             }
             E::Unavailable { source, .. } => {
                 log_failure(&message, &*source);
-                Self::new(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "unavailable",
-                    see_log(&message),
-                )
-                .header(header::RETRY_AFTER, 1)
+                Self::unavailable("unavailable", see_log(&message))
             }
             E::Storage { source, .. } | E::Indefinite { source, .. } => {
                 log_failure(&message, &*source);
-                Self::new(
-                    StatusCode::INTERNAL_SERVER_ERROR,
-                    "storage",
-                    see_log(&message),
-                )
+                let message = see_log(&message);
+                Self::new(StatusCode::INTERNAL_SERVER_ERROR, "storage", message)
             }
         }
     }

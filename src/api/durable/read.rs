@@ -123,16 +123,11 @@ pub(crate) async fn read(
         bytes_max: params.bytes_max,
         cursor,
     };
-    let reader = match events
-        .service
-        .durable()
-        .read_if(&stream, params.from, &events.condition)
-        .await
-    {
+    let reader = match events.open(&stream).await {
         Err(error) if error.is_outage() && params.live == Live::Events => {
             return Ok(events.respond_in_outage(stream));
         }
-        opened => opened?.with_memory(extensions.get()),
+        opened => opened?,
     };
     let incarnation = reader.incarnation();
     let response = match params.live {
@@ -158,10 +153,20 @@ fn is_at_end(reader: &StreamReader) -> Result<bool> {
 fn end_of_stream(reader: &StreamReader) -> Response {
     ResponseBuilder::empty(StatusCode::NO_CONTENT)
         .next_offset(reader.next())
-        .header(header_names::UP_TO_DATE, "true")
-        .header(header_names::CLOSED, "true")
+        .reach(Reach::End)
         .header(header::CACHE_CONTROL, "no-store")
         .build()
+}
+
+/// How far a reader has got in a stream with these properties.
+pub(super) fn reach(properties: &StreamProperties, reader: &StreamReader) -> Reach {
+    if !reader.is_at_tail() {
+        Reach::Part
+    } else if properties.is_closed {
+        Reach::End
+    } else {
+        Reach::Tail
+    }
 }
 
 /// Starts a response with messages.
@@ -170,16 +175,10 @@ fn with_messages(
     reader: &mut StreamReader,
     messages: &[SequencedRecord],
 ) -> ResponseBuilder {
-    let is_at_tail = reader.is_at_tail();
     let body = keep_until_sent(reader.take_held(), body(&properties.content_type, messages));
     ResponseBuilder::with_body(&properties.content_type, body)
         .next_offset(reader.next())
-        .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
-        .header_if(
-            is_at_tail && properties.is_closed,
-            header_names::CLOSED,
-            "true",
-        )
+        .reach(reach(properties, reader))
 }
 
 /// ETag of the messages that were just read without a filter. `epoch` is the collection epoch from before the read, because an
@@ -193,13 +192,7 @@ fn range_tag(
     let from = messages
         .first()
         .map_or(reader.next(), |first| first.seq_num);
-    let reach = if !reader.is_at_tail() {
-        Reach::Part
-    } else if properties.is_closed {
-        Reach::End
-    } else {
-        Reach::Tail
-    };
+    let reach = reach(properties, reader);
     position::range_tag(properties.incarnation, epoch, from..reader.next(), reach)
 }
 
@@ -218,11 +211,10 @@ async fn catch_up(
             .header(header::CACHE_CONTROL, "no-store")
             .build());
     }
-    let is_at_tail = reader.is_at_tail();
     let tag = range_tag(&properties, epoch, &reader, &messages);
     let caching = match &api.options.auth {
         // New messages can arrive at any time.
-        _ if is_at_tail => "no-cache",
+        _ if reader.is_at_tail() => "no-cache",
         Auth::Open => "public, max-age=60, stale-while-revalidate=300",
         Auth::Token(_) => "private, max-age=60, stale-while-revalidate=300",
     };
@@ -230,12 +222,7 @@ async fn catch_up(
         if headers::tags(headers, &header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag)) {
             ResponseBuilder::empty(StatusCode::NOT_MODIFIED)
                 .next_offset(reader.next())
-                .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
-                .header_if(
-                    is_at_tail && properties.is_closed,
-                    header_names::CLOSED,
-                    "true",
-                )
+                .reach(reach(&properties, &reader))
         } else {
             with_messages(&properties, &mut reader, &messages)
         };
@@ -272,26 +259,19 @@ async fn long_poll(
     if messages.is_empty() && reader.is_at_tail() {
         return Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
             .next_offset(reader.next())
-            .header(header_names::UP_TO_DATE, "true")
+            .reach(reach(&properties, &reader))
             .header(header_names::CURSOR, cursor)
             .header(header::CACHE_CONTROL, "no-store")
-            .header_if(properties.is_closed, header_names::CLOSED, "true")
             .build());
     }
-    Ok(with_messages(&properties, &mut reader, &messages)
-        .header_if(
-            !reader.is_filtered(),
-            header::ETAG,
-            &range_tag(&properties, epoch, &reader, &messages),
-        )
-        .header(
-            header::CACHE_CONTROL,
-            if reader.is_filtered() {
-                "no-store"
-            } else {
-                "no-cache"
-            },
-        )
-        .header(header_names::CURSOR, cursor)
-        .build())
+    let response = with_messages(&properties, &mut reader, &messages);
+    let response = if reader.is_filtered() {
+        response.header(header::CACHE_CONTROL, "no-store")
+    } else {
+        let tag = range_tag(&properties, epoch, &reader, &messages);
+        response
+            .header(header::ETAG, tag)
+            .header(header::CACHE_CONTROL, "no-cache")
+    };
+    Ok(response.header(header_names::CURSOR, cursor).build())
 }

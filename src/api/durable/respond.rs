@@ -5,7 +5,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 
-use crate::api::durable::{header_names, position};
+use crate::api::durable::header_names;
+use crate::api::durable::position::{self, Reach};
 use crate::service::durable::StreamProperties;
 use crate::types::durable::{ContentType, Lifetime};
 use crate::types::{id::Incarnation, record::SequencedRecord, time::rfc3339};
@@ -55,6 +56,12 @@ impl ResponseBuilder {
     /// Sets the offset from which to continue.
     pub(crate) fn next_offset(self, next: u64) -> Self {
         self.header(header_names::NEXT_OFFSET, position::offset(next))
+    }
+
+    /// Says whether the response reaches the tail, and whether the stream ends there.
+    pub(crate) fn reach(self, reach: Reach) -> Self {
+        self.header_if(reach != Reach::Part, header_names::UP_TO_DATE, "true")
+            .header_if(reach == Reach::End, header_names::CLOSED, "true")
     }
 
     /// Sets the incarnation to which the offsets of the response belong.

@@ -9,7 +9,7 @@ use http::{StatusCode, Uri, header, request::Parts};
 
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{
-    header_names, headers, position, precondition, respond::ResponseBuilder,
+    header_names, headers, position, precondition, read::reach, respond::ResponseBuilder,
     stream_path::SnapshotInPath, stream_path::authorize, stream_path::authorize_read,
 };
 use crate::api::http::{access::Access, audit::Audit, body, gateway::GatewayLimits, uri::Query};
@@ -41,12 +41,8 @@ pub(crate) async fn put(
     let condition = precondition::of_deletion(&uri, &headers)?;
     let content_type = headers::content_type(&headers)?.unwrap_or_else(ContentType::octet_stream);
     let at = at.ok_or_else(no_snapshot)?;
-    let bytes = body::read(
-        &headers,
-        body,
-        api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
-    )
-    .await?;
+    let limits = api.options.body_limits(DURABLE_APPEND_BYTES_MAX);
+    let bytes = body::read(&headers, body, limits).await?;
     let snapshot = StreamSnapshot {
         at,
         content_type,
@@ -54,14 +50,9 @@ pub(crate) async fn put(
     };
     let audit = Audit::stream(&access, Operation::Trim, &stream.bucket, &stream.name)
         .detail(at.to_string());
-    let tail = audit
-        .run(
-            service
-                .durable()
-                .snapshots()
-                .put_snapshot_if(&stream, &snapshot, &condition),
-        )
-        .await?;
+    let snapshots = service.durable().snapshots();
+    let put = snapshots.put_snapshot_if(&stream, &snapshot, &condition);
+    let tail = audit.run(put).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
         .next_offset(tail)
         .header(header_names::SNAPSHOT_OFFSET, position::offset(at))
@@ -89,11 +80,9 @@ pub(crate) async fn latest(
         .query()
         .map(|query| format!("?{query}"))
         .unwrap_or_default();
+    let location = format!("snapshot/{}{query}", position::offset(at));
     Ok(ResponseBuilder::empty(StatusCode::TEMPORARY_REDIRECT)
-        .header(
-            header::LOCATION,
-            format!("snapshot/{}{query}", position::offset(at)),
-        )
+        .header(header::LOCATION, location)
         .header(header::CACHE_CONTROL, "no-store")
         .build())
 }
@@ -158,7 +147,7 @@ pub(crate) async fn bootstrap(
     let bytes_max = GatewayLimits::of(&extensions).and_then(|gateway| gateway.body_bytes_max());
     let parts = parts(snapshot.as_ref(), &mut reader, bytes_max).await?;
     let properties = reader.properties()?;
-    let is_at_tail = reader.is_at_tail();
+
     let at = snapshot.map_or_else(|| NONE.to_owned(), |snapshot| position::offset(snapshot.at));
     let content_type = ContentType::new(&format!("multipart/mixed; boundary={}", parts.boundary));
     let content_type = content_type.map_err(|error| Error::bad_request(error.to_string()))?;
@@ -167,12 +156,7 @@ pub(crate) async fn bootstrap(
             .next_offset(reader.next())
             .incarnation(reader.incarnation())
             .header(header_names::SNAPSHOT_OFFSET, at)
-            .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
-            .header_if(
-                is_at_tail && properties.is_closed,
-                header_names::CLOSED,
-                "true",
-            )
+            .reach(reach(&properties, &reader))
             .header(header::CACHE_CONTROL, "no-store")
             .build(),
     )
@@ -186,13 +170,9 @@ struct Multipart {
 
 impl Multipart {
     fn part(&mut self, content_type: &str, bytes: &[u8]) {
-        self.out.put_slice(
-            format!(
-                "--{}\r\ncontent-type: {content_type}\r\n\r\n",
-                self.boundary
-            )
-            .as_bytes(),
-        );
+        let boundary = &self.boundary;
+        let head = format!("--{boundary}\r\ncontent-type: {content_type}\r\n\r\n");
+        self.out.put_slice(head.as_bytes());
         self.out.put_slice(bytes);
         self.out.put_slice(b"\r\n");
     }

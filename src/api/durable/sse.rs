@@ -99,6 +99,13 @@ pub(crate) struct EventsRequest {
 }
 
 impl EventsRequest {
+    /// Opens a stream at the start of the request, with the memory of its connection.
+    pub(crate) async fn open(&self, stream: &DurableRef) -> durable::Result<StreamReader> {
+        let durable = self.service.durable();
+        let reader = durable.read_if(stream, self.from, &self.condition).await?;
+        Ok(reader.with_memory(self.memory.as_ref()))
+    }
+
     /// Responds with the events of a stream.
     pub(crate) fn respond(self, reader: StreamReader) -> Result<Response> {
         let connection = self.connect(reader)?;
@@ -137,18 +144,12 @@ impl EventsRequest {
             let request = self.clone();
             let stream = stream.clone();
             let end = end.clone();
-            let memory = self.memory.clone();
             async move {
-                match request
-                    .service
-                    .durable()
-                    .read_if(&stream, request.from, &request.condition)
-                    .await
-                {
+                match request.open(&stream).await {
                     Err(error) if error.is_outage() => Opened::Outage,
                     // The client reconnects, and gets the error, or the header for messages that are not text.
                     Err(_) => Opened::End(end),
-                    Ok(reader) => match request.connect(reader.with_memory(memory.as_ref())) {
+                    Ok(reader) => match request.connect(reader) {
                         Ok(connection) if connection.encoder.is_text() => Opened::Body(connection),
                         _ => Opened::End(end),
                     },
@@ -255,12 +256,11 @@ impl Connection {
             self.phase = Phase::Ended;
             self.cursor += 1;
         }
-        let mut control = String::new();
-        self.write_control(&mut control)?;
+        let control = self.control_event()?;
         if data.len() < SHARED_BYTES_MIN || self.bytes_left.is_some() {
-            return Ok([data, control.into()].concat().into());
+            return Ok([data, control].concat().into());
         }
-        self.control = Some(control.into());
+        self.control = Some(control);
         Ok(data)
     }
 
@@ -269,12 +269,8 @@ impl Connection {
         let next = self.reader.next();
         let is_end = self.is_at_end()?;
         let then = if is_end { Then::End } else { Then::More };
-        let encode = || {
-            Bytes::from(
-                self.encoder
-                    .event(&position::event_id(next, false), messages, then),
-            )
-        };
+        let id = position::event_id(next, false);
+        let encode = || Bytes::from(self.encoder.event(&id, messages, then));
         let held = self
             .reader
             .take_held()
@@ -319,12 +315,11 @@ impl Connection {
             self.api.options.clock.local_ms(),
             Some(&self.cursor.to_string()),
         );
-        let mut frame = String::new();
-        self.write_control(&mut frame)?;
-        Ok(frame.into())
+        self.control_event()
     }
 
-    fn write_control(&mut self, frame: &mut String) -> Result<()> {
+    /// The `control` event for the position of the reader. At the end of a closed stream, it ends the connection.
+    fn control_event(&mut self) -> Result<Bytes> {
         let is_at_tail = self.reader.is_at_tail();
         let is_end = self.is_at_end()?;
         if is_end {
@@ -336,8 +331,8 @@ impl Connection {
             up_to_date: is_at_tail,
             stream_closed: is_end,
         };
-        frame.push_str(&control.event(&position::event_id(self.reader.next(), is_end)));
-        Ok(())
+        let id = position::event_id(self.reader.next(), is_end);
+        Ok(control.event(&id).into())
     }
 }
 

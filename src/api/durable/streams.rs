@@ -52,12 +52,8 @@ pub(crate) async fn create(
         let (_, source) = authorize(&access, &[Operation::Read], fork.source.clone())?;
         fork.source = source;
     }
-    creation.body = body::read(
-        &headers,
-        body,
-        api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
-    )
-    .await?;
+    let limits = api.options.body_limits(DURABLE_APPEND_BYTES_MAX);
+    creation.body = body::read(&headers, body, limits).await?;
     content::check_messages(&access, creation.content_type.as_ref(), &creation.body).await?;
     let created = service.create_durable(&stream, &creation).await;
     let (properties, provision) =
@@ -67,11 +63,10 @@ pub(crate) async fn create(
     } else {
         StatusCode::OK
     };
-    let location = format!(
-        "{}{}",
-        origin(&uri, &headers, api.options.scheme),
-        uri.path()
-    );
+    let location = origin(&uri, &headers, api.options.scheme) + uri.path();
+    let last = creation
+        .producer
+        .map(|producer| (producer.epoch, producer.seq));
     Ok(ResponseBuilder::empty(code)
         .content_type(&properties.content_type)
         .next_offset(properties.tail)
@@ -80,11 +75,7 @@ pub(crate) async fn create(
         .incarnation(properties.incarnation)
         .header(header::LOCATION, location)
         .header_if(properties.is_closed, header_names::CLOSED, "true")
-        .producer(
-            creation
-                .producer
-                .map(|producer| (producer.epoch, producer.seq)),
-        )
+        .producer(last)
         .build())
 }
 
@@ -138,7 +129,8 @@ pub(crate) async fn append(
     StreamInPath(stream): StreamInPath,
     mut request: Request,
 ) -> Result<Response> {
-    let transfer = Transfer::Complete(api.options.body_limits(DURABLE_APPEND_BYTES_MAX));
+    let limits = api.options.body_limits(DURABLE_APPEND_BYTES_MAX);
+    let transfer = Transfer::Complete(limits);
     let forwarder = api.options.forwarder.as_ref();
     let forwarded = forward::forward(
         forwarder,
@@ -158,12 +150,7 @@ pub(crate) async fn append(
     let closing = headers::closing(&headers);
     let writer_seq = headers::writer_seq(&headers)?;
     let expected = headers::tags(&headers, &header::IF_MATCH).and_then(|tags| tags.states());
-    let body = body::read(
-        &headers,
-        body,
-        api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
-    )
-    .await?;
+    let body = body::read(&headers, body, limits).await?;
     // Clients send a default content type even without a body.
     let content_type = if body.is_empty() {
         None
@@ -260,13 +247,8 @@ pub(crate) async fn delete(
         &stream.name,
     );
     let condition = precondition::of_deletion(&deletion.parts.uri, &deletion.parts.headers)?;
-    audit
-        .run(
-            service
-                .durable()
-                .deletion()
-                .delete_durable_if(&stream, &condition),
-        )
-        .await?;
+    let durable = service.durable();
+    let delete = durable.deletion().delete_durable_if(&stream, &condition);
+    audit.run(delete).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

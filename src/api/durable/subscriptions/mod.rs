@@ -68,12 +68,8 @@ fn name(uri: &Uri) -> Result<SubscriptionName> {
 
 async fn json_body<T: DeserializeOwned>(api: &Api, request: Request) -> Result<T> {
     let (parts, body) = request.into_parts();
-    let bytes = body::read(
-        &parts.headers,
-        body,
-        api.options.body_limits(REQUEST_BODY_BYTES_MAX),
-    )
-    .await?;
+    let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
+    let bytes = body::read(&parts.headers, body, limits).await?;
     Ok(parse_json(&bytes).map_err(|why| Invalid(format!("body: {why}")))?)
 }
 
@@ -145,12 +141,8 @@ async fn create(State(api): State<Api>, access: Access, request: Request) -> Res
     let service = authorize(&access, Operation::ReconfigureBasin, &bucket)?;
     authorize_wakes(&access, &settings)?;
     let key_id = service.subscriptions().webhook_keys().await?.current_id();
-    let create = Box::pin(
-        service
-            .subscriptions()
-            .manage()
-            .subscribe(&bucket, &name, settings, None, None),
-    );
+    let manage = service.subscriptions().manage();
+    let create = Box::pin(manage.subscribe(&bucket, &name, settings, None, None));
     let (status, provision) = audit(&access, "create-subscription", &bucket, &name)
         .run(create)
         .await?;
@@ -169,16 +161,14 @@ async fn show(
     headers: HeaderMap,
 ) -> Result<Response> {
     let (service, doc) = find(&api, &access, Operation::GetBasinConfig, &uri).await?;
-    let status = service
-        .subscriptions()
-        .manage()
-        .subscription_status(doc)
-        .await?;
+    let manage = service.subscriptions().manage();
+    let status = manage.subscription_status(doc).await?;
     let keys = service.subscriptions().webhook_keys().await?;
+    let origin = origin(&uri, &headers, api.options.scheme);
     Ok(present(
         StatusCode::OK,
         &status,
-        &origin(&uri, &headers, api.options.scheme),
+        &origin,
         &keys.current_id(),
     ))
 }
@@ -192,13 +182,9 @@ async fn remove(
     deletion.check_is_bare()?;
     if let Some(doc) = api.service.durable_subscription(&name(&uri)?).await? {
         let service = authorize_found(&access, Operation::ReconfigureBasin, &doc)?;
+        let manage = service.subscriptions().manage();
         audit(&access, "delete-subscription", &doc.container, &doc.name)
-            .run(
-                service
-                    .subscriptions()
-                    .manage()
-                    .unsubscribe(&doc.container, &doc.name),
-            )
+            .run(manage.unsubscribe(&doc.container, &doc.name))
             .await?;
     }
     Ok(StatusCode::NO_CONTENT)
@@ -212,16 +198,11 @@ async fn add_streams(
 ) -> Result<StatusCode> {
     let AddStreams { streams } = json_body(&api, request).await?;
     let (service, doc) = find(&api, &access, Operation::ReconfigureBasin, &uri).await?;
-    change(
-        service,
-        &access,
-        &doc,
-        &Change {
-            add: names_in(&doc.container, &streams.0)?,
-            ..Change::default()
-        },
-    )
-    .await
+    let addition = Change {
+        add: names_in(&doc.container, &streams.0)?,
+        ..Change::default()
+    };
+    change(service, &access, &doc, &addition).await
 }
 
 async fn remove_stream(
@@ -234,17 +215,11 @@ async fn remove_stream(
     let path =
         percent_decode(uri.path().splitn(8, '/').last().unwrap_or_default()).map_err(Invalid)?;
     let (service, doc) = find(&api, &access, Operation::ReconfigureBasin, &uri).await?;
-    let remove = names_in(&doc.container, &[path.into_owned()])?.pop();
-    change(
-        service,
-        &access,
-        &doc,
-        &Change {
-            remove,
-            ..Change::default()
-        },
-    )
-    .await
+    let removal = Change {
+        remove: names_in(&doc.container, &[path.into_owned()])?.pop(),
+        ..Change::default()
+    };
+    change(service, &access, &doc, &removal).await
 }
 
 async fn change(
@@ -255,14 +230,9 @@ async fn change(
 ) -> Result<StatusCode> {
     authorize_wakes(access, &doc.settings)?;
     let audit = audit(access, "change-subscription", &doc.container, &doc.name);
-    audit
-        .run(Box::pin(
-            service
-                .subscriptions()
-                .manage()
-                .change_subscription(doc, change),
-        ))
-        .await?;
+    let manage = service.subscriptions().manage();
+    let changed = Box::pin(manage.change_subscription(doc, change));
+    audit.run(changed).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -276,11 +246,8 @@ async fn claim(
     check_length("`worker`", worker.len(), 1..=256)?;
     let (service, doc) = find(&api, &access, Operation::Read, &uri).await?;
     authorize_wakes(&access, &doc.settings)?;
-    let (doc, token) = service
-        .subscriptions()
-        .workers()
-        .claim_wake(&doc, &worker)
-        .await?;
+    let workers = service.subscriptions().workers();
+    let (doc, token) = workers.claim_wake(&doc, &worker).await?;
     let claimed = json!({
         "wake_id": doc.progress.wake.as_ref().map(|wake| &wake.id),
         "generation": doc.progress.generation,
@@ -302,25 +269,17 @@ async fn report(api: &Api, request: Request) -> Result<Report> {
 }
 
 async fn ack(State(api): State<Api>, request: Request) -> Result<Response> {
-    let progress = api
-        .service
-        .report_wake(&report(&api, request).await?)
-        .await?
-        .progress;
+    let report = report(&api, request).await?;
+    let progress = api.service.report_wake(&report).await?.progress;
     let next_wake =
         progress.wake.is_none() && !progress.is_paused && progress.pending_since_ms().is_some();
-    Ok(respond::json(
-        StatusCode::OK,
-        &json!({"ok": true, "next_wake": next_wake}),
-    ))
+    let body = json!({"ok": true, "next_wake": next_wake});
+    Ok(respond::json(StatusCode::OK, &body))
 }
 
 async fn release(State(api): State<Api>, request: Request) -> Result<StatusCode> {
-    api.service
-        .report_wake(&Report {
-            lease: Lease::End,
-            ..report(&api, request).await?
-        })
-        .await?;
+    let mut report = report(&api, request).await?;
+    report.lease = Lease::End;
+    api.service.report_wake(&report).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -5,9 +5,7 @@ use http::{HeaderValue, StatusCode, header};
 use serde_json::{Map, json};
 
 use crate::api::durable::error::Error;
-use crate::api::http::{body::BodyError, error::HttpError};
 use crate::service::subscriptions;
-use crate::types::error::Invalid;
 
 pub(super) type Result<T> = std::result::Result<T, Refusal>;
 
@@ -24,7 +22,7 @@ impl From<subscriptions::Error> for Refusal {
         let message = error.to_string();
         let mut holder = None;
         let (status, code) = match error {
-            E::Other(error) => return Error::from(error).into(),
+            E::Other(error) => return error.into(),
             E::NotFound(_) | E::NoFeed(_) => (StatusCode::NOT_FOUND, "subscription_not_found"),
             E::Taken(_) => (StatusCode::CONFLICT, "subscription_already_exists"),
             E::UrlRejected(_) => (StatusCode::BAD_REQUEST, "webhook_url_rejected"),
@@ -44,50 +42,25 @@ impl From<subscriptions::Error> for Refusal {
     }
 }
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
+impl<E: Into<Error>> From<E> for Refusal {
+    fn from(error: E) -> Self {
         Self {
-            error,
+            error: error.into(),
             holder: None,
         }
-    }
-}
-
-impl From<HttpError> for Refusal {
-    fn from(error: HttpError) -> Self {
-        Error::from(error).into()
-    }
-}
-
-impl From<BodyError> for Refusal {
-    fn from(error: BodyError) -> Self {
-        Error::from(error).into()
-    }
-}
-
-impl From<Invalid> for Refusal {
-    fn from(error: Invalid) -> Self {
-        Error::from(error).into()
     }
 }
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let (code, message) = self.error.code_and_message();
-        let mut fields = vec![
-            ("code", json!(code.to_uppercase())),
-            ("message", json!(message)),
-        ];
+        let mut fields = Map::new();
+        fields.insert("code".to_owned(), json!(code.to_uppercase()));
+        fields.insert("message".to_owned(), json!(message));
         if let Some((worker, generation)) = self.holder {
-            fields.extend([
-                ("current_holder", json!(worker)),
-                ("generation", json!(generation)),
-            ]);
+            fields.insert("current_holder".to_owned(), json!(worker));
+            fields.insert("generation".to_owned(), json!(generation));
         }
-        let fields: Map<_, _> = fields
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value))
-            .collect();
         let body = json!({"code": code, "message": message, "error": fields}).to_string();
         let mut response = self.error.into_response().map(|_| body.into());
         if response.status() == StatusCode::UNAUTHORIZED {

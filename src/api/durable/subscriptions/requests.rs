@@ -40,12 +40,8 @@ pub(super) fn names_in(bucket: &ContainerName, paths: &[String]) -> Result<Vec<S
             echo(path)
         ))),
     };
-    Ok(paths
-        .iter()
-        .map(name)
-        .collect::<Result<BTreeSet<_>>>()?
-        .into_iter()
-        .collect())
+    let names: BTreeSet<_> = paths.iter().map(name).collect::<Result<_>>()?;
+    Ok(names.into_iter().collect())
 }
 
 fn pattern(text: &str) -> Result<DurableRef> {
@@ -168,6 +164,20 @@ struct Offset {
     offset: String,
 }
 
+impl Offset {
+    fn check(&self) -> Result<(DurableRef, u64)> {
+        let stream = stream(&self.stream)?;
+        let Some(offset) = position::parse(&self.offset) else {
+            return Err(invalid(format!(
+                "`{}` is not an offset of stream `{}`",
+                echo(&self.offset),
+                echo(&self.stream)
+            )));
+        };
+        Ok((stream, offset))
+    }
+}
+
 /// A callback, ack or release.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -180,21 +190,7 @@ pub(super) struct Ack {
 
 impl Ack {
     pub(super) fn check(self, ticket: Ticket) -> Result<Report> {
-        let acks = self.acks.iter().flat_map(|List(acks)| acks).map(
-            |Offset {
-                 stream: path,
-                 offset,
-             }| {
-                let refused = || {
-                    invalid(format!(
-                        "`{}` is not an offset of stream `{}`",
-                        echo(offset),
-                        echo(path)
-                    ))
-                };
-                Ok((stream(path)?, position::parse(offset).ok_or_else(refused)?))
-            },
-        );
+        let acks = self.acks.iter().flat_map(|List(acks)| acks);
         let lease = if self.done == Some(true) {
             Lease::End
         } else {
@@ -202,7 +198,7 @@ impl Ack {
         };
         Ok(Report {
             ticket,
-            acks: acks.collect::<Result<_>>()?,
+            acks: acks.map(Offset::check).collect::<Result<_>>()?,
             wake_id: self.wake_id,
             generation: self.generation,
             lease,
