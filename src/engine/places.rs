@@ -198,16 +198,8 @@ pub(super) fn discard_replaced(shared: &Shared, base: &Manifest, next: &Manifest
     if base.place == Place::Express {
         return;
     }
-    let Some(durable) = &base.log.durable else {
-        return;
-    };
-    let kept: Vec<_> = next
-        .log
-        .durable
-        .iter()
-        .flat_map(|durable| durable.objects())
-        .collect();
-    for object in durable.objects().filter(|object| !kept.contains(object)) {
-        discard(shared, object.key(&base.hash, base.header.incarnation));
+    let kept: Vec<_> = next.side_objects().collect();
+    for object in base.side_objects().filter(|object| !kept.contains(object)) {
+        discard(shared, base.key_of(&object));
     }
 }

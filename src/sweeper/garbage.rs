@@ -14,7 +14,6 @@ use std::collections::HashSet;
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture};
 
-use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::segment_set::SegmentKeys;
@@ -97,14 +96,7 @@ pub(crate) async fn orphans(
     if !listed.iter().any(|listed| is_old(&listed)) {
         return Ok(Vec::new());
     }
-    let mut used = HashSet::new();
-    let durable = manifest.log.durable.as_deref();
-    used.extend(
-        durable
-            .into_iter()
-            .flat_map(DurableState::objects)
-            .map(|object| object.id),
-    );
+    let mut used: HashSet<_> = manifest.side_objects().map(|object| object.id).collect();
     for refs in &manifest.levels {
         add_used(store, manifest, refs, &mut used).await?;
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::engine::Shared;
 use crate::engine::objects::upload::load_page;
-use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 
 /// Metered bytes of the records in a range. The records of one chunk count as equally large.
@@ -15,10 +15,10 @@ pub(super) async fn weigh(shared: &Shared, manifest: &Manifest, range: &Range<u6
     let mut bytes = weigh_inline(manifest, range);
     let mut refs: Vec<_> = refs_within(manifest.levels.iter().flatten(), range).collect();
     while let Some(index_ref) = refs.pop() {
-        let count = overlap(&(index_ref.base_seq..index_ref.end_seq()), range);
+        let count = overlap(&index_ref.seq_nums(), range);
         // If the page cannot be loaded, the read of its records reports that.
         if count < index_ref.count
-            && matches!(index_ref.target, Target::Page { .. })
+            && index_ref.is_page()
             && let Ok(page) = Box::pin(load_page(
                 shared,
                 &manifest.hash,
@@ -62,7 +62,7 @@ fn refs_within<'a>(
     refs: impl Iterator<Item = &'a Ref>,
     range: &Range<u64>,
 ) -> impl Iterator<Item = Ref> {
-    refs.filter(move |index_ref| overlap(&(index_ref.base_seq..index_ref.end_seq()), range) > 0)
+    refs.filter(move |index_ref| overlap(&index_ref.seq_nums(), range) > 0)
         .copied()
 }
 

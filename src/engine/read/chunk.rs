@@ -80,7 +80,7 @@ impl<'a> ChunkReader<'a> {
             return None;
         };
         let writer = chunk_ref.target.written_by(manifest.header.incarnation);
-        let key = chunk_ref.key(&manifest.hash, manifest.header.incarnation);
+        let key = manifest.key_of(chunk_ref);
         Some(Self {
             shared,
             key,

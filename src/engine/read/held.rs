@@ -114,14 +114,7 @@ pub(crate) async fn first_arrived_after(
     at_ms: u64,
 ) -> Result<u64> {
     let is_later = |index_ref: &&Ref| index_ref.last_arrival_ms > at_ms;
-    let Some(mut index_ref) = version
-        .levels
-        .iter()
-        .rev()
-        .flatten()
-        .find(is_later)
-        .copied()
-    else {
+    let Some(mut index_ref) = version.refs().find(is_later).copied() else {
         let older = version
             .tail
             .0

@@ -258,14 +258,7 @@ impl<'v> Records<'v> {
         missing: Option<ObjectId>,
     ) -> Result<u64> {
         let trimmed_to = manifest.log.trimmed_to(self.shared.clock.now_ms());
-        let in_chunk = manifest
-            .levels
-            .iter()
-            .rev()
-            .flatten()
-            .next()
-            .map(|oldest| oldest.first_arrival_ms);
-        let first_ms = in_chunk.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
+        let first_ms = manifest.first_arrival_ms();
         if first_ms.is_none_or(|first_ms| first_ms >= self.oldest_arrival_ms(manifest)) {
             return Ok(trimmed_to);
         }
@@ -369,9 +362,8 @@ impl<'v> Records<'v> {
                             index_ref,
                         )
                         .await;
-                        let page = page.map_err(|error| {
-                            bounds.error(index_ref.base_seq..index_ref.end_seq(), error)
-                        })?;
+                        let page =
+                            page.map_err(|error| bounds.error(index_ref.seq_nums(), error))?;
                         self.collect(manifest, &page.refs, bounds, found).await?;
                     }
                 }
@@ -394,7 +386,7 @@ impl<'v> Records<'v> {
         let footer = chunk
             .footer()
             .await
-            .map_err(|error| bounds.error(chunk_ref.base_seq..chunk_ref.end_seq(), error))?;
+            .map_err(|error| bounds.error(chunk_ref.seq_nums(), error))?;
         let end = first + chunk_ref.count;
         let mut from = first + bounds.seq_num.saturating_sub(chunk_ref.base_seq);
         if chunk_ref.first_arrival_ms < bounds.arrival_ms {

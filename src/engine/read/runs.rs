@@ -17,7 +17,7 @@ use crate::engine::read::records::FETCHES_AT_ONCE;
 use crate::runtime::reserve::Loan;
 use crate::storage;
 use crate::storage::format::chunk::Block;
-use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::RawRecord;
 use crate::storage::frame::Damaged;
@@ -116,7 +116,7 @@ fn count_within(wanted: &[Range<u64>], range: Range<u64>) -> u64 {
 
 /// Whether a read needs about every block of a chunk, so that it saves a request by fetching the chunk with its footer.
 fn is_mostly_wanted(chunk_ref: &Ref, wanted: &[Range<u64>]) -> bool {
-    let positions = chunk_ref.base_seq..chunk_ref.end_seq();
+    let positions = chunk_ref.seq_nums();
     let blocks = chunk_ref.metered_bytes.div_ceil(BLOCK_BYTES_TARGET as u64);
     let part = chunk_ref.count.div_ceil(blocks.max(1)).max(1);
     let has_wanted = |start: &u64| {
@@ -257,29 +257,23 @@ impl<'a> RunLoader<'a> {
     pub(crate) async fn locate(&self, wanted: &[Range<u64>]) -> Result<(Vec<Ref>, bool)> {
         let select = |refs: &mut dyn Iterator<Item = &Ref>| {
             self.ordered(
-                refs.filter(|index_ref| {
-                    count_within(wanted, index_ref.base_seq..index_ref.end_seq()) > 0
-                })
-                .copied()
-                .collect(),
+                refs.filter(|index_ref| count_within(wanted, index_ref.seq_nums()) > 0)
+                    .copied()
+                    .collect(),
             )
         };
-        let mut refs = select(&mut self.manifest.levels.iter().rev().flatten());
+        let mut refs = select(&mut self.manifest.refs());
         let mut is_all = true;
         loop {
             is_all &= refs.len() <= FETCHES_AT_ONCE;
             refs.truncate(FETCHES_AT_ONCE);
-            if refs
-                .iter()
-                .all(|index_ref| matches!(index_ref.target, Target::Chunk { .. }))
-            {
+            if !refs.iter().any(Ref::is_page) {
                 return Ok((refs, is_all));
             }
             // A page with many wanted positions has enough chunks by itself.
             let is_dense = |index_ref: &Ref| {
-                matches!(index_ref.target, Target::Page { .. })
-                    && count_within(wanted, index_ref.base_seq..index_ref.end_seq())
-                        > index_ref.count / 2
+                index_ref.is_page()
+                    && count_within(wanted, index_ref.seq_nums()) > index_ref.count / 2
             };
             let needed = refs
                 .iter()
@@ -287,9 +281,9 @@ impl<'a> RunLoader<'a> {
                 .map_or(refs.len(), |at| at + 1);
             is_all &= needed == refs.len();
             let open = async |index_ref: &Ref| {
-                let Target::Page { .. } = index_ref.target else {
+                if !index_ref.is_page() {
                     return Ok(vec![*index_ref]);
-                };
+                }
                 let page = load_page(
                     self.shared,
                     &self.manifest.hash,
@@ -297,8 +291,7 @@ impl<'a> RunLoader<'a> {
                     index_ref,
                 )
                 .await;
-                let page = page
-                    .map_err(|error| self.error(index_ref.base_seq..index_ref.end_seq(), error))?;
+                let page = page.map_err(|error| self.error(index_ref.seq_nums(), error))?;
                 Ok(select(&mut page.refs.iter()))
             };
             let (opened, is_whole) =
@@ -329,7 +322,7 @@ impl<'a> RunLoader<'a> {
             .into_iter()
             .zip(&refs);
         let (footers, has_all_footers) = until_error(footers.map(|(footer, chunk_ref)| {
-            footer.map_err(|error| self.error(chunk_ref.base_seq..chunk_ref.end_seq(), error))
+            footer.map_err(|error| self.error(chunk_ref.seq_nums(), error))
         }))?;
 
         let mut fetches = Vec::<Fetch<'_>>::new();
@@ -379,8 +372,7 @@ impl<'a> RunLoader<'a> {
     async fn hold_memory(&self, refs: &[Ref], wanted: &[Range<u64>]) -> Result<Loan> {
         let needed = |chunk_ref: &Ref| {
             chunk_ref.metered_bytes.min(
-                count_within(wanted, chunk_ref.base_seq..chunk_ref.end_seq())
-                    .saturating_mul(WHOLE_CHUNK_BYTES_MAX),
+                count_within(wanted, chunk_ref.seq_nums()).saturating_mul(WHOLE_CHUNK_BYTES_MAX),
             )
         };
         let bytes = usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX))

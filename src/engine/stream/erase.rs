@@ -242,9 +242,7 @@ impl<'a> Eraser<'a> {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    return reached.ok_or_else(|| {
-                        loader.error(chunk_ref.base_seq..chunk_ref.end_seq(), error)
-                    });
+                    return reached.ok_or_else(|| loader.error(chunk_ref.seq_nums(), error));
                 }
             }
             reached = Some(chunk_ref.end_seq());
@@ -302,7 +300,7 @@ async fn upload_erased(
         Error::Overloaded("the server has no memory left for this erasure")
     })?;
     let key = old.key(hash, incarnation);
-    let unreadable = |error| loader.error(old.base_seq..old.end_seq(), error);
+    let unreadable = |error| loader.error(old.seq_nums(), error);
     let object = shared
         .store
         .get(&key)

@@ -93,10 +93,7 @@ impl Reader {
     fn next_batch_bytes(&self, metered_bytes_max: u64, record_bytes_max: u64) -> usize {
         let manifest = &self.version.doc;
         let refs = manifest
-            .levels
-            .iter()
-            .rev()
-            .flatten()
+            .refs()
             .map(|index_ref| (index_ref.end_seq(), index_ref.metered_bytes));
         let mut end_seq = manifest.tail_base();
         let inline = manifest.tail.0.iter().map(|commit| {

@@ -13,7 +13,7 @@ use crate::engine::objects::upload::{UploadContext, load_page, put_page};
 use crate::engine::stream::Stream;
 use crate::engine::versions::Updated;
 use crate::storage::erasure_list::ErasedRanges;
-use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::index::{Page, Ref};
 use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
 use crate::storage::key;
 
@@ -170,13 +170,13 @@ impl<'a> Rewrite<'a> {
         Box::pin(async move {
             let shared = self.stream.shared();
             let hash = &self.base.hash;
-            let records = old.base_seq..old.end_seq();
+            let records = old.seq_nums();
             let first_below = chunks
                 .iter()
                 .find(|chunk| records.contains(&chunk.old.base_seq));
             let new = match first_below {
                 Some(chunk) if chunk.old == old => chunk.new,
-                Some(_) if matches!(old.target, Target::Page { .. }) => {
+                Some(_) if old.is_page() => {
                     let mut page = Page::clone(
                         &*load_page(shared, hash, self.context.incarnation, &old).await?,
                     );

@@ -35,7 +35,7 @@ impl Amount {
 
     /// The records in the chunks of a stream from a sequence number on, without chunks that have arrived after `until_ms`.
     pub(crate) fn in_chunks(manifest: &Manifest, from: u64, until_ms: u64) -> Self {
-        let refs = manifest.levels.iter().rev().flatten();
+        let refs = manifest.refs();
         refs.filter(|object| object.first_arrival_ms <= until_ms)
             .map(|object| Self::of_ref(object, from))
             .sum()

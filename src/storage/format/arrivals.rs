@@ -42,6 +42,12 @@ fn share(bytes: u64, part: u64, whole: u64) -> u64 {
     u64::try_from(share).unwrap_or(u64::MAX)
 }
 
+/// Time after which the records of a stream expire.
+fn retention_ms(manifest: &Manifest) -> Option<u64> {
+    let secs = manifest.config.retention_policy.age_secs()?;
+    Some(secs.saturating_mul(1_000))
+}
+
 impl Arrivals {
     /// All records that the stream still holds, even if they are trimmed or expired.
     #[must_use]
@@ -57,8 +63,7 @@ impl Arrivals {
 
     /// Records from a sequence number on.
     fn since(manifest: &Manifest, start: u64) -> Self {
-        let refs = manifest.levels.iter().rev().flatten();
-        let refs = refs.map(|object| {
+        let refs = manifest.refs().map(|object| {
             (
                 object.count,
                 object.first_arrival_ms,
@@ -95,11 +100,7 @@ impl Arrivals {
                 before += bytes;
             }
         }
-        let age_ms = manifest
-            .config
-            .retention_policy
-            .age_secs()
-            .map(|secs| secs.saturating_mul(1_000));
+        let age_ms = retention_ms(manifest);
         Self { parts, age_ms }
     }
 
@@ -126,20 +127,8 @@ impl Arrivals {
 #[must_use]
 pub fn size_known_since_ms(manifest: &Manifest, now_ms: u64) -> u64 {
     let log = &manifest.log;
-    let oldest = manifest
-        .levels
-        .iter()
-        .rev()
-        .flatten()
-        .next()
-        .map(|object| object.first_arrival_ms);
-    let oldest = oldest.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
-    let age_ms = manifest
-        .config
-        .retention_policy
-        .age_secs()
-        .map(|secs| secs.saturating_mul(1_000));
-    match age_ms {
+    let oldest = manifest.first_arrival_ms();
+    match retention_ms(manifest) {
         _ if log.trimmed_to(now_ms) == 0 => manifest.created_at_ms,
         // Older records had expired by then.
         Some(age_ms) if log.trimmed_to(now_ms) <= manifest.first_held() => oldest

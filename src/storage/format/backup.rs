@@ -360,17 +360,8 @@ impl Row {
 
 /// The chunks of a manifest without index pages: those with records, then side objects.
 pub(crate) fn chunks(manifest: &Manifest) -> impl Iterator<Item = Ref> {
-    let side_objects = manifest
-        .log
-        .durable
-        .iter()
-        .flat_map(|durable| durable.objects());
-    manifest
-        .levels
-        .iter()
-        .flatten()
-        .copied()
-        .chain(side_objects)
+    let with_records = manifest.levels.iter().flatten().copied();
+    with_records.chain(manifest.side_objects())
 }
 
 /// Key of a pack or chunk. No run writes a key of another one, so that a late DELETE cannot remove what is in use.

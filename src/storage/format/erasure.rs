@@ -207,18 +207,6 @@ pub(crate) fn shown_as(stream: &Manifest) -> String {
         .to_string()
 }
 
-/// Arrival time of the oldest record that a version holds.
-pub(crate) fn first_arrival_ms(version: &Manifest) -> Option<u64> {
-    let in_chunk = version
-        .levels
-        .iter()
-        .rev()
-        .flatten()
-        .next()
-        .map(|object| object.first_arrival_ms);
-    in_chunk.or_else(|| version.tail.0.first().map(|commit| commit.arrival_ms))
-}
-
 impl Part {
     /// The work on all records that a version holds.
     pub(crate) fn new(identity: &Identity, version: &Manifest) -> Self {
@@ -404,7 +392,7 @@ impl Erasure {
         let may_select = self.positions.is_empty()
             && self.own().identity() == *identity
             && self.origin.has_copies == Form::of(revived).has_copies()
-            && first_arrival_ms(revived)? <= self.started_ms;
+            && revived.first_arrival_ms()? <= self.started_ms;
         if !may_select {
             return None;
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::erased::Form;
-use crate::storage::format::erasure::{Erasure, Extent, Origin, Part, first_arrival_ms};
+use crate::storage::format::erasure::{Erasure, Extent, Origin, Part};
 use crate::storage::format::{index::Ref, manifest::Manifest};
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::event::History;
@@ -124,7 +124,7 @@ impl Rule {
                     ..rule
                 });
             }
-            let has_older_records = first_arrival_ms(saved)? <= erasure.started_ms;
+            let has_older_records = saved.first_arrival_ms()? <= erasure.started_ms;
             // A repair lies between two histories of one incarnation. A restore keeps the positions.
             let may_be_renumbered = saved.header.incarnation == erasure.own().incarnation();
             return has_older_records.then_some(Self {

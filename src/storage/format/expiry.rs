@@ -169,7 +169,7 @@ fn expiry_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
         .retention_policy
         .age_secs()?
         .saturating_mul(1_000);
-    if let Some(oldest) = manifest.levels.iter().rev().flatten().next() {
+    if let Some(oldest) = manifest.refs().next() {
         // Before a lifecycle rule deletes the chunk. Otherwise a longer retention could make it count again.
         let after_ms = age_ms.saturating_add(DAY_MS.min(age_ms / 4) + 2 * SLACK_MS);
         return Some(match oldest.target {

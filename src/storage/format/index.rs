@@ -12,6 +12,8 @@
 //! `kind` is the data class of a chunk, plus 4 if the checksum of its footer is known, plus 8 if it was copied from another
 //! stream, its `writer`. For a page it is 16 + level.
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
 
@@ -111,6 +113,16 @@ impl Ref {
     #[must_use]
     pub fn end_seq(&self) -> u64 {
         self.base_seq + self.count
+    }
+
+    /// Sequence numbers of the records.
+    pub(crate) fn seq_nums(&self) -> Range<u64> {
+        self.base_seq..self.end_seq()
+    }
+
+    /// Whether it names an index page, and not a chunk.
+    pub(crate) fn is_page(&self) -> bool {
+        matches!(self.target, Target::Page { .. })
     }
 
     /// A ref to a page that holds these refs.

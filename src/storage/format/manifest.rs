@@ -414,6 +414,24 @@ impl Manifest {
         }
     }
 
+    /// The refs of all index levels, oldest first.
+    pub(crate) fn refs(&self) -> impl DoubleEndedIterator<Item = &Ref> {
+        self.levels.iter().rev().flatten()
+    }
+
+    /// The refs to the snapshot and the producer page of a Durable Stream.
+    pub(crate) fn side_objects(&self) -> impl Iterator<Item = Ref> {
+        self.log
+            .durable
+            .iter()
+            .flat_map(|durable| durable.objects())
+    }
+
+    /// Key of an object of this incarnation.
+    pub(crate) fn key_of(&self, object: &Ref) -> String {
+        object.key(&self.hash, self.header.incarnation)
+    }
+
     /// Sequence number of the first record in the inline tail.
     #[must_use]
     pub fn tail_base(&self) -> u64 {
@@ -423,30 +441,23 @@ impl Manifest {
     /// Sequence number of the oldest record that a chunk or the inline tail still holds.
     #[must_use]
     pub fn first_held(&self) -> u64 {
-        self.levels
-            .iter()
-            .rev()
-            .flatten()
+        self.refs()
             .next()
             .map_or_else(|| self.tail_base(), |object| object.base_seq)
+    }
+
+    /// Arrival time of the oldest record that a chunk or the inline tail still holds.
+    pub(crate) fn first_arrival_ms(&self) -> Option<u64> {
+        let in_chunk = self.refs().next().map(|object| object.first_arrival_ms);
+        in_chunk.or_else(|| self.tail.0.first().map(|commit| commit.arrival_ms))
     }
 
     /// Metered bytes of all records that chunks and the inline tail still hold.
     #[must_use]
     pub fn metered_bytes(&self) -> u64 {
-        let in_chunks: u64 = self
-            .levels
-            .iter()
-            .flatten()
-            .map(|object| object.metered_bytes)
-            .sum();
-        in_chunks
-            + self
-                .tail
-                .0
-                .iter()
-                .map(|commit| commit.metered_bytes)
-                .sum::<u64>()
+        let in_chunks: u64 = self.refs().map(|object| object.metered_bytes).sum();
+        let inline: u64 = self.tail.0.iter().map(|commit| commit.metered_bytes).sum();
+        in_chunks + inline
     }
 
     /// Position of the next record.
@@ -513,7 +524,7 @@ impl Manifest {
             return Err("the inline tail has more records than the stream".to_owned());
         }
         let mut expected = self.first_held();
-        for object in self.levels.iter().rev().flatten() {
+        for object in self.refs() {
             if object.base_seq != expected {
                 return Err(format!(
                     "records are missing before record {}",
@@ -587,12 +598,7 @@ impl Document for Manifest {
 
     /// A first version names no object, because the sweeper could remove it before the commit. Only a restore prevents that (I-5).
     fn check_first(&self) -> Result<(), String> {
-        let side_object = self
-            .log
-            .durable
-            .as_deref()
-            .and_then(|durable| durable.objects().next());
-        let has_objects = side_object.is_some() || self.levels.iter().any(|refs| !refs.is_empty());
+        let has_objects = self.side_objects().next().is_some() || self.refs().next().is_some();
         if has_objects && !key::is_restored(self.header.incarnation) {
             return Err("the first commit of a stream cannot name an object".to_owned());
         }
@@ -668,10 +674,7 @@ fn first_header(
 /// Data class of chunks under this configuration.
 #[must_use]
 pub fn data_class(config: &StreamConfig) -> DataClass {
-    match config.retention_policy {
-        RetentionPolicy::Age(secs) => DataClass::for_age_secs(Some(secs)),
-        RetentionPolicy::Infinite => DataClass::for_age_secs(None),
-    }
+    DataClass::for_age_secs(config.retention_policy.age_secs())
 }
 
 #[cfg(test)]

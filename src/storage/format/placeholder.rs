@@ -75,7 +75,7 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
     let mut arrival_ms = span.first_arrival_ms;
     let mut metered = 0;
     let mut slots = slots.into_iter();
-    for seq_num in span.base_seq..span.end_seq() {
+    for seq_num in span.seq_nums() {
         let (at_ms, record) = slots.next().flatten().unwrap_or_else(|| {
             add_range(&mut lost, seq_num..seq_num + 1);
             (0, placeholder(stream, 0))

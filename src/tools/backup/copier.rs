@@ -232,7 +232,7 @@ impl Copier {
         if self.is_resumed && self.archive.has_chunk(&to).await? {
             return Ok(chunk.id);
         }
-        let from = chunk.key(&version.hash, incarnation);
+        let from = version.key_of(&chunk);
         let loaded = self
             .archive
             .load_chunk(&**self.source.store(), &from, chunk, incarnation)

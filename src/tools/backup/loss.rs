@@ -94,7 +94,7 @@ impl<'a> StreamState<'a> {
         at_ms: u64,
     ) -> Result<Self> {
         let manifest = flatten(store, version, at_ms).await?;
-        let with_key = |chunk: &Ref| (*chunk, chunk.key(&version.hash, version.header.incarnation));
+        let with_key = |chunk: &Ref| (*chunk, version.key_of(chunk));
         let chunks = manifest.levels.iter().flatten().map(with_key).collect();
         Ok(Self {
             archive,
@@ -207,7 +207,7 @@ impl<'a> StreamState<'a> {
     async fn has_merged(&mut self, chunk: &Ref, placeholder: u64) -> Result<bool> {
         let mut metered_bytes = 0;
         let mut arrival_ms = 0;
-        for seq_num in chunk.base_seq..chunk.end_seq() {
+        for seq_num in chunk.seq_nums() {
             let record = match self.record(seq_num).await? {
                 Some(record) if record.digest != placeholder => record,
                 _ => return Ok(false),
@@ -261,7 +261,7 @@ impl<'a> StreamState<'a> {
                 .iter()
                 .map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
             return Ok(ReadRecords {
-                seq_nums: chunk.base_seq..chunk.end_seq(),
+                seq_nums: chunk.seq_nums(),
                 summaries: summaries.collect(),
             });
         }

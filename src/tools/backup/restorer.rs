@@ -373,13 +373,8 @@ impl Restorer {
             mut lost,
         } = rebuild(restoration.manifest(), saved, slots);
         let cause = format!("because `{key}` is damaged or missing in the backup");
-        let is_snapshot_or_producer_page = job
-            .saved
-            .log
-            .durable
-            .iter()
-            .flat_map(|durable| durable.objects())
-            .any(|object| object.id == saved.id);
+        let is_snapshot_or_producer_page =
+            job.saved.side_objects().any(|object| object.id == saved.id);
         if is_snapshot_or_producer_page {
             if !lost.is_empty() {
                 let losses = vec![format!(

@@ -232,13 +232,6 @@ impl ContainerSummary {
 impl StreamReport {
     pub(crate) fn new(name: &StreamName, manifest: &Manifest) -> Self {
         let log = &manifest.log;
-        let refs = || manifest.levels.iter().rev().flatten();
-        let inline_bytes = manifest
-            .tail
-            .0
-            .iter()
-            .map(|commit| commit.metered_bytes)
-            .sum::<u64>();
         Self {
             name: name.to_string(),
             state: state_name(manifest.header.state),
@@ -246,7 +239,7 @@ impl StreamReport {
             last_append_at: (log.next_seq_num > 0).then(|| rfc3339(log.last_arrival_ms)),
             first_seq_num: log.last_trim(),
             next_seq_num: log.next_seq_num,
-            metered_bytes: refs().map(|object| object.metered_bytes).sum::<u64>() + inline_bytes,
+            metered_bytes: manifest.metered_bytes(),
             storage_class: manifest.config.storage_class.as_str(),
             retention_secs: manifest.config.retention_policy.age_secs(),
             cipher: manifest.cipher,
@@ -267,7 +260,8 @@ impl StreamReport {
             } else {
                 None
             },
-            objects: refs()
+            objects: manifest
+                .refs()
                 .map(|object| ObjectReport::new(manifest, object))
                 .collect(),
         }
@@ -285,7 +279,7 @@ impl ObjectReport {
             records: object.count,
             metered_bytes: object.metered_bytes,
             last_append_at: rfc3339(object.last_arrival_ms),
-            key: object.key(&manifest.hash, manifest.header.incarnation),
+            key: manifest.key_of(object),
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn replace(
     let mut index =
         Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
     let mut replaced = HashMap::new();
-    for old in base.levels.iter().rev().flatten() {
+    for old in base.refs() {
         let new = index.rewrite(*old).await?;
         if new != *old {
             replaced.insert(old.id, Some(new));
@@ -135,13 +135,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         let store = writer.work.store();
         let stream = writer.stream;
         let mut open = stream.levels.concat();
-        open.extend(
-            stream
-                .log
-                .durable
-                .iter()
-                .flat_map(|durable| durable.objects()),
-        );
+        open.extend(stream.side_objects());
         let mut used = HashSet::new();
         let mut pages = HashMap::new();
         while let Some(object) = open.pop() {
@@ -149,9 +143,9 @@ impl<'a, 'w> Rewrite<'a, 'w> {
             if !damaged.contains(&object.id) {
                 used.insert(object.id);
             }
-            let Target::Page { .. } = object.target else {
+            if !object.is_page() {
                 continue;
-            };
+            }
             let stored =
                 StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &object).await?;
             match stored.salvage()? {

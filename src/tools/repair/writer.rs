@@ -53,7 +53,7 @@ impl<'a, 'w> Writer<'a, 'w> {
     }
 
     pub(super) fn key(&self, object: &Ref) -> String {
-        object.key(&self.stream.hash, self.stream.header.incarnation)
+        self.stream.key_of(object)
     }
 
     /// Reports the lost records, apart from trimmed ones. Returns their number.

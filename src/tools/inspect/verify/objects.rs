@@ -48,18 +48,11 @@ impl<'a> ObjectCheck<'a> {
     pub(super) async fn read(&mut self, manifest: &Manifest) -> store::Result<Option<Read>> {
         let mut read = Read::default();
         // The oldest is the last.
-        let mut open: Vec<Ref> = manifest
-            .levels
-            .iter()
-            .flat_map(|refs| refs.iter().rev())
-            .copied()
-            .collect();
+        let mut open: Vec<Ref> = manifest.refs().rev().copied().collect();
         let mut previous: Option<Ref> = None;
         while !open.is_empty() {
             let mut chunks = Vec::new();
-            while let Some(chunk) =
-                open.pop_if(|chunk| matches!(chunk.target, Target::Chunk { .. }))
-            {
+            while let Some(chunk) = open.pop_if(|chunk| !chunk.is_page()) {
                 let is_later = |previous: Ref| {
                     previous.last_timestamp > chunk.last_timestamp
                         || previous.last_arrival_ms > chunk.first_arrival_ms
@@ -78,12 +71,7 @@ impl<'a> ObjectCheck<'a> {
                 Err(problem) => read.damaged.push((page.id, problem)),
             }
         }
-        let side_objects = manifest
-            .log
-            .durable
-            .iter()
-            .flat_map(|durable| durable.objects())
-            .collect();
+        let side_objects = manifest.side_objects().collect();
         self.read_chunks(manifest, side_objects, &mut read).await?;
         check_inline_records(manifest, &mut read);
         let failed_before = self.failed.len();
@@ -136,7 +124,7 @@ async fn read_object(
         .clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let _memory = shared.memory.acquire_many(bytes).await;
     let incarnation = manifest.header.incarnation;
-    let key = named_by.key(&manifest.hash, incarnation);
+    let key = manifest.key_of(&named_by);
     let Some(object) = shared.store().get(&key).await? else {
         return Ok(Err(format!("object `{key}` is missing")));
     };
