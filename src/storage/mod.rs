@@ -13,7 +13,7 @@
 //! | `erasure_list` | the erased positions that a manifest remembers |
 //! | `erasures` | loads and saves the records of erasures |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
-//! | `index_page` | loads index pages |
+//! | `index_page` | loads index pages, and walks over them |
 //! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 

@@ -4,7 +4,6 @@
 //! removes objects.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture};
 
@@ -13,13 +12,13 @@ use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::expiry::Removable;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::index_page::StoredPage;
+use crate::storage::index_page::{IndexWalk, load_page};
 use crate::storage::key::{self, DataClass};
 use crate::store::{Listed, Purpose, Store};
 use crate::sweeper::plan::{Edit, chunks_to_merge, needs_copy};
 use crate::sweeper::{Error, Options, Result};
 use crate::types::error::describe;
-use crate::types::id::{Incarnation, ObjectId, StreamHash};
+use crate::types::id::ObjectId;
 
 /// Number of objects to read or remove at the same time.
 pub(crate) const CONCURRENT_REQUESTS: usize = 16;
@@ -33,8 +32,7 @@ const REMOVED_OBJECTS_MAX: usize = 20_000;
 /// Compaction of one version of a manifest.
 pub(crate) struct Compaction<'a> {
     store: &'a dyn Store,
-    hash: StreamHash,
-    incarnation: Incarnation,
+    manifest: &'a Manifest,
     /// Data class in which the chunks should be.
     class: DataClass,
     removable: Removable,
@@ -90,15 +88,14 @@ impl<'a> Compaction<'a> {
     /// Compacts a stream.
     pub(crate) async fn run(
         store: &'a dyn Store,
-        manifest: &Manifest,
+        manifest: &'a Manifest,
         removable: Removable,
         options: &Options,
     ) -> Result<Compacted> {
         let copy = manifest.maintenance.copy;
         let mut compaction = Self {
             store,
-            hash: manifest.hash,
-            incarnation: manifest.header.incarnation,
+            manifest,
             class: manifest.data_class(),
             removable,
             compacted_to: manifest.maintenance.compacted_to,
@@ -182,7 +179,7 @@ impl<'a> Compaction<'a> {
             if self.done.is_unfinished || !self.may_need_changes(&page_ref) {
                 return Ok(None);
             }
-            let page = self.load_page(&page_ref).await?;
+            let page = load_page(self.store, self.manifest, &page_ref).await?;
             let removable = page
                 .refs
                 .iter()
@@ -214,12 +211,12 @@ impl<'a> Compaction<'a> {
                 new.ok_or_else(|| Error::Invariant("a compacted index page is empty".to_owned()))?;
             if !self.is_dry_run {
                 let page = Page {
-                    incarnation: self.incarnation,
+                    incarnation: self.manifest.header.incarnation,
                     level: page.level,
                     refs,
                 };
                 self.store
-                    .put(&new.key(&self.hash, self.incarnation), page.encode())
+                    .put(&self.manifest.key_of(&new), page.encode())
                     .await?;
             }
             Ok(Some(new))
@@ -305,8 +302,7 @@ impl<'a> Compaction<'a> {
             .map(|chunk_ref| (chunk_ref, self.plan_copy(&chunk_ref)))
             .collect();
         let store = self.store;
-        let hash = self.hash;
-        let incarnation = self.incarnation;
+        let manifest = self.manifest;
         let is_dry_run = self.is_dry_run;
         let requests = copies.into_iter().map(|(chunk_ref, copy)| async move {
             if is_dry_run {
@@ -315,8 +311,8 @@ impl<'a> Compaction<'a> {
             let Some(new) = copy else {
                 return Ok((chunk_ref, None));
             };
-            let old = chunk_ref.key(&hash, incarnation);
-            if store.copy(&old, &new.key(&hash, incarnation)).await? {
+            let old = manifest.key_of(&chunk_ref);
+            if store.copy(&old, &manifest.key_of(&new)).await? {
                 return Ok((chunk_ref, copy));
             }
             // The others must still be copied in time.
@@ -375,7 +371,8 @@ impl<'a> Compaction<'a> {
         let id = ObjectId::fresh();
         let mut target = oldest.target;
         if !self.is_dry_run {
-            let mut writer = ChunkWriter::new(self.incarnation);
+            let incarnation = self.manifest.header.incarnation;
+            let mut writer = ChunkWriter::new(incarnation);
             let loads: Vec<_> = refs
                 .iter()
                 .map(|chunk_ref| self.load_chunk(chunk_ref))
@@ -385,23 +382,19 @@ impl<'a> Compaction<'a> {
                 let object = objects.try_next().await?;
                 let object =
                     object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
-                let merged = read_records(
-                    &object,
-                    chunk_ref,
-                    self.incarnation,
-                    |arrival_ms, record| {
-                        writer.continue_at(arrival_ms);
-                        writer.push(record.timestamp, &record.headers, &record.body);
-                    },
-                );
+                let merged = read_records(&object, chunk_ref, incarnation, |arrival_ms, record| {
+                    writer.continue_at(arrival_ms);
+                    writer.push(record.timestamp, &record.headers, &record.body);
+                });
                 merged
                     .map_err(|source| storage::Error::damaged(chunk_ref.id.to_string(), source))?;
             }
             drop(objects);
             let encoded = writer.finish();
             target = encoded.target(self.class);
+            let key = key::chunk(self.class, &self.manifest.hash, incarnation, id);
             Purpose::Ordinary
-                .scope(self.store.put(&self.chunk_key(id), encoded.bytes))
+                .scope(self.store.put(&key, encoded.bytes))
                 .await?;
         }
         self.done.merged += refs.len();
@@ -420,54 +413,26 @@ impl<'a> Compaction<'a> {
     }
 
     /// Adds a chunk, or an index page and everything below it, to the unused objects.
-    fn add_unused<'b>(&'b mut self, index_ref: Ref) -> BoxFuture<'b, Result<()>> {
-        Box::pin(async move {
-            if let Target::Page { .. } = index_ref.target {
-                let page = self.load_page(&index_ref).await?;
-                for child in &page.refs {
-                    self.add_unused(*child).await?;
-                }
-            }
-            self.add_unused_object(&index_ref);
-            Ok(())
-        })
+    async fn add_unused(&mut self, index_ref: Ref) -> Result<()> {
+        let mut walk = IndexWalk::new(self.store, self.manifest, vec![index_ref]);
+        while let Some(object) = walk.next().await? {
+            self.add_unused_object(&object);
+        }
+        Ok(())
     }
 
     fn add_unused_object(&mut self, index_ref: &Ref) {
-        let key = index_ref.key(&self.hash, self.incarnation);
         self.done.unused.push(UnusedObject {
-            key,
+            key: self.manifest.key_of(index_ref),
             bytes: index_ref.chunk_bytes(),
         });
     }
 
-    /// Key of a new chunk.
-    fn chunk_key(&self, id: ObjectId) -> String {
-        key::chunk(self.class, &self.hash, self.incarnation, id)
-    }
-
-    async fn load_page(&self, page_ref: &Ref) -> Result<Arc<Page>> {
-        load_page(self.store, &self.hash, self.incarnation, page_ref).await
-    }
-
     async fn load_chunk(&self, chunk_ref: &Ref) -> Result<bytes::Bytes> {
-        let key = chunk_ref.key(&self.hash, self.incarnation);
+        let key = self.manifest.key_of(chunk_ref);
         let object = self.store.get(&key).await?;
         Ok(object.ok_or(Error::Missing(key))?.bytes)
     }
-}
-
-/// Loads an index page.
-pub(crate) async fn load_page(
-    store: &dyn Store,
-    hash: &StreamHash,
-    incarnation: Incarnation,
-    page_ref: &Ref,
-) -> Result<Arc<Page>> {
-    let stored = StoredPage::fetch(store, hash, incarnation, page_ref).await?;
-    Ok(Arc::new(
-        stored.decode()?.ok_or(Error::Missing(stored.key))?,
-    ))
 }
 
 #[cfg(test)]

@@ -12,16 +12,16 @@
 
 use std::collections::HashSet;
 
-use futures::{StreamExt, TryStreamExt, future::BoxFuture};
+use futures::{StreamExt, TryStreamExt};
 
-use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::segment_set::SegmentKeys;
+use crate::storage::index_page::IndexWalk;
 use crate::storage::key::{self, DataClass};
 use crate::store::{Listed, Store, list_all};
-use crate::sweeper::compaction::{CONCURRENT_REQUESTS, UnusedObject, load_page};
-use crate::sweeper::{Error, Result, report::Report};
-use crate::types::id::{Incarnation, ObjectId};
+use crate::sweeper::compaction::{CONCURRENT_REQUESTS, UnusedObject};
+use crate::sweeper::{Result, report::Report};
+use crate::types::id::Incarnation;
 
 /// Grace period: age that an object must have before it can be removed as an orphan.
 pub(crate) const GRACE_MS: u64 = 60 * 60 * 1_000;
@@ -97,39 +97,15 @@ pub(crate) async fn orphans(
         return Ok(Vec::new());
     }
     let mut used: HashSet<_> = manifest.side_objects().map(|object| object.id).collect();
-    for refs in &manifest.levels {
-        add_used(store, manifest, refs, &mut used).await?;
+    let mut walk = IndexWalk::new(store, manifest, manifest.levels.concat());
+    while let Some(object) = walk.next().await? {
+        used.insert(object.id);
     }
     let unused = listed.iter().filter(is_old).filter(|listed| {
         key::object_id(&listed.key).is_some_and(|id| !used.contains(&id))
             || SegmentKeys::is_of_former_index(manifest, &listed.key)
     });
     Ok(unused.cloned().map(UnusedObject::from).collect())
-}
-
-/// Adds the ids of all objects that `refs` lead to.
-fn add_used<'a>(
-    store: &'a dyn Store,
-    manifest: &'a Manifest,
-    refs: &'a [Ref],
-    used: &'a mut HashSet<ObjectId>,
-) -> BoxFuture<'a, Result<()>> {
-    Box::pin(async move {
-        for index_ref in refs {
-            used.insert(index_ref.id);
-            if let Target::Page { .. } = index_ref.target {
-                let page = load_page(
-                    store,
-                    &manifest.hash,
-                    manifest.header.incarnation,
-                    index_ref,
-                )
-                .await?;
-                add_used(store, manifest, &page.refs, used).await?;
-            }
-        }
-        Ok(())
-    })
 }
 
 /// Removes objects and adds them to the report.
@@ -152,10 +128,4 @@ pub(crate) async fn remove(
 pub(crate) fn count(objects: &[UnusedObject], report: &mut Report) {
     report.objects_removed += objects.len() as u64;
     report.bytes_removed += objects.iter().map(|object| object.bytes).sum::<u64>();
-}
-
-impl From<crate::store::Error> for Error {
-    fn from(error: crate::store::Error) -> Self {
-        Self::Storage(crate::storage::Error::Store(error))
-    }
 }

@@ -40,6 +40,7 @@ use crate::storage;
 use crate::storage::format::{
     catalog_marker::CatalogMarker, due_marker::DueMarker, identity::Identity, usage::UsageStream,
 };
+use crate::storage::index_page::PageError;
 use crate::storage::key;
 use crate::store::{ListQuery, Listed, Pages, Purpose, Store};
 use crate::sweeper::{erasure::ErasureVisit, garbage::GRACE_MS, visit::DueStream};
@@ -104,6 +105,21 @@ impl Error {
             Self::Missing(_) => true,
             Self::Storage(error) => error.is_damaged(),
             _ => false,
+        }
+    }
+}
+
+impl From<crate::store::Error> for Error {
+    fn from(error: crate::store::Error) -> Self {
+        Self::Storage(storage::Error::Store(error))
+    }
+}
+
+impl From<PageError> for Error {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Missing(key) => Self::Missing(key),
+            PageError::Failed(error) => Self::Storage(error),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{
-    UploadContext, Uploading, discard, finish, load_page, put_chunk, put_page, start,
+    UploadContext, Uploading, discard, finish, load_page_of, put_chunk, put_page, start,
 };
 use crate::engine::versions::Versions;
 use crate::storage;
@@ -448,7 +448,7 @@ impl PageRoll {
             let incarnation = context.incarnation;
             let mut refs = Vec::new();
             if let Some(page) = &replaced {
-                match load_page(&own, &hash, incarnation, page).await {
+                match load_page_of(&own, &hash, incarnation, page).await {
                     Ok(page) => refs.clone_from(&page.refs),
                     // A damaged page stays as it is, so that it does not stop appends. The next one begins after it.
                     Err(error) if error.is_damage() => replaced = None,

@@ -118,8 +118,17 @@ pub(crate) async fn put_page(shared: &Shared, hash: &StreamHash, page: Page) -> 
     Ok(page_ref)
 }
 
-/// Loads an index page, from memory or from the store.
+/// Loads an index page that a version leads to, from memory or from the store.
 pub(crate) async fn load_page(
+    shared: &Shared,
+    version: &Manifest,
+    page: &Ref,
+) -> Result<Arc<Page>> {
+    load_page_of(shared, &version.hash, version.header.incarnation, page).await
+}
+
+/// Like [`load_page`], for a task that has no manifest.
+pub(crate) async fn load_page_of(
     shared: &Shared,
     hash: &StreamHash,
     incarnation: Incarnation,

@@ -19,13 +19,7 @@ pub(super) async fn weigh(shared: &Shared, manifest: &Manifest, range: &Range<u6
         // If the page cannot be loaded, the read of its records reports that.
         if count < index_ref.count
             && index_ref.is_page()
-            && let Ok(page) = Box::pin(load_page(
-                shared,
-                &manifest.hash,
-                manifest.header.incarnation,
-                &index_ref,
-            ))
-            .await
+            && let Ok(page) = Box::pin(load_page(shared, manifest, &index_ref)).await
         {
             refs.extend(refs_within(page.refs.iter(), range));
         } else {

@@ -128,13 +128,7 @@ pub(crate) async fn first_arrived_after(
             let index = chunk.footer().await?.first_arrived_at(at_ms + 1);
             return Ok(index_ref.base_seq + index.saturating_sub(chunk.first).min(index_ref.count));
         }
-        let page = load_page(
-            &versions.shared,
-            &version.hash,
-            version.header.incarnation,
-            &index_ref,
-        )
-        .await?;
+        let page = load_page(&versions.shared, version, &index_ref).await?;
         let Some(below) = page.refs.iter().find(is_later) else {
             return Ok(index_ref.end_seq());
         };

@@ -355,13 +355,7 @@ impl<'v> Records<'v> {
                 match index_ref.target {
                     Target::Chunk { .. } => found.push(*index_ref),
                     Target::Page { .. } => {
-                        let page = load_page(
-                            self.shared,
-                            &manifest.hash,
-                            manifest.header.incarnation,
-                            index_ref,
-                        )
-                        .await;
+                        let page = load_page(self.shared, manifest, index_ref).await;
                         let page =
                             page.map_err(|error| bounds.error(index_ref.seq_nums(), error))?;
                         self.collect(manifest, &page.refs, bounds, found).await?;

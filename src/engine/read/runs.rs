@@ -284,13 +284,7 @@ impl<'a> RunLoader<'a> {
                 if !index_ref.is_page() {
                     return Ok(vec![*index_ref]);
                 }
-                let page = load_page(
-                    self.shared,
-                    &self.manifest.hash,
-                    self.manifest.header.incarnation,
-                    index_ref,
-                )
-                .await;
+                let page = load_page(self.shared, self.manifest, index_ref).await;
                 let page = page.map_err(|error| self.error(index_ref.seq_nums(), error))?;
                 Ok(select(&mut page.refs.iter()))
             };

@@ -177,9 +177,7 @@ impl<'a> Rewrite<'a> {
             let new = match first_below {
                 Some(chunk) if chunk.old == old => chunk.new,
                 Some(_) if old.is_page() => {
-                    let mut page = Page::clone(
-                        &*load_page(shared, hash, self.context.incarnation, &old).await?,
-                    );
+                    let mut page = Page::clone(&*load_page(shared, self.base, &old).await?);
                     for child in &mut page.refs {
                         *child = self.replace_below(*child, chunks, replaced).await?;
                     }

@@ -11,6 +11,7 @@ use crate::storage;
 use crate::storage::format::backup::{self, GENERATIONS, Generation, Pack, PackRef, Row};
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{chunk::read_records, index::Ref};
+use crate::storage::index_page::PageError;
 use crate::storage::{cas::document::Versioned, frame::Damaged};
 use crate::store::{self, ETag, Store};
 use crate::tools::backup::{Error, Result};
@@ -263,6 +264,15 @@ async fn read(store: &dyn Store, key: &str, bytes: u64) -> Result<Bytes> {
 
 pub(super) fn missing(key: &str) -> Error {
     Error::damaged(key, Damaged::new("object", "it is missing"))
+}
+
+impl From<PageError> for Error {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Missing(key) => missing(&key),
+            PageError::Failed(error) => error.into(),
+        }
+    }
 }
 
 /// Fails unless an object was found under the key that it names as its `own`.

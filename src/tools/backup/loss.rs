@@ -13,10 +13,10 @@ use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
 use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::format::{backup::Row, manifest::Manifest};
-use crate::storage::index_page::StoredPage;
+use crate::storage::index_page::IndexWalk;
 use crate::store::Store;
 use crate::tools::backup::erasures::erased_positions;
-use crate::tools::backup::{Error, Result, archive::Archive, archive::missing};
+use crate::tools::backup::{Error, Result, archive::Archive};
 use crate::types::id::ObjectId;
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]
@@ -284,26 +284,15 @@ impl<'a> StreamState<'a> {
 
 /// A version as a backup keeps it: without index pages, and without what is trimmed or expired at this time.
 pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -> Result<Manifest> {
-    let incarnation = version.header.incarnation;
     let removable = Removable::new(version, at_ms);
-    let mut newest_first: Vec<_> = version
-        .levels
-        .iter()
-        .rev()
-        .flatten()
-        .rev()
-        .copied()
-        .collect();
+    let mut walk = IndexWalk::new(store, version, version.refs().copied().collect());
     let mut chunks = Vec::new();
-    while let Some(next) = newest_first.pop() {
-        match next.target {
-            _ if chunks.is_empty() && removable.contains_all(&next) => {}
-            Target::Chunk { .. } => chunks.push(next),
-            Target::Page { .. } => {
-                let stored = StoredPage::fetch(store, &version.hash, incarnation, &next).await?;
-                let page = stored.decode()?.ok_or_else(|| missing(&stored.key))?;
-                newest_first.extend(page.refs.iter().rev());
-            }
+    loop {
+        let is_gone = |object: &Ref| chunks.is_empty() && removable.contains_all(object);
+        match walk.next_skipping(is_gone).await? {
+            Some(page) if page.is_page() => {}
+            Some(chunk) => chunks.push(chunk),
+            None => break,
         }
     }
     let mut saved = version.for_backup(chunks);
