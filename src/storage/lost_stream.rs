@@ -31,16 +31,14 @@ pub(crate) struct LostStream {
 /// The catalog entries of one name.
 pub(crate) async fn catalog_entries(
     store: &dyn Store,
-    Identity {
-        container, name, ..
-    }: &Identity,
+    identity: &Identity,
 ) -> Result<Vec<CatalogEntry>, Error> {
-    let listed = list_all(store, key::catalog_name(*container, name))
+    let listed = list_all(store, key::catalog_name(identity.container, &identity.name))
         .await
         .map_err(Error::Store)?;
     Ok(listed
         .iter()
-        .filter_map(|listed| key::parse_catalog_entry(*container, &listed.key))
+        .filter_map(|listed| key::parse_catalog_entry(identity.container, &listed.key))
         .collect())
 }
 

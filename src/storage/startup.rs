@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::storage::format::store_record::{ExpressRecord, ProbeRecord, StoreRecord};
 use crate::storage::frame::{FORMAT_AT, WRITER};
-use crate::storage::key;
+use crate::storage::{Error, key};
 use crate::store::{self, ETag, PROBE_VERSION, ProbeError, Quirks, Store, probe_with_workarounds};
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, random_hex};
@@ -76,7 +76,7 @@ pub enum StartupError {
     Probe(#[from] ProbeError),
     /// The store record cannot be read or written.
     #[error(transparent)]
-    Record(#[from] crate::storage::Error),
+    Record(#[from] Error),
     /// The store has another express store than the given one.
     #[error(
         "the newest records of express streams are in `{0}`: set --express-store to it. If it is lost, run `leat recover`"
@@ -117,11 +117,7 @@ pub async fn open(
 ) -> Result<OpenedStore, StartupError> {
     let sent = clock.read();
     if mode != OpenMode::Probe {
-        match store
-            .get(key::STORE)
-            .await
-            .map_err(crate::storage::Error::Store)?
-        {
+        match store.get(key::STORE).await.map_err(Error::Store)? {
             None if matches!(mode, OpenMode::Existing | OpenMode::ReadOnly) => {
                 return Err(StartupError::NotFound);
             }
@@ -267,7 +263,7 @@ async fn update_record(
         };
         if doc.min_writer > WRITER {
             let min_writer = doc.min_writer;
-            return Err(crate::storage::Error::NewerFormat {
+            return Err(Error::NewerFormat {
                 key: key::STORE.to_owned(),
                 min_writer,
             }
@@ -283,7 +279,7 @@ async fn update_record(
         }
     }
     let removed = || store::Error::unanswered(store::Operation::Replace, key::STORE);
-    Err(crate::storage::Error::Store(last.unwrap_or_else(removed)).into())
+    Err(Error::Store(last.unwrap_or_else(removed)).into())
 }
 
 /// Gives the store record at least this format, so that releases that do not know it refuse the store.
@@ -293,7 +289,7 @@ pub(crate) async fn require_format(store: &dyn Store, format_min: u8) -> store::
         let base = match load(store).await {
             // Writing the record of a newer release could drop fields.
             Ok(Some(base)) if base.format < format_min && base.doc.min_writer <= WRITER => base,
-            Err(crate::storage::Error::Store(error)) => return Err(error),
+            Err(Error::Store(error)) => return Err(error),
             // No release opens a store whose record is damaged.
             _ => return Ok(()),
         };
@@ -313,7 +309,7 @@ pub(crate) async fn require_format(store: &dyn Store, format_min: u8) -> store::
 async fn record_probe(
     store: &dyn Store,
     passed: ProbeRecord,
-) -> Result<(StoreRecord, bool), crate::storage::Error> {
+) -> Result<(StoreRecord, bool), Error> {
     let mut last = None;
     for _ in 0..RECORD_ATTEMPTS_MAX {
         let base = load(store).await?;
@@ -362,10 +358,10 @@ async fn record_probe(
                 );
                 return Ok((base.doc, false));
             }
-            (Err(error), _) => return Err(crate::storage::Error::Store(error)),
+            (Err(error), _) => return Err(Error::Store(error)),
         }
     }
-    Err(crate::storage::Error::Store(
+    Err(Error::Store(
         last.expect("an attempt that does not return leaves an error"),
     ))
 }
@@ -378,12 +374,8 @@ struct Stored {
     format: u8,
 }
 
-async fn load(store: &dyn Store) -> Result<Option<Stored>, crate::storage::Error> {
-    let Some(object) = store
-        .get(key::STORE)
-        .await
-        .map_err(crate::storage::Error::Store)?
-    else {
+async fn load(store: &dyn Store) -> Result<Option<Stored>, Error> {
+    let Some(object) = store.get(key::STORE).await.map_err(Error::Store)? else {
         return Ok(None);
     };
     let format = object.bytes.get(FORMAT_AT).copied().unwrap_or_default();
@@ -394,9 +386,8 @@ async fn load(store: &dyn Store) -> Result<Option<Stored>, crate::storage::Error
     }))
 }
 
-fn decode(object: &store::Object) -> Result<StoreRecord, crate::storage::Error> {
-    StoreRecord::decode(&object.bytes)
-        .map_err(|error| crate::storage::Error::damaged(key::STORE, error))
+fn decode(object: &store::Object) -> Result<StoreRecord, Error> {
+    StoreRecord::decode(&object.bytes).map_err(|error| Error::damaged(key::STORE, error))
 }
 
 #[cfg(test)]

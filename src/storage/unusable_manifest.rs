@@ -8,6 +8,7 @@ use crate::storage::format::manifest::{EXPRESS_USED, INDEX_USED, Manifest};
 use crate::storage::format::{due_marker::DueMarker, identity::Identity, salvage::Salvaged};
 use crate::storage::journal_survey;
 use crate::storage::key::{self, CatalogEntry, DataClass};
+use crate::storage::lost_stream::catalog_entries;
 use crate::store::{Object, Store, list_all};
 use crate::types::id::Incarnation;
 
@@ -50,16 +51,7 @@ impl<'a> UnusableManifest<'a> {
                 in_express.clear();
             }
         }
-        let Identity {
-            container, name, ..
-        } = identity;
-        let listed = list_all(store, key::catalog_name(*container, name))
-            .await
-            .map_err(Error::Store)?;
-        let entries = listed
-            .iter()
-            .filter_map(|object| key::parse_catalog_entry(*container, &object.key))
-            .collect();
+        let entries = catalog_entries(store, identity).await?;
         Ok(Self {
             store,
             identity,

@@ -120,27 +120,17 @@ impl<'a> Compaction<'a> {
 
     /// Compacts the references of one level of the manifest.
     async fn compact_level(&mut self, level: usize, refs: &[Ref]) -> Result<()> {
-        let mut rest = refs;
-        let removable = refs
-            .iter()
-            .take_while(|index_ref| self.removable.contains_all(index_ref))
-            .count();
-        if let Some((old, kept)) = refs
-            .split_at_checked(removable)
-            .filter(|(old, _)| !old.is_empty())
-        {
-            let mut removed = 0;
-            for index_ref in old {
-                if self.done.unused.len() >= REMOVED_OBJECTS_MAX {
-                    self.done.is_unfinished = true;
-                    break;
-                }
-                self.add_unused(*index_ref).await?;
-                removed += 1;
+        let (old, rest) = refs.split_at(self.removable.count_leading(refs));
+        let mut removed = 0;
+        for index_ref in old {
+            if self.done.unused.len() >= REMOVED_OBJECTS_MAX {
+                self.done.is_unfinished = true;
+                break;
             }
-            self.edit(level, refs.get(..removed).unwrap_or_default(), Vec::new());
-            rest = kept;
+            self.add_unused(*index_ref).await?;
+            removed += 1;
         }
+        self.edit(level, old.get(..removed).unwrap_or_default(), Vec::new());
         if level > 0 {
             for index_ref in rest {
                 if let Some(page) = self.compact_page(*index_ref).await? {
@@ -180,12 +170,7 @@ impl<'a> Compaction<'a> {
                 return Ok(None);
             }
             let page = load_page(self.store, self.manifest, &page_ref).await?;
-            let removable = page
-                .refs
-                .iter()
-                .take_while(|child| self.removable.contains_all(child))
-                .count();
-            let (old, kept) = page.refs.split_at(removable);
+            let (old, kept) = page.refs.split_at(self.removable.count_leading(&page.refs));
             let mut refs = Vec::with_capacity(kept.len());
             let mut is_changed = !old.is_empty();
             for child in old {
@@ -329,17 +314,6 @@ impl<'a> Compaction<'a> {
 
     /// The copy that a chunk needs, if it needs one and the limit of the visit allows it.
     fn plan_copy(&mut self, chunk_ref: &Ref) -> Option<Ref> {
-        let Target::Chunk {
-            first,
-            footer_at,
-            footer_crc,
-            bytes,
-            writer,
-            ..
-        } = chunk_ref.target
-        else {
-            return None;
-        };
         if !needs_copy(chunk_ref, self.class) || self.done.is_unfinished {
             return None;
         }
@@ -348,19 +322,14 @@ impl<'a> Compaction<'a> {
             return None;
         }
         self.done.copied += 1;
-        let target = Target::Chunk {
-            class: self.class,
-            first,
-            footer_at,
-            footer_crc,
-            bytes,
-            writer,
-        };
-        Some(Ref {
+        let mut copy = Ref {
             id: ObjectId::fresh(),
-            target,
             ..*chunk_ref
-        })
+        };
+        if let Target::Chunk { class, .. } = &mut copy.target {
+            *class = self.class;
+        }
+        Some(copy)
     }
 
     /// Merges chunks into one. All records keep their sequence number, timestamp and arrival time.

@@ -8,6 +8,7 @@ use crate::storage::damaged::SET_ASIDE;
 use crate::storage::erasures::{StoredErasure, drop_scheduled};
 use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::lost_stream::catalog_entries;
 use crate::storage::{cas::header::State, journal_survey, key};
 use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::compaction::UnusedObject;
@@ -200,12 +201,10 @@ impl<'a> ErasureVisit<'a> {
 
 /// Whether an incarnation still has a catalog entry. It may then wait for a repair, and every visit would fail.
 async fn is_in_catalog(store: &dyn Store, part: &Part) -> Result<bool> {
-    let stream = part.identity();
-    let listed = list_all(store, key::catalog_name(stream.container, &stream.name)).await?;
-    let mut entries = listed
+    let entries = catalog_entries(store, &part.identity()).await?;
+    Ok(entries
         .iter()
-        .filter_map(|listed| key::parse_catalog_entry(stream.container, &listed.key));
-    Ok(entries.any(|entry| entry.incarnation == part.incarnation()))
+        .any(|entry| entry.incarnation == part.incarnation()))
 }
 
 /// Lists the inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process

@@ -9,12 +9,12 @@ use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
 };
 use crate::storage::format::feed_position::kept_from;
-use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
 use crate::storage::key::{self, CatalogEntry};
-use crate::storage::lost_stream::LostStream;
+use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::placement::OUTDATED_MS;
-use crate::store::{Store, list_all};
+use crate::store::Store;
 use crate::sweeper::compaction::{Compaction, UnusedObject};
 use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS};
@@ -90,11 +90,7 @@ impl Sweeper {
     }
 
     async fn try_visit(&self, due: &DueStream, report: &mut Report) -> Result<Attempt> {
-        let mut found = due
-            .stream
-            .reload()
-            .await
-            .map_err(|error| due.failed(error))?;
+        let mut found = due.reload().await?;
         if let Some(version) = &found
             && version.doc.header.feed_role().is_some()
             && !self.options.dry_run
@@ -152,7 +148,7 @@ impl Sweeper {
             report.streams_purged += 1;
             return Ok(Attempt::Finished);
         }
-        let listed = self.catalog_entries(due).await?.into_iter().next();
+        let listed = due.catalog_entries().await?.into_iter().next();
         // A stream without chunks shows its loss only to a feed. The creation may also have been completed meanwhile.
         if listed.is_some()
             && self
@@ -162,12 +158,7 @@ impl Sweeper {
                 .is_awaited_by_feed(due.stream.identity.hash())
                 .await
                 .map_err(|error| due.failed(error))?
-            && due
-                .stream
-                .reload()
-                .await
-                .map_err(|error| due.failed(error))?
-                .is_none()
+            && due.reload().await?.is_none()
         {
             return Err(due.failed(
                 "its manifest was lost, and a feed waits for its changes: run `leat repair`",
@@ -202,7 +193,7 @@ impl Sweeper {
         let entries = if is_own_tombstone && named.is_known() {
             vec![named]
         } else {
-            self.catalog_entries(due).await?
+            due.catalog_entries().await?
         };
         if !is_own_tombstone && !entries.is_empty() {
             if !current.header.is_live() {
@@ -235,20 +226,6 @@ impl Sweeper {
         }
         due.store.delete(&due.key).await?;
         Ok(Attempt::Finished)
-    }
-
-    /// Catalog entries of a deleted incarnation. There is one if the creation or deletion was interrupted.
-    async fn catalog_entries(&self, due: &DueStream) -> Result<Vec<CatalogEntry>> {
-        let Identity {
-            container, name, ..
-        } = &due.stream.identity;
-        let listed = list_all(&*due.store, key::catalog_name(*container, name)).await?;
-        let entries = listed
-            .iter()
-            .filter_map(|listed| key::parse_catalog_entry(*container, &listed.key));
-        Ok(entries
-            .filter(|entry| entry.incarnation == due.incarnation)
-            .collect())
     }
 
     async fn visit_live(
@@ -361,10 +338,7 @@ impl Sweeper {
         if self.is_collection_due(base, started_ms) {
             progress.collected_ms = Some(started_ms);
             listed = garbage::list_incarnation(&*due.store, base, due.incarnation).await?;
-            due.stream
-                .reload()
-                .await
-                .map_err(|error| due.failed(error))?;
+            due.reload().await?;
         }
         let newest = due.stream.known().unwrap_or_else(|| found.clone());
         let mut orphans = garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?;
@@ -568,6 +542,19 @@ impl Sweeper {
 }
 
 impl DueStream {
+    /// Loads the current version of the stream.
+    async fn reload(&self) -> Result<Option<Arc<ManifestVersion>>> {
+        let reloaded = self.stream.reload().await;
+        reloaded.map_err(|error| self.failed(error))
+    }
+
+    /// Catalog entries of the incarnation. A deleted one has an entry if its creation or deletion was interrupted.
+    async fn catalog_entries(&self) -> Result<Vec<CatalogEntry>> {
+        let mut entries = catalog_entries(&*self.store, &self.stream.identity).await?;
+        entries.retain(|entry| entry.incarnation == self.incarnation);
+        Ok(entries)
+    }
+
     /// Fails if the incarnation has lost its manifest. Then its objects and its marker stay, and every sweep reports it.
     async fn check_not_lost(&self) -> Result<()> {
         let lost = LostStream::find(&*self.store, &self.stream.identity, self.incarnation).await?;

@@ -201,16 +201,12 @@ impl ChunkCopier<'_> {
         chunk_ref: Ref,
         context: UploadContext,
     ) -> Result<Ref> {
-        let Target::Chunk {
-            first,
-            footer_at,
-            footer_crc,
-            bytes,
-            ..
-        } = chunk_ref.target
-        else {
+        let mut target = chunk_ref.target;
+        let Target::Chunk { class, writer, .. } = &mut target else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
+        *class = context.class;
+        *writer = Some(chunk_ref.target.written_by(from.header.incarnation));
         let id = ObjectId::fresh();
         let old = chunk_ref.key(&self.source.hash, from.header.incarnation);
         let new = key::chunk(context.class, &self.target.hash, context.incarnation, id);
@@ -223,15 +219,7 @@ impl ChunkCopier<'_> {
                 return Err(Error::Overloaded("the store did not copy a chunk in time"));
             }
         }
-        let writer = Some(chunk_ref.target.written_by(from.header.incarnation));
-        let target = Target::Chunk {
-            class: context.class,
-            first,
-            footer_at,
-            footer_crc,
-            bytes,
-            writer,
-        };
+
         Ok(Ref {
             id,
             target,

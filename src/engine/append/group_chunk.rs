@@ -157,28 +157,15 @@ impl Uploaded {
             }
             count += admitted.timestamps.len();
         }
-        let Target::Chunk {
-            class,
-            footer_at,
-            footer_crc,
-            bytes,
-            writer,
-            ..
-        } = self.target
-        else {
+        let mut target = self.target;
+        let Target::Chunk { first: index, .. } = &mut target else {
             return None;
         };
+        *index = first? as u64;
         let arrival_ms = self.arrival_ms.max(base.log.last_arrival_ms);
         Some(Ref {
             id: self.id,
-            target: Target::Chunk {
-                class,
-                first: first? as u64,
-                footer_at,
-                footer_crc,
-                bytes,
-                writer,
-            },
+            target,
             base_seq: base.log.next_seq_num,
             count: count as u64,
             timestamp_floor,

@@ -6,7 +6,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::load_page;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::ChunkReader;
-use crate::engine::read::records::{FETCHES_AT_ONCE, Records, sequenced};
+use crate::engine::read::records::{FETCHES_AT_ONCE, Records};
 use crate::engine::versions::Versions;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::index::Ref;
@@ -98,7 +98,7 @@ pub(crate) async fn read_held(
                     .filter(|(seq_num, _)| *seq_num >= next)
                     .map(|(seq_num, record)| Arrived {
                         at_ms: commit.arrival_ms,
-                        record: sequenced(seq_num, record.timestamp, record),
+                        record: record.at(seq_num),
                     }),
             );
         }

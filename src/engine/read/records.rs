@@ -21,7 +21,7 @@ use crate::storage::format::amount::Amount;
 use crate::storage::format::chunk::{Footer, decode_block};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::record::{StampedRecord, decode_run};
+use crate::storage::format::record::decode_run;
 use crate::storage::key;
 use crate::types::config::RetentionPolicy;
 use crate::types::id::{ObjectId, StreamHash};
@@ -34,6 +34,12 @@ pub(super) const FETCHES_AT_ONCE: usize = 32;
 const RETENTION_SLACK_MS: u64 = 5_000;
 /// Reads that look for the end of damaged records.
 const DAMAGED_READS_MAX: usize = 16;
+
+const ONE_RECORD: ReadLimits = ReadLimits {
+    count: Some(1),
+    bytes: None,
+    until: None,
+};
 
 /// Consecutive records and the position after them.
 #[derive(Debug, Default)]
@@ -80,15 +86,11 @@ impl<'v> Records<'v> {
             ReadStart::SeqNum(seq_num) => seq_num,
             ReadStart::TailOffset(offset) => tail.seq_num.saturating_sub(offset),
             ReadStart::Timestamp(timestamp) => {
-                let one = ReadLimits {
-                    count: Some(1),
-                    ..ReadLimits::default()
-                };
                 let bounds = Bounds {
                     timestamp,
                     ..Bounds::default()
                 };
-                let found = self.read_from(version, bounds, one).await?;
+                let found = self.read_from(version, bounds, ONE_RECORD).await?;
                 found
                     .records
                     .first()
@@ -127,16 +129,12 @@ impl<'v> Records<'v> {
     ) -> Result<Batch> {
         let mut outcome = self.read_current(version, bounds, limits).await;
         if let Err(Error::Unreadable { resume_at, .. }) = &mut outcome {
-            let one = ReadLimits {
-                count: Some(1),
-                ..ReadLimits::default()
-            };
             for _ in 0..DAMAGED_READS_MAX {
                 let after = Bounds {
                     seq_num: *resume_at,
                     ..Bounds::default()
                 };
-                match self.read_current(version, after, one).await {
+                match self.read_current(version, after, ONE_RECORD).await {
                     Err(Error::Unreadable {
                         resume_at: next, ..
                     }) => *resume_at = next,
@@ -269,19 +267,11 @@ impl<'v> Records<'v> {
         };
         let mut from = trimmed_to;
         loop {
-            let limits = ReadLimits {
-                count: Some(1),
-                ..ReadLimits::default()
+            let rest = Bounds {
+                seq_num: from,
+                ..bounds
             };
-            let batch = Box::pin(self.try_read(
-                manifest,
-                Bounds {
-                    seq_num: from,
-                    ..bounds
-                },
-                limits,
-            ))
-            .await?;
+            let batch = Box::pin(self.try_read(manifest, rest, ONE_RECORD)).await?;
             match batch.records.first() {
                 Some(first) => return Ok(first.seq_num),
                 None if batch.next_seq_num > from => from = batch.next_seq_num,
@@ -327,15 +317,8 @@ impl<'v> Records<'v> {
 
     /// Refs of all chunks from a sequence number on, up to an index page that cannot be loaded.
     pub(crate) async fn refs_from(&self, manifest: &Manifest, seq_num: u64) -> Result<Vec<Ref>> {
-        self.locate(
-            manifest,
-            &Bounds {
-                seq_num,
-                ..Bounds::default()
-            },
-            u32::MAX.into(),
-        )
-        .await
+        let bounds = Bounds::from_seq_num(seq_num, u64::MAX, None);
+        self.locate(manifest, &bounds, u32::MAX.into()).await
     }
 
     /// Adds the chunk refs under `refs` that lie within the bounds.
@@ -419,10 +402,10 @@ impl<'v> Records<'v> {
                 Err(_) => break,
             };
             read_to = block.first + block.count;
-            for (place, record) in (block.first..).zip(decoded) {
+            for (place, mut record) in (block.first..).zip(decoded) {
                 if (from..end).contains(&place) {
-                    let timestamp = record.timestamp.max(chunk_ref.timestamp_floor);
-                    records.push(sequenced(seq_num_of(place), timestamp, record));
+                    record.timestamp = record.timestamp.max(chunk_ref.timestamp_floor);
+                    records.push(record.at(seq_num_of(place)));
                 }
             }
         }
@@ -459,16 +442,6 @@ impl Found {
             self.counted = self.counted + Amount::of_ref(&chunk_ref, 0);
         }
         self.refs.push(chunk_ref);
-    }
-}
-
-pub(super) fn sequenced(seq_num: u64, timestamp: u64, record: StampedRecord) -> SequencedRecord {
-    let StampedRecord { headers, body, .. } = record;
-    SequencedRecord {
-        seq_num,
-        timestamp,
-        headers,
-        body,
     }
 }
 
@@ -520,7 +493,7 @@ impl<'a> Filler<'a> {
                 let records = decode_run(&commit.run, commit.count)
                     .map_err(|error| storage::Error::damaged(key::manifest(hash), error))?;
                 for (seq_num, record) in (seq_num..).zip(records) {
-                    if !self.push(sequenced(seq_num, record.timestamp, record)) {
+                    if !self.push(record.at(seq_num)) {
                         return Ok(());
                     }
                 }

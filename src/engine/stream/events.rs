@@ -24,7 +24,6 @@ use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::query::{Guard, Pattern, Query, Source};
 use crate::types::record::{AppendInput, Header, Rejection, SequencedRecord};
 use crate::types::time::Deadline;
-use crate::types::usage::Counter;
 
 /// Outcome of an append of events that has not failed.
 #[derive(Debug)]
@@ -103,13 +102,7 @@ impl Events<'_> {
             };
         };
 
-        let bytes: u64 = page
-            .records
-            .iter()
-            .map(SequencedRecord::metered_bytes)
-            .sum();
-        let meter = &versions.shared.meter;
-        meter.count(&[(Counter::ReadBytes, bytes as i64)]);
+        versions.shared.meter.count_read(&page.records);
         Ok(page)
     }
 

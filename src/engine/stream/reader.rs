@@ -11,8 +11,7 @@ use crate::engine::versions::ManifestVersion;
 use crate::runtime::memory::{Held, Share};
 use crate::storage::format::manifest::Manifest;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
-use crate::types::record::{ReadLimits, SequencedRecord};
-use crate::types::usage::Counter;
+use crate::types::record::ReadLimits;
 
 /// Longest time for which a read waits for memory.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,15 +118,7 @@ impl Reader {
             .read_batch(&self.version, self.next_seq_num, limits, metered_bytes_max)
             .await;
         if let Ok(batch) = &read {
-            let bytes: u64 = batch
-                .records
-                .iter()
-                .map(SequencedRecord::metered_bytes)
-                .sum();
-            self.stream
-                .shared()
-                .meter
-                .count(&[(Counter::ReadBytes, bytes as i64)]);
+            self.stream.shared().meter.count_read(&batch.records);
         }
         read
     }

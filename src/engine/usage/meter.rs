@@ -9,6 +9,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::usage::{CONTAINERS_MAX, Usage};
 use crate::types::id::Incarnation;
 use crate::types::name::ContainerName;
+use crate::types::record::SequencedRecord;
 use crate::types::time::Clock;
 use crate::types::usage::{Counter, Interval};
 
@@ -113,6 +114,12 @@ impl ContainerMeter {
     /// Counts amounts.
     pub(crate) fn count(&self, amounts: &[(Counter, i64)]) {
         self.meter.count(self.container, amounts);
+    }
+
+    /// Counts records that a read returns.
+    pub(crate) fn count_read(&self, records: &[SequencedRecord]) {
+        let bytes: u64 = records.iter().map(SequencedRecord::metered_bytes).sum();
+        self.count(&[(Counter::ReadBytes, bytes as i64)]);
     }
 
     /// Counts a commit that has only added to the inline tail.

@@ -11,7 +11,7 @@
 //! A generation is a sorted table with a [`Row`] for each basin, bucket, stream and token. The table is divided into sections.
 //! The first pack of a section has its rows, and each further pack has the changes of one later backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use bytes::Bytes;
@@ -355,6 +355,12 @@ impl Row {
             .zip(&self.runs)
             .map(|(chunk, run)| (chunk, object_key(run, chunk.id)))
             .collect()
+    }
+
+    /// The keys of these chunks by their ids.
+    pub(crate) fn chunk_keys(&self, manifest: &Manifest) -> HashMap<ObjectId, String> {
+        let chunks = self.chunks(manifest).into_iter();
+        chunks.map(|(chunk, key)| (chunk.id, key)).collect()
     }
 }
 

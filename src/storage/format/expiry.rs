@@ -63,6 +63,13 @@ impl Removable {
         self.contains(object.end_seq(), object.last_arrival_ms)
     }
 
+    /// Number of the refs at the start of a list whose records are all removable.
+    pub(crate) fn count_leading(&self, refs: &[Ref]) -> usize {
+        refs.iter()
+            .take_while(|object| self.contains_all(object))
+            .count()
+    }
+
     /// Whether some records of a chunk or index page are removable, but not all.
     #[must_use]
     pub fn contains_some(&self, object: &Ref) -> bool {
@@ -86,12 +93,7 @@ impl Removable {
     /// Removes records from a manifest without index pages, as a backup has it.
     pub(crate) fn remove_saved(&self, saved: &mut Manifest) {
         for chunks in &mut saved.levels {
-            chunks.drain(
-                ..chunks
-                    .iter()
-                    .take_while(|chunk| self.contains_all(chunk))
-                    .count(),
-            );
+            chunks.drain(..self.count_leading(chunks));
         }
         self.remove_inline(saved);
     }

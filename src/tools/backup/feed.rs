@@ -11,6 +11,7 @@ use crate::storage::format::{backup::Row, manifest::Manifest};
 use crate::tools::backup::job::Job;
 use crate::tools::backup::restorer::Restorer;
 use crate::tools::backup::subscriptions::SavedSubscriptions;
+use crate::tools::backup::table::container_in;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::Container;
 use crate::types::{feed::FeedState, name::ContainerName};
@@ -56,8 +57,7 @@ impl SavedFeed {
                 .filter(|link| link.state != FeedState::Removing)
                 .cloned()
         };
-        let saved = Container::decode(&row.document(), name)
-            .map_err(|why| Error::damaged(&row.key, why))?;
+        let saved = container_in(row, name)?;
         let current = current.and_then(link_of);
         Ok(link_of(&saved).map(|link| Self {
             link,

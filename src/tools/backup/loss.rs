@@ -16,7 +16,8 @@ use crate::storage::format::{backup::Row, manifest::Manifest};
 use crate::storage::index_page::IndexWalk;
 use crate::store::Store;
 use crate::tools::backup::erasures::erased_positions;
-use crate::tools::backup::{Error, Result, archive::Archive};
+use crate::tools::backup::table::manifest_in;
+use crate::tools::backup::{Result, archive::Archive};
 use crate::types::id::ObjectId;
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]
@@ -53,14 +54,8 @@ pub(super) struct StreamState<'a> {
 
 impl<'a> StreamState<'a> {
     pub(super) fn of_row(archive: &'a Archive, row: &Row) -> Result<Self> {
-        let manifest = row
-            .manifest()
-            .map_err(|why| Error::damaged(&row.key, why))?;
-        let keys = row
-            .chunks(&manifest)
-            .into_iter()
-            .map(|(chunk, key)| (chunk.id, key))
-            .collect();
+        let manifest = manifest_in(row)?;
+        let keys = row.chunk_keys(&manifest);
         Ok(Self::saved(archive, manifest, &keys))
     }
 

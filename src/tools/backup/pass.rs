@@ -16,6 +16,7 @@ use crate::tools::backup::feed::SavedFeed;
 use crate::tools::backup::job::{Job, Outcome};
 use crate::tools::backup::restorer::Restorer;
 use crate::tools::backup::subscriptions::SavedSubscriptions;
+use crate::tools::backup::table::{container_in, manifest_in};
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::{self, Container};
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
@@ -98,9 +99,7 @@ impl Pass {
                 saved.keep_only(name.as_str());
             }
         }
-        let saved = row
-            .manifest()
-            .map_err(|why| Error::damaged(&row.key, why))?;
+        let saved = manifest_in(&row)?;
         let durable = saved.log.durable.as_deref();
         let source =
             durable.and_then(|durable| Some(durable.fork_source.as_ref()?.stream.incarnation));
@@ -117,11 +116,7 @@ impl Pass {
             is_in_new_container: self.is_new_container,
             has_damage: generation.may_have_damage(&row.key),
             former,
-            chunks: row
-                .chunks(&saved)
-                .into_iter()
-                .map(|(chunk, key)| (chunk.id, key))
-                .collect(),
+            chunks: row.chunk_keys(&saved),
             erasures: self.erasures.rules(generation, &row, &saved),
             form: Form::of(&saved),
             key: row.key,
@@ -159,10 +154,10 @@ impl Pass {
         let Restorer {
             target, takeover, ..
         } = &*self.restorer;
-        let decode = |row: &Row| {
-            Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why))
-        };
-        let saved = row.as_ref().map(decode).transpose()?;
+        let saved = row
+            .as_ref()
+            .map(|row| container_in(row, name))
+            .transpose()?;
         let current = Container::load(&**target.engine().store(), name).await?;
         if let Some(saved) = &saved {
             takeover

@@ -101,8 +101,7 @@ impl Run {
                 let parent = self.parent_row(&key).await?;
                 let erasures = Erasures::new(parent.as_ref()).with_row(&row);
                 self.table.erased.note(&key, erasures.unclean_names());
-                let container = Container::decode(&row.document(), &name)
-                    .map_err(|error| Error::damaged(&key, error))?;
+                let container = table::container_in(&row, &name)?;
                 self.table.generation.containers.push(key);
                 self.save_streams(&container).await?;
             }
@@ -163,8 +162,7 @@ impl Run {
         let earlier = self.earlier.all_rows(key).await?;
         let mut has_losses = self.earlier.has_damage_in(key);
         for EarlierRow { row, .. } in &earlier {
-            let saved = Container::decode(&row.document(), &deleted.name())
-                .map_err(|why| Error::damaged(key, why))?;
+            let saved = table::container_in(row, &deleted.name())?;
             let id = saved.header().incarnation;
             if id != deleted.header().incarnation {
                 has_losses |= walk::has_streams(&*store, saved.kind(), id).await?;

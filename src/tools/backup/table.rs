@@ -6,9 +6,12 @@ use std::{ops::Bound, time::Duration};
 use futures::future::try_join_all;
 
 use crate::storage::format::backup::{Generation, PackRef, Row, Section};
+use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, cas::document::Versioned};
 use crate::store::ETag;
-use crate::tools::backup::{Result, archive::Archive, erased_rows::ErasedRows};
+use crate::tools::backup::{Error, Result, archive::Archive, erased_rows::ErasedRows};
+use crate::tools::walk::Container;
+use crate::types::name::ContainerName;
 use crate::types::{error::describe, time::Deadline};
 
 /// Packs of one section.
@@ -63,6 +66,16 @@ pub(super) async fn load_row(
         return Ok(None);
     };
     Ok(load_section(archive, section).await?.remove(key))
+}
+
+/// The manifest in the row of a stream.
+pub(super) fn manifest_in(row: &Row) -> Result<Manifest> {
+    row.manifest().map_err(|why| Error::damaged(&row.key, why))
+}
+
+/// The record in the row of a basin or bucket.
+pub(super) fn container_in(row: &Row, name: &ContainerName) -> Result<Container> {
+    Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why))
 }
 
 /// Reads the rows of an earlier generation. Keeps the last section that was needed in memory.

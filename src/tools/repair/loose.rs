@@ -282,14 +282,7 @@ impl Loose {
         });
         let mut found = Vec::new();
         for chunk in &chunks {
-            let object = writer
-                .work
-                .store()
-                .get(&writer.key(chunk))
-                .await?
-                .map(|object| object.bytes)
-                .unwrap_or_default();
-            let slots = salvage::records(&object, chunk, writer.stream.header.incarnation);
+            let slots = writer.remains(chunk).await?;
             found.extend(
                 slots
                     .into_iter()

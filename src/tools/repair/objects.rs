@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use crate::storage::cas::commit::check_writer;
 use crate::storage::format::feed_position::after_loss;
 use crate::storage::format::index::{Ref, Target};
-use crate::storage::format::salvage::{self, Slot};
+use crate::storage::format::salvage::Slot;
 use crate::storage::format::{
     identity::Identity, manifest::Manifest, placeholder::replace_objects,
 };
@@ -225,19 +225,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
 
     /// Sets a chunk aside, and reads what is left of it.
     async fn salvage(&self, chunk: &Ref) -> Result<Vec<Slot>> {
-        let work = &self.writer.work;
-        let key = self.writer.key(chunk);
-        work.set_aside(&key).await?;
-        let object = work
-            .store()
-            .get(&key)
-            .await?
-            .map(|object| object.bytes)
-            .unwrap_or_default();
-        Ok(salvage::records(
-            &object,
-            chunk,
-            self.writer.stream.header.incarnation,
-        ))
+        self.writer.work.set_aside(&self.writer.key(chunk)).await?;
+        self.writer.remains(chunk).await
     }
 }

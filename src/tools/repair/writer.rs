@@ -7,7 +7,8 @@ use crate::storage::format::placeholder::{
     Rebuilt, add_range, metered_bytes, move_tail, placeholder, rebuild,
 };
 use crate::storage::format::record::RunWriter;
-use crate::storage::format::{manifest::Manifest, salvage::Slot, tail::InlineCommit};
+use crate::storage::format::salvage::{self, Slot};
+use crate::storage::format::{manifest::Manifest, tail::InlineCommit};
 use crate::storage::{self, key};
 use crate::tools::repair::work::{Result, Work};
 use crate::types::{display::records, id::ObjectId};
@@ -54,6 +55,17 @@ impl<'a, 'w> Writer<'a, 'w> {
 
     pub(super) fn key(&self, object: &Ref) -> String {
         self.stream.key_of(object)
+    }
+
+    /// Reads what is left of the records in a chunk.
+    pub(super) async fn remains(&self, chunk: &Ref) -> Result<Vec<Slot>> {
+        let object = self.work.store().get(&self.key(chunk)).await?;
+        let bytes = object.map(|object| object.bytes).unwrap_or_default();
+        Ok(salvage::records(
+            &bytes,
+            chunk,
+            self.stream.header.incarnation,
+        ))
     }
 
     /// Reports the lost records, apart from trimmed ones. Returns their number.
