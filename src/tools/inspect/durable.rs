@@ -187,74 +187,37 @@ impl fmt::Display for DurableReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_property(f, "state", self.state())?;
         write_property(f, "content type", &self.content_type)?;
-        match (&self.expires_at, self.ttl_secs) {
-            (Some(at), Some(secs)) => {
-                write_property(
-                    f,
-                    "expires",
-                    format_args!("{at}, {} after the last use", duration(secs)),
-                )?;
-            }
-            (Some(at), None) => write_property(f, "expires", at)?,
-            (None, _) => write_property(f, "expires", "never")?,
-        }
+        let expires = match (&self.expires_at, self.ttl_secs) {
+            (Some(at), Some(secs)) => format!("{at}, {} after the last use", duration(secs)),
+            (Some(at), None) => at.clone(),
+            (None, _) => "never".to_owned(),
+        };
+        write_property(f, "expires", expires)?;
         if let Some(seq) = &self.writer_seq {
             write_property(f, "stream-seq", format_args!("{seq:?}"))?;
         }
-        if let Some(SnapshotReport {
-            at,
-            content_type,
-            bytes,
-            id: _,
-        }) = &self.snapshot
-        {
-            let bytes = size(*bytes);
-            write_property(
-                f,
-                "snapshot",
-                format_args!("at offset {at:016x}, {bytes} of {content_type}"),
-            )?;
+        if let Some(snapshot) = &self.snapshot {
+            let SnapshotReport { at, bytes, .. } = *snapshot;
+            let content = format!("{} of {}", size(bytes), snapshot.content_type);
+            write_property(f, "snapshot", format!("at offset {at:016x}, {content}"))?;
         }
-        if let Some(ForkSourceReport {
-            source,
-            at,
-            sub_offset,
-        }) = &self.forked_from
-        {
-            write_property(
-                f,
-                "forked from",
-                format_args!("{source} at offset {at:016x}, sub-offset {sub_offset}"),
-            )?;
+        if let Some(fork) = &self.forked_from {
+            let place = format!("offset {:016x}, sub-offset {}", fork.at, fork.sub_offset);
+            write_property(f, "forked from", format!("{} at {place}", fork.source))?;
         }
         for fork in &self.forks {
             write_property(f, "fork", fork)?;
         }
-        for ProducerReport {
-            id,
-            epoch,
-            seq,
-            last_append_at,
-        } in &self.producers
-        {
-            write_property(
-                f,
-                "producer",
-                format_args!("{id:?}, epoch {epoch}, seq {seq}, last append {last_append_at}"),
-            )?;
+        for producer in &self.producers {
+            let ProducerReport { id, epoch, seq, .. } = producer;
+            let time = &producer.last_append_at;
+            let state = format!("{id:?}, epoch {epoch}, seq {seq}, last append {time}");
+            write_property(f, "producer", state)?;
         }
-        if let Some(ProducerPageReport {
-            bytes,
-            oldest_append_at,
-            id: _,
-        }) = &self.producer_page
-        {
-            let bytes = size(*bytes);
-            write_property(
-                f,
-                "more producers",
-                format_args!("{bytes}, oldest append {oldest_append_at}"),
-            )?;
+        if let Some(page) = &self.producer_page {
+            let bytes = size(page.bytes);
+            let summary = format!("{bytes}, oldest append {}", page.oldest_append_at);
+            write_property(f, "more producers", summary)?;
         }
         Ok(())
     }

@@ -469,21 +469,12 @@ impl StreamReport {
             self.last_append_at.as_deref().unwrap_or("never"),
         )?;
         let records = self.next_seq_num.saturating_sub(self.first_seq_num);
-        match self.next_seq_num.checked_sub(1) {
-            Some(last) if records > 0 => {
-                let first = self.first_seq_num;
-                write_property(
-                    f,
-                    "records",
-                    format_args!("{records}, sequence numbers {first} to {last}"),
-                )?;
-            }
-            _ => write_property(
-                f,
-                "records",
-                format_args!("none, the next is {}", self.next_seq_num),
-            )?,
-        }
+        let first = self.first_seq_num;
+        let held = match self.next_seq_num.checked_sub(1) {
+            Some(last) if records > 0 => format!("{records}, sequence numbers {first} to {last}"),
+            _ => format!("none, the next is {}", self.next_seq_num),
+        };
+        write_property(f, "records", held)?;
         write_property(f, "size", size(self.metered_bytes))?;
         write_property(f, "storage class", self.storage_class)?;
         write_property(f, "retention", retention(self.retention_secs))?;
