@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use crate::engine::{
-    self, Events, Limit, ManifestVersion, Page, ReadRetries, Reader, Stream, Wanted,
+    self, Limit, ManifestVersion, Matches, ReadRetries, Reader, Stream, StreamEvents, Wanted,
 };
 use crate::service::context::Context;
 use crate::service::durable;
@@ -180,7 +180,7 @@ impl RecordSearch {
                 count: BATCH_RECORDS_MAX,
                 bytes: BATCH_METERED_BYTES_MAX,
             };
-            let page = Box::pin(Events(&self.stream).read(
+            let page = Box::pin(StreamEvents(&self.stream).read(
                 &self.version,
                 Pattern::Query(&self.query),
                 Direction::Forwards,
@@ -188,7 +188,7 @@ impl RecordSearch {
                 limit,
             ))
             .await;
-            let Page {
+            let Matches {
                 records,
                 rest,
                 oldest,

@@ -37,11 +37,11 @@ pub(crate) enum EventOutcome {
 
 /// The events of a stream.
 #[derive(Clone, Copy)]
-pub(crate) struct Events<'a>(pub(crate) &'a Arc<Stream>);
+pub(crate) struct StreamEvents<'a>(pub(crate) &'a Arc<Stream>);
 
 /// One page of matches.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct Matches {
     pub(crate) records: Vec<SequencedRecord>,
     /// Positions that may have further matches.
     pub(crate) rest: Range<u64>,
@@ -49,7 +49,7 @@ pub(crate) struct Page {
     pub(crate) oldest: u64,
 }
 
-impl Events<'_> {
+impl StreamEvents<'_> {
     /// Finds the first matches in a range of a version. Trimmed and expired records are left out.
     pub(crate) async fn read(
         self,
@@ -58,7 +58,7 @@ impl Events<'_> {
         direction: Direction,
         range: Range<u64>,
         limit: Limit,
-    ) -> Result<Page> {
+    ) -> Result<Matches> {
         let versions = &self.0.versions;
         let end = range.end.min(version.doc.log.next_seq_num);
         let mut version = version.clone();
@@ -95,7 +95,7 @@ impl Events<'_> {
                     continue;
                 }
             }
-            break Page {
+            break Matches {
                 records: found.records,
                 rest: found.rest,
                 oldest,

@@ -97,7 +97,8 @@ impl Events {
             let deadline = self.0.context.deadline();
             // The inner error has a message for the client, in place of the one that `call_stream` would choose.
             let append = |stream| async move {
-                let append = engine::Events(&stream).append(input, condition, ids_among, deadline);
+                let append =
+                    engine::StreamEvents(&stream).append(input, condition, ids_among, deadline);
                 match Box::pin(append).await {
                     Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
                         Ok(Err(encrypted(name)))
@@ -374,7 +375,7 @@ async fn last_bare_reference(
 ) -> engine::Result<Option<u64>> {
     let mut rest = 0..version.doc.log.next_seq_num;
     while !rest.is_empty() {
-        let page = engine::Events(stream)
+        let page = engine::StreamEvents(stream)
             .read(
                 version,
                 Pattern::BareReference,

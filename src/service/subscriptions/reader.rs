@@ -95,7 +95,7 @@ impl SourceReader<'_> {
         let count = if bytes == 1 { 1 } else { BATCH_RECORDS_MAX };
         let limit = Limit { count, bytes };
         let pattern = Pattern::Query(&query);
-        let events = engine::Events(&self.0.stream);
+        let events = engine::StreamEvents(&self.0.stream);
         let read = events.read(&version, pattern, Direction::Forwards, from..end, limit);
         let found = read.await.map_err(|error| self.0.failed(error))?;
         let kind = if version.doc.cipher.is_some() {

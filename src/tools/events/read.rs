@@ -26,7 +26,7 @@ pub(crate) enum Mode {
 }
 
 #[derive(Deserialize)]
-struct Page {
+struct ReadAnswer {
     events: Vec<Box<RawValue>>,
     head: Option<u64>,
     next: Option<u64>,
@@ -116,7 +116,7 @@ async fn fetch(
     query: &Query,
     mut parameters: String,
     mode: Mode,
-) -> Result<Page, Failure> {
+) -> Result<ReadAnswer, Failure> {
     let patience = match mode {
         Mode::Follow => Patience::Follower,
         Mode::Forwards | Mode::Backwards => Patience::Short,
@@ -136,7 +136,7 @@ async fn fetch(
 }
 
 /// Release 0.1.3 answers a read after any position, and later ones do so beyond the end if there is a limit.
-fn check_continues(page: &Page, after: Option<u64>) -> Result<(), String> {
+fn check_continues(page: &ReadAnswer, after: Option<u64>) -> Result<(), String> {
     match after {
         Some(after) if Some(after) > page.head => Err(format!(
             "position {after} lies beyond the end of the stream"
