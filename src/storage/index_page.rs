@@ -1,4 +1,7 @@
 //! Loads index pages, and walks over all objects below some refs.
+//!
+//! [`IndexWalk`] is for work that must see every object. Reads descend only towards their records, through the cache of the engine.
+//! A verification and a repair have walks of their own, because they go on after a page that is missing or damaged.
 
 use bytes::Bytes;
 
@@ -132,5 +135,99 @@ impl<'a> IndexWalk<'a> {
             }
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::format::identity::Identity;
+    use crate::storage::format::index::Target;
+    use crate::storage::key::{CatalogEntry, DataClass, StreamKind};
+    use crate::types::id::ObjectId;
+    use crate::types::name::StreamName;
+
+    fn stream() -> Manifest {
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container: Incarnation::fresh(),
+            name: StreamName::try_from("s").unwrap(),
+        };
+        let entry = CatalogEntry::unknown(identity.name.clone(), Incarnation::fresh());
+        Manifest::new(&identity, None, &entry, String::new())
+    }
+
+    fn chunk(base_seq: u64) -> Ref {
+        let target = Target::Chunk {
+            class: DataClass::Infinite,
+            first: 0,
+            footer_at: 1,
+            footer_crc: None,
+            bytes: 2,
+            writer: None,
+        };
+        Ref {
+            id: ObjectId::fresh(),
+            target,
+            base_seq,
+            count: 1,
+            timestamp_floor: 0,
+            last_timestamp: 0,
+            first_arrival_ms: 0,
+            last_arrival_ms: 0,
+            metered_bytes: 8,
+        }
+    }
+
+    async fn put_page(store: &dyn Store, stream: &Manifest, level: u8, refs: Vec<Ref>) -> Ref {
+        let page_ref = Ref::over(ObjectId::fresh(), level, &refs).unwrap();
+        let page = Page {
+            incarnation: stream.header.incarnation,
+            level,
+            refs,
+        };
+        store
+            .put(&stream.key_of(&page_ref), page.encode())
+            .await
+            .unwrap();
+        page_ref
+    }
+
+    #[tokio::test]
+    async fn a_walk_yields_each_page_after_the_objects_below_it() {
+        let store = store::memory();
+        let stream = stream();
+        let [a, b, c, d] = [0, 1, 2, 3].map(chunk);
+        let older = put_page(&*store, &stream, 0, vec![a, b]).await;
+        let newer = put_page(&*store, &stream, 0, vec![c]).await;
+        let top = put_page(&*store, &stream, 1, vec![older, newer]).await;
+
+        let mut walk = IndexWalk::new(&*store, &stream, vec![top, d]);
+        let mut found = Vec::new();
+        while let Some(object) = walk.next().await.unwrap() {
+            found.push(object);
+        }
+        assert_eq!(found, [a, b, older, c, newer, top, d]);
+    }
+
+    #[tokio::test]
+    async fn a_walk_fails_at_a_missing_or_damaged_page_unless_it_skips_it() {
+        let store = store::memory();
+        let stream = stream();
+        let page = put_page(&*store, &stream, 0, vec![chunk(0)]).await;
+        let key = stream.key_of(&page);
+        let newest = chunk(1);
+        let walk = || IndexWalk::new(&*store, &stream, vec![page, newest]);
+
+        store.put(&key, Bytes::from_static(b"junk")).await.unwrap();
+        let damaged = walk().next().await;
+        assert!(matches!(damaged, Err(PageError::Failed(error)) if error.is_damaged()));
+
+        store.delete(&key).await.unwrap();
+        let missing = walk().next().await;
+        assert!(matches!(missing, Err(PageError::Missing(named)) if named == key));
+
+        let skipped = walk().next_skipping(Ref::is_page).await;
+        assert_eq!(skipped.unwrap(), Some(newest));
     }
 }
