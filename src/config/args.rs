@@ -10,31 +10,18 @@ use clap::{Args, Command};
 #[command(next_line_help = true)]
 pub(crate) struct ServeArgs {
     /// Address and port for HTTP/1.1 and HTTP/2; port 0 selects a free port
-    #[arg(
-        long,
-        env = "LEAT_LISTEN",
-        value_name = "HOST:PORT",
-        help_heading = "Network"
-    )]
-    #[arg(default_value = "127.0.0.1:4437")]
+    #[arg(long, env = "LEAT_LISTEN", value_name = "HOST:PORT")]
+    #[arg(help_heading = "Network", default_value = "127.0.0.1:4437")]
     pub(crate) listen: String,
 
     /// File with the certificate chain in PEM; needs --tls-key. Without both, the server speaks plain HTTP
-    #[arg(
-        long,
-        env = "LEAT_TLS_CERT",
-        value_name = "FILE",
-        help_heading = "Network"
-    )]
+    #[arg(long, env = "LEAT_TLS_CERT", value_name = "FILE")]
+    #[arg(help_heading = "Network")]
     pub(crate) tls_cert: Option<String>,
 
     /// File with the private key in PEM
-    #[arg(
-        long,
-        env = "LEAT_TLS_KEY",
-        value_name = "FILE",
-        help_heading = "Network"
-    )]
+    #[arg(long, env = "LEAT_TLS_KEY", value_name = "FILE")]
+    #[arg(help_heading = "Network")]
     pub(crate) tls_key: Option<String>,
 
     /// Names, separated by commas, under which clients may reach a server without a root token on a loopback address,
@@ -44,55 +31,32 @@ pub(crate) struct ServeArgs {
 
     /// Origins, separated by commas, whose web pages may send requests to a server without a root token, besides those
     /// on localhost and loopback addresses; * allows all
-    #[arg(
-        long,
-        env = "LEAT_CORS_ORIGIN",
-        value_name = "ORIGINS",
-        help_heading = "Access"
-    )]
+    #[arg(long, env = "LEAT_CORS_ORIGIN", value_name = "ORIGINS")]
+    #[arg(help_heading = "Access")]
     pub(crate) cors_origin: Option<String>,
 
     /// Address at which other servers of the same store reach this one, to forward appends, such as http://10.0.0.7:4437
     /// [default: the address of --listen, or that of the network interface if it is 0.0.0.0; none with a certificate]
-    #[arg(
-        long,
-        env = "LEAT_ADVERTISE",
-        value_name = "URL",
-        help_heading = "Network"
-    )]
+    #[arg(long, env = "LEAT_ADVERTISE", value_name = "URL")]
+    #[arg(help_heading = "Network")]
     pub(crate) advertise: Option<String>,
 
     /// Whether a busy server commits small appends to many streams together, with fewer writes: auto or off
-    #[arg(
-        long,
-        env = "LEAT_JOURNAL",
-        value_name = "MODE",
-        help_heading = "Store"
-    )]
-    #[arg(default_value = "auto")]
+    #[arg(long, env = "LEAT_JOURNAL", value_name = "MODE")]
+    #[arg(help_heading = "Store", default_value = "auto")]
     pub(crate) journal: String,
 
     #[command(flatten)]
     pub(crate) service: ServiceArgs,
 
     /// Average time in milliseconds between two sweeps: 1000 to 86400000, or 0 to never sweep
-    #[arg(
-        long,
-        env = "LEAT_SWEEP_INTERVAL_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "600000")]
+    #[arg(long, env = "LEAT_SWEEP_INTERVAL_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "600000")]
     pub(crate) sweep_interval_ms: String,
 
     /// Time in milliseconds that running requests have to finish after SIGTERM or Ctrl-C: 0 to 600000
-    #[arg(
-        long,
-        env = "LEAT_DRAIN_TIMEOUT_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "10000")]
+    #[arg(long, env = "LEAT_DRAIN_TIMEOUT_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "10000")]
     pub(crate) drain_timeout_ms: String,
 
     #[command(flatten)]
@@ -103,13 +67,8 @@ pub(crate) struct ServeArgs {
 #[command(next_line_help = true)]
 pub(crate) struct LambdaArgs {
     /// How responses to Function URLs and REST APIs are sent: stream or buffer. It must match the gateway
-    #[arg(
-        long,
-        env = "LEAT_RESPONSES",
-        value_name = "MODE",
-        help_heading = "Network"
-    )]
-    #[arg(default_value = "stream")]
+    #[arg(long, env = "LEAT_RESPONSES", value_name = "MODE")]
+    #[arg(help_heading = "Network", default_value = "stream")]
     pub(crate) responses: String,
 
     #[command(flatten)]
@@ -123,12 +82,8 @@ pub(crate) struct LambdaArgs {
 #[command(next_line_help = true)]
 pub(crate) struct HealthArgs {
     /// Address and port of the server
-    #[arg(
-        long,
-        env = "LEAT_LISTEN",
-        value_name = "HOST:PORT",
-        default_value = "127.0.0.1:4437"
-    )]
+    #[arg(long, env = "LEAT_LISTEN", value_name = "HOST:PORT")]
+    #[arg(default_value = "127.0.0.1:4437")]
     pub(crate) listen: String,
 }
 
@@ -152,46 +107,36 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct CommonArgs {
     /// Where the data is: ./folder, file:///folder, s3://bucket/prefix, or memory:, which loses everything when the process
     /// ends [default: the folder leat-data in the working directory]
-    #[arg(
-        long,
-        env = "LEAT_STORE",
-        value_name = "URL",
-        help_heading = "Store",
-        display_order = 0
-    )]
+    #[arg(long, env = "LEAT_STORE", value_name = "URL")]
+    #[arg(help_heading = "Store", display_order = 0)]
     pub(crate) store: Option<String>,
 
     /// Faster store that takes the appends to streams of class express, before they move to the main store. Name a directory
     /// bucket of S3 Express One Zone, such as s3://NAME--x-s3/prefix. The value none refuses streams of this class
     /// [default: the main store, where express streams are no faster than others]
-    #[arg(
-        long,
-        env = "LEAT_EXPRESS_STORE",
-        value_name = "URL",
-        help_heading = "Store",
-        display_order = 1
-    )]
+    #[arg(long, env = "LEAT_EXPRESS_STORE", value_name = "URL")]
+    #[arg(help_heading = "Store", display_order = 1)]
     pub(crate) express_store: Option<String>,
 
     /// Format of the log on stderr: text or json
-    #[arg(
-        long,
-        env = "LEAT_LOG_FORMAT",
-        value_name = "FORMAT",
-        help_heading = "Log"
-    )]
-    #[arg(default_value = "text")]
+    #[arg(long, env = "LEAT_LOG_FORMAT", value_name = "FORMAT")]
+    #[arg(help_heading = "Log", default_value = "text")]
     pub(crate) log_format: String,
 
     /// Log level: off, error, warn, info, debug or trace; or levels by module, such as info,leat::engine=debug
-    #[arg(
-        long = "log",
-        env = "LEAT_LOG",
-        value_name = "LEVEL",
-        help_heading = "Log"
-    )]
-    #[arg(default_value = "info")]
+    #[arg(long = "log", env = "LEAT_LOG", value_name = "LEVEL")]
+    #[arg(help_heading = "Log", default_value = "info")]
     pub(crate) log: String,
+}
+
+/// Flags of the commands that print a report.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct ReportArgs {
+    /// Format of the report on stdout: text or json
+    #[arg(long, env = "LEAT_FORMAT", value_name = "FORMAT")]
+    #[arg(default_value = "text")]
+    pub(crate) format: String,
 }
 
 /// Flags of the commands that answer requests.
@@ -203,130 +148,71 @@ pub(crate) struct ServiceArgs {
     pub(crate) auth: Option<String>,
 
     /// File that contains the root token. You can also set the token itself in LEAT_ROOT_TOKEN
-    #[arg(
-        long,
-        env = "LEAT_ROOT_TOKEN_FILE",
-        value_name = "FILE",
-        help_heading = "Access"
-    )]
+    #[arg(long, env = "LEAT_ROOT_TOKEN_FILE", value_name = "FILE")]
+    #[arg(help_heading = "Access")]
     pub(crate) root_token_file: Option<String>,
 
     /// Name or ARN of the secret in AWS Secrets Manager that contains the root token
-    #[arg(
-        long,
-        env = "LEAT_ROOT_TOKEN_SECRET",
-        value_name = "SECRET",
-        help_heading = "Access"
-    )]
+    #[arg(long, env = "LEAT_ROOT_TOKEN_SECRET", value_name = "SECRET")]
+    #[arg(help_heading = "Access")]
     pub(crate) root_token_secret: Option<String>,
 
     /// Hosts, separated by commas and with optional ports, that subscriptions may call at private addresses and without TLS
-    #[arg(
-        long,
-        env = "LEAT_WEBHOOK_HOSTS",
-        value_name = "HOSTS",
-        help_heading = "Access"
-    )]
+    #[arg(long, env = "LEAT_WEBHOOK_HOSTS", value_name = "HOSTS")]
+    #[arg(help_heading = "Access")]
     pub(crate) webhook_hosts: Option<String>,
 
     /// The URLs or ARNs of queues in Amazon SQS, separated by commas, to which subscriptions may send
-    #[arg(
-        long,
-        env = "LEAT_SUBSCRIPTION_QUEUES",
-        value_name = "QUEUES",
-        help_heading = "Access"
-    )]
+    #[arg(long, env = "LEAT_SUBSCRIPTION_QUEUES", value_name = "QUEUES")]
+    #[arg(help_heading = "Access")]
     pub(crate) subscription_queues: Option<String>,
 
     /// Storage class of new streams that do not set one: standard or express
-    #[arg(
-        long,
-        env = "LEAT_DEFAULT_STORAGE_CLASS",
-        value_name = "CLASS",
-        help_heading = "Store"
-    )]
-    #[arg(default_value = "standard")]
+    #[arg(long, env = "LEAT_DEFAULT_STORAGE_CLASS", value_name = "CLASS")]
+    #[arg(help_heading = "Store", default_value = "standard")]
     pub(crate) default_storage_class: String,
 
     /// Location name reported to clients of the S2 API: 1 to 64 letters, digits, :, . or -
-    #[arg(
-        long,
-        env = "LEAT_LOCATION",
-        value_name = "NAME",
-        help_heading = "Store"
-    )]
-    #[arg(default_value = "local")]
+    #[arg(long, env = "LEAT_LOCATION", value_name = "NAME")]
+    #[arg(help_heading = "Store", default_value = "local")]
     pub(crate) location: String,
 
     /// Memory in MiB for requests, responses and caches: 32 to 1048576 [default: a quarter of the memory of the machine,
     /// container or function]
-    #[arg(
-        long,
-        env = "LEAT_MEMORY_MIB",
-        value_name = "MIB",
-        help_heading = "Limits"
-    )]
+    #[arg(long, env = "LEAT_MEMORY_MIB", value_name = "MIB")]
+    #[arg(help_heading = "Limits")]
     pub(crate) memory_mib: Option<String>,
 
     /// Longest time in milliseconds that a commit of a standard stream waits for more appends: 0 to 1000. A single
     /// append does not wait
-    #[arg(
-        long,
-        env = "LEAT_FLUSH_STANDARD_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "20")]
+    #[arg(long, env = "LEAT_FLUSH_STANDARD_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "20")]
     pub(crate) flush_standard_ms: String,
 
     /// The same for express streams
-    #[arg(
-        long,
-        env = "LEAT_FLUSH_EXPRESS_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "2")]
+    #[arg(long, env = "LEAT_FLUSH_EXPRESS_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "2")]
     pub(crate) flush_express_ms: String,
 
     /// Time in milliseconds after which the outcome of an append is reported as unknown: 100 to 600000. The SDKs of
     /// S2 stop waiting after 5000. An append that creates its stream can take longer
-    #[arg(
-        long,
-        env = "LEAT_APPEND_TIMEOUT_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "4500")]
+    #[arg(long, env = "LEAT_APPEND_TIMEOUT_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "4500")]
     pub(crate) append_timeout_ms: String,
 
     /// Time in milliseconds that a long-poll of Durable Streams waits for a message: 100 to 20000
-    #[arg(
-        long,
-        env = "LEAT_LONG_POLL_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "20000")]
+    #[arg(long, env = "LEAT_LONG_POLL_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "20000")]
     pub(crate) long_poll_ms: String,
 
     /// Time in milliseconds between two writes of what a process has counted for metrics: 1000 to 3600000
-    #[arg(
-        long,
-        env = "LEAT_USAGE_INTERVAL_MS",
-        value_name = "MS",
-        help_heading = "Timing"
-    )]
-    #[arg(default_value = "60000")]
+    #[arg(long, env = "LEAT_USAGE_INTERVAL_MS", value_name = "MS")]
+    #[arg(help_heading = "Timing", default_value = "60000")]
     pub(crate) usage_interval_ms: String,
 
     /// Address of an OpenTelemetry collector that receives traces over HTTP, such as http://localhost:4318
-    #[arg(
-        long,
-        env = "LEAT_OTLP_ENDPOINT",
-        value_name = "URL",
-        help_heading = "Log"
-    )]
+    #[arg(long, env = "LEAT_OTLP_ENDPOINT", value_name = "URL")]
+    #[arg(help_heading = "Log")]
     pub(crate) otlp_endpoint: Option<String>,
 }
 
@@ -337,14 +223,8 @@ pub(crate) struct SetupArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
 
-    /// Format of the report on stdout: text or json
-    #[arg(
-        long,
-        env = "LEAT_FORMAT",
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    pub(crate) format: String,
+    #[command(flatten)]
+    pub(crate) report: ReportArgs,
 
     #[command(flatten)]
     pub(crate) common: CommonArgs,
@@ -358,22 +238,12 @@ pub(crate) struct SweepArgs {
     pub(crate) dry_run: bool,
 
     /// Largest number of streams to process: 1 to 1000000. The next sweep continues
-    #[arg(
-        long,
-        env = "LEAT_SWEEP_VISITS_MAX",
-        value_name = "COUNT",
-        default_value = "1000000"
-    )]
+    #[arg(long, env = "LEAT_SWEEP_VISITS_MAX", value_name = "COUNT")]
+    #[arg(default_value = "1000000")]
     pub(crate) visits_max: String,
 
-    /// Format of the report on stdout: text or json
-    #[arg(
-        long,
-        env = "LEAT_FORMAT",
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    pub(crate) format: String,
+    #[command(flatten)]
+    pub(crate) report: ReportArgs,
 
     #[command(flatten)]
     pub(crate) common: CommonArgs,
@@ -397,14 +267,8 @@ pub(crate) struct InspectArgs {
     #[arg(long)]
     pub(crate) verify: bool,
 
-    /// Format of the report on stdout: text or json
-    #[arg(
-        long,
-        env = "LEAT_FORMAT",
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    pub(crate) format: String,
+    #[command(flatten)]
+    pub(crate) report: ReportArgs,
 
     #[command(flatten)]
     pub(crate) common: CommonArgs,

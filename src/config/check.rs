@@ -1,10 +1,10 @@
 //! Checks the values of flags and variables, and describes the invalid ones.
 
 use std::path::{Path, PathBuf};
-use std::{ops::RangeInclusive, time::Duration};
+use std::{fmt::Display, ops::RangeInclusive, str::FromStr, time::Duration};
 
 use crate::api::{Allowed, RootToken};
-use crate::config::args::{CommonArgs, ServiceArgs};
+use crate::config::args::{CommonArgs, ReportArgs, ServiceArgs};
 use crate::config::root_token::AuthConfig;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
 use crate::engine::JournalOptions;
@@ -94,28 +94,19 @@ impl<'a> Checker<'a> {
 
     /// Settings of all roles.
     pub(crate) fn common(&mut self, args: CommonArgs) -> (Stores, LogConfig) {
-        let folder = format!(
-            "file://{}",
-            self.folder.join(STORE_FOLDER_DEFAULT).display()
-        );
+        let folder = self.folder.join(STORE_FOLDER_DEFAULT);
+        let main = args.store.unwrap_or(format!("file://{}", folder.display()));
         let names = [
             "--store (LEAT_STORE)",
             "--express-store (LEAT_EXPRESS_STORE)",
         ];
-        let stores = self.stores(
-            names,
-            &args.store.unwrap_or(folder),
-            args.express_store.as_deref(),
-        );
-        let format = self.format("--log-format", &args.log_format);
-        (
-            stores,
-            LogConfig {
-                format,
-                filter: self.log_filter(args.log),
-                otlp_endpoint: None,
-            },
-        )
+        let stores = self.stores(names, &main, args.express_store.as_deref());
+        let log = LogConfig {
+            format: self.format("--log-format", &args.log_format),
+            filter: self.log_filter(args.log),
+            otlp_endpoint: None,
+        };
+        (stores, log)
     }
 
     /// The main store and the express store. `names` are those of their settings.
@@ -135,12 +126,8 @@ impl<'a> Checker<'a> {
             }
         };
         let stores = Stores { main, express };
-        if stores
-            .main
-            .bucket()
-            .or_else(|| stores.separate_express()?.bucket())
-            .is_some()
-        {
+        let is_bucket = |url: &StoreUrl| url.bucket().is_some();
+        if is_bucket(&stores.main) || stores.separate_express().is_some_and(is_bucket) {
             self.aws();
         }
         stores
@@ -152,61 +139,48 @@ impl<'a> Checker<'a> {
         args: ServiceArgs,
         default_auth: Option<AuthConfig>,
     ) -> ServiceConfig {
-        let token = self.token(args.root_token_file, args.root_token_secret);
+        let token = self.token(
+            args.root_token_file.as_deref(),
+            args.root_token_secret.as_deref(),
+        );
+        let config = ServiceConfig {
+            location: self.location(&args.location),
+            options: self.service_options(&args),
+            long_poll: self.millis("--long-poll-ms", &args.long_poll_ms, LONG_POLL_MS),
+            auth: self.auth(args.auth.as_deref(), token, default_auth),
+        };
         self.webhook_hosts = args.webhook_hosts;
         self.subscription_queues = args.subscription_queues;
-        ServiceConfig {
-            location: self.location(args.location),
-            options: service::Options {
-                default_storage_class: self.choose(
-                    "--default-storage-class",
-                    &args.default_storage_class,
-                    StorageClass::ALL.map(|class| (class.as_str(), class)),
-                ),
-                usage_interval: self.millis(
-                    "--usage-interval-ms",
-                    &args.usage_interval_ms,
-                    &USAGE_INTERVAL_MS,
-                ),
-                engine: engine::Options {
-                    flush_standard: self.millis(
-                        "--flush-standard-ms",
-                        &args.flush_standard_ms,
-                        &FLUSH_MS,
-                    ),
-                    flush_express: self.millis(
-                        "--flush-express-ms",
-                        &args.flush_express_ms,
-                        &FLUSH_MS,
-                    ),
-                    write_timeout: self.millis(
-                        "--append-timeout-ms",
-                        &args.append_timeout_ms,
-                        &APPEND_TIMEOUT_MS,
-                    ),
-                    ..engine::Options::default()
-                }
-                .with_memory(self.memory(args.memory_mib.as_deref())),
-                ..service::Options::default()
-            },
-            long_poll: self.millis("--long-poll-ms", &args.long_poll_ms, &LONG_POLL_MS),
-            auth: self.auth(args.auth.as_deref(), token, default_auth),
+        config
+    }
+
+    fn service_options(&mut self, args: &ServiceArgs) -> service::Options {
+        let class = &args.default_storage_class;
+        let classes = StorageClass::ALL.map(|class| (class.as_str(), class));
+        let usage_ms = &args.usage_interval_ms;
+        service::Options {
+            default_storage_class: self.choose("--default-storage-class", class, classes),
+            usage_interval: self.millis("--usage-interval-ms", usage_ms, USAGE_INTERVAL_MS),
+            engine: self.engine_options(args),
+            ..service::Options::default()
         }
+    }
+
+    fn engine_options(&mut self, args: &ServiceArgs) -> engine::Options {
+        let timeout_ms = &args.append_timeout_ms;
+        let options = engine::Options {
+            flush_standard: self.millis("--flush-standard-ms", &args.flush_standard_ms, FLUSH_MS),
+            flush_express: self.millis("--flush-express-ms", &args.flush_express_ms, FLUSH_MS),
+            write_timeout: self.millis("--append-timeout-ms", timeout_ms, APPEND_TIMEOUT_MS),
+            ..engine::Options::default()
+        };
+        options.with_memory(self.memory(args.memory_mib.as_deref()))
     }
 
     /// Memory for clients and caches, in bytes.
     pub(crate) fn memory(&mut self, text: Option<&str>) -> usize {
         if let Some(text) = text {
-            let mib = text.parse().ok().filter(|mib| MEMORY_MIB.contains(mib));
-            if mib.is_none() {
-                let allowed = format!(
-                    "a number from {} to {}",
-                    MEMORY_MIB.start(),
-                    MEMORY_MIB.end()
-                );
-                self.refuse("--memory-mib", text, &allowed);
-            }
-            return mib.unwrap_or(*MEMORY_MIB.start()) * MIB;
+            return self.number("--memory-mib (LEAT_MEMORY_MIB)", text, MEMORY_MIB) * MIB;
         }
         let of_function = (self.lookup)(LAMBDA_MEMORY).and_then(|text| text.parse::<usize>().ok());
         let all = of_function.map(|mib| mib * MIB).or_else(memory::of_machine);
@@ -214,15 +188,10 @@ impl<'a> Checker<'a> {
     }
 
     /// Where the root token comes from.
-    fn token(&mut self, file: Option<String>, secret: Option<String>) -> Option<AuthConfig> {
+    fn token(&mut self, file: Option<&str>, secret: Option<&str>) -> Option<AuthConfig> {
         // There is no flag for it, because other users of the machine can read flags.
         let text = (self.lookup)("LEAT_ROOT_TOKEN");
-        if [text.is_some(), file.is_some(), secret.is_some()]
-            .into_iter()
-            .filter(|given| *given)
-            .count()
-            > 1
-        {
+        if [text.as_deref(), file, secret].iter().flatten().count() > 1 {
             self.problem(
                 "more than one root token is set: use only one of LEAT_ROOT_TOKEN, --root-token-file and \
                  --root-token-secret",
@@ -237,16 +206,13 @@ impl<'a> Checker<'a> {
                 }
             };
         }
-        for (flag, value) in [
-            ("--root-token-file", &file),
-            ("--root-token-secret", &secret),
-        ] {
-            if value.as_deref() == Some("") {
+        for (flag, value) in [("--root-token-file", file), ("--root-token-secret", secret)] {
+            if value == Some("") {
                 self.refuse(flag, "", "the name of a file or secret, or not set");
             }
         }
         file.map(|file| AuthConfig::TokenFile(file.into()))
-            .or(secret.map(AuthConfig::TokenSecret))
+            .or(secret.map(|id| AuthConfig::TokenSecret(id.to_owned())))
     }
 
     fn auth(
@@ -280,31 +246,26 @@ impl<'a> Checker<'a> {
 
     /// Finds the value that a name stands for.
     fn choose<T: Copy>(&mut self, flag: &str, text: &str, options: [(&str, T); 2]) -> T {
-        let found = options.iter().find(|(name, _)| *name == text);
+        if let Some((_, value)) = options.iter().find(|(name, _)| *name == text) {
+            return *value;
+        }
         let [(first, default), (second, _)] = options;
-        found.map_or_else(
-            || {
-                self.refuse(flag, text, &format!("`{first}` or `{second}`"));
-                default
-            },
-            |(_, value)| *value,
-        )
+        self.refuse(flag, text, &format!("`{first}` or `{second}`"));
+        default
     }
 
     pub(crate) fn responses(&mut self, text: &str) -> Responses {
-        self.choose(
-            "--responses",
-            text,
-            [("stream", Responses::Stream), ("buffer", Responses::Buffer)],
-        )
+        let modes = [("stream", Responses::Stream), ("buffer", Responses::Buffer)];
+        self.choose("--responses", text, modes)
     }
 
-    pub(crate) fn format(&mut self, flag: &str, text: &str) -> OutputFormat {
-        self.choose(
-            flag,
-            text,
-            [("text", OutputFormat::Text), ("json", OutputFormat::Json)],
-        )
+    pub(crate) fn report_format(&mut self, args: &ReportArgs) -> OutputFormat {
+        self.format("--format", &args.format)
+    }
+
+    fn format(&mut self, flag: &str, text: &str) -> OutputFormat {
+        let formats = [("text", OutputFormat::Text), ("json", OutputFormat::Json)];
+        self.choose(flag, text, formats)
     }
 
     pub(crate) fn container(
@@ -336,20 +297,11 @@ impl<'a> Checker<'a> {
     }
 
     pub(crate) fn sweep_interval(&mut self, text: &str) -> Option<Duration> {
-        (text != "0").then(|| self.millis("--sweep-interval-ms", text, &SWEEP_INTERVAL_MS))
+        (text != "0").then(|| self.millis("--sweep-interval-ms", text, SWEEP_INTERVAL_MS))
     }
 
     pub(crate) fn visits_max(&mut self, text: &str) -> usize {
-        let visits = text
-            .parse()
-            .ok()
-            .filter(|visits| SWEEP_VISITS.contains(visits));
-        visits.unwrap_or_else(|| {
-            self.problem(format!(
-                "--visits-max (LEAT_SWEEP_VISITS_MAX) is `{text}`; it must be a number from 1 to 1000000"
-            ));
-            1
-        })
+        self.number("--visits-max (LEAT_SWEEP_VISITS_MAX)", text, SWEEP_VISITS)
     }
 
     /// Name of the function; [`Self::lambda_environment`] checks that there is one.
@@ -384,17 +336,11 @@ impl<'a> Checker<'a> {
         mode: &str,
         address: Option<String>,
     ) -> Option<JournalOptions> {
-        if let Some(address) = &address {
-            let rest = address
-                .strip_prefix("http://")
-                .or_else(|| address.strip_prefix("https://"));
-            if rest.is_none_or(|host| host.is_empty() || host.contains('/')) {
-                self.refuse(
-                    "--advertise",
-                    address,
-                    "`http://HOST:PORT` or `https://HOST:PORT`",
-                );
-            }
+        if let Some(address) = &address
+            && without_scheme(address).is_none_or(|host| host.is_empty() || host.contains('/'))
+        {
+            let allowed = "`http://HOST:PORT` or `https://HOST:PORT`";
+            self.refuse("--advertise", address, allowed);
         }
         let is_used = self.choose("--journal", mode, [("auto", true), ("off", false)]);
         is_used.then(|| JournalOptions {
@@ -406,21 +352,16 @@ impl<'a> Checker<'a> {
     /// URL of the collector for traces.
     pub(crate) fn otlp_endpoint(&mut self, url: Option<&str>) -> Option<String> {
         let url = url?;
-        let rest = ["http://", "https://"]
-            .into_iter()
-            .find_map(|scheme| url.strip_prefix(scheme));
+        let rest = without_scheme(url);
         if rest.is_none_or(|rest| rest.is_empty() || !rest.bytes().all(|b| b.is_ascii_graphic())) {
-            self.refuse(
-                "--otlp-endpoint",
-                url,
-                "a URL such as `http://localhost:4318`",
-            );
+            let allowed = "a URL such as `http://localhost:4318`";
+            self.refuse("--otlp-endpoint", url, allowed);
         }
         Some(url.to_owned())
     }
 
     pub(crate) fn drain_timeout(&mut self, text: &str) -> Duration {
-        self.millis("--drain-timeout-ms", text, &DRAIN_TIMEOUT_MS)
+        self.millis("--drain-timeout-ms", text, DRAIN_TIMEOUT_MS)
     }
 
     /// Adds an error that names the flag and the variable, because either can have set the value.
@@ -439,11 +380,8 @@ impl<'a> Checker<'a> {
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
         if !valid {
-            self.refuse(
-                flag,
-                &text,
-                "an address and a port, such as 127.0.0.1:4437 or [::1]:4437",
-            );
+            let allowed = "an address and a port, such as 127.0.0.1:4437 or [::1]:4437";
+            self.refuse(flag, &text, allowed);
         }
         text
     }
@@ -455,12 +393,8 @@ impl<'a> Checker<'a> {
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
         };
-        self.list(
-            "--host",
-            text,
-            is_name,
-            "names without port, separated by commas, such as leat.test",
-        )
+        let allowed = "names without port, separated by commas, such as leat.test";
+        self.list("--host", text, is_name, allowed)
     }
 
     pub(crate) fn origins(&mut self, text: Option<&str>) -> Allowed {
@@ -468,9 +402,7 @@ impl<'a> Checker<'a> {
             return Allowed::All;
         }
         let is_origin = |origin: &str| {
-            let authority = origin
-                .strip_prefix("http://")
-                .or(origin.strip_prefix("https://"));
+            let authority = without_scheme(origin);
             origin == "null"
                 || authority.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', '*', ' ']))
         };
@@ -513,32 +445,38 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn millis(&mut self, flag: &str, text: &str, range: &RangeInclusive<u64>) -> Duration {
-        let millis = text
-            .parse::<u64>()
-            .ok()
-            .filter(|millis| range.contains(millis));
+    /// Parses a number within a range. `name` is that of its setting.
+    pub(crate) fn number<N>(&mut self, name: &str, text: &str, range: RangeInclusive<N>) -> N
+    where
+        N: Display + FromStr + PartialOrd,
+    {
+        let number = text.parse().ok().filter(|number| range.contains(number));
+        let (min, max) = range.into_inner();
+        if number.is_none() {
+            self.problem(format!(
+                "{name} is `{text}`; it must be a number from {min} to {max}"
+            ));
+        }
+        number.unwrap_or(min)
+    }
+
+    fn millis(&mut self, flag: &str, text: &str, range: RangeInclusive<u64>) -> Duration {
+        let millis = text.parse().ok().filter(|millis| range.contains(millis));
         if millis.is_none() {
-            let allowed = format!(
-                "a number of milliseconds from {} to {}",
-                range.start(),
-                range.end()
-            );
+            let (min, max) = range.into_inner();
+            let allowed = format!("a number of milliseconds from {min} to {max}");
             self.refuse(flag, text, &allowed);
         }
         Duration::from_millis(millis.unwrap_or_default())
     }
 
-    fn location(&mut self, text: String) -> String {
+    fn location(&mut self, text: &str) -> String {
         let is_valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b':' | b'.' | b'-');
         if !(1..=LOCATION_BYTES_MAX).contains(&text.len()) || !text.bytes().all(is_valid) {
-            self.refuse(
-                "--location",
-                &text,
-                "1 to 64 letters, digits, `:`, `.` or `-`",
-            );
+            let allowed = "1 to 64 letters, digits, `:`, `.` or `-`";
+            self.refuse("--location", text, allowed);
         }
-        text
+        text.to_owned()
     }
 
     fn log_filter(&mut self, text: String) -> String {
@@ -612,11 +550,16 @@ impl<'a> Checker<'a> {
         }
         for name in ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"] {
             let Some(endpoint) = get(name) else { continue };
-            if !endpoint.starts_with("http://") && !endpoint.starts_with("https://") {
+            if without_scheme(&endpoint).is_none() {
                 self.problem(format!(
                     "{name} is `{endpoint}`; it must start with http:// or https://"
                 ));
             }
         }
     }
+}
+
+/// What follows `http://` or `https://`; `None` if a text begins with neither.
+pub(super) fn without_scheme(url: &str) -> Option<&str> {
+    url.strip_prefix("http://").or(url.strip_prefix("https://"))
 }

@@ -91,6 +91,8 @@ pub(crate) enum RoleArgs {
     Health(HealthArgs),
     /// Delete expired and deleted data, once
     Sweep(SweepArgs),
+    #[command(skip)]
+    SweepFunction(SweepArgs),
     /// Restore streams whose newest records were lost with the express store
     #[command(after_help = RECOVER_EXAMPLES)]
     Recover(RecoverArgs),

@@ -271,24 +271,16 @@ pub(crate) enum Command {
 impl TryFrom<Invocation> for Config {
     type Error = UsageError;
 
-    fn try_from(
-        Invocation {
-            command,
-            stores,
-            log,
-            ..
-        }: Invocation,
-    ) -> Result<Self, UsageError> {
-        match command {
-            Command::Role(role) => Ok(Self {
-                role: *role,
-                stores,
-                log,
-            }),
-            Command::Tool(_) => Err(UsageError::Values(vec![
-                "only the program `leat` has this command".to_owned(),
-            ])),
-        }
+    fn try_from(invocation: Invocation) -> Result<Self, UsageError> {
+        let Command::Role(role) = invocation.command else {
+            let line = "only the program `leat` has this command".to_owned();
+            return Err(UsageError::Values(vec![line]));
+        };
+        Ok(Self {
+            role: *role,
+            stores: invocation.stores,
+            log: invocation.log,
+        })
     }
 }
 
@@ -307,64 +299,55 @@ impl Invocation {
         lookup: Lookup<'_>,
     ) -> Result<Self, UsageError> {
         let mut checker = Checker::new(folder, lookup);
-        let Config { role, stores, log } = match command_line.role {
-            Some(RoleArgs::Tool(args)) => return Self::of_tool(checker, args),
-            Some(RoleArgs::Completions { shell }) => {
-                return Ok(Self::of_completions(checker, shell));
-            }
-            Some(RoleArgs::Events(args)) => {
-                let tool = Tool::Events(args.check(&mut checker, lookup));
-                let invocation = Self::without_store(&mut checker, tool, "leat=warn");
-                return checker.finish(invocation).map_err(UsageError::Values);
-            }
-            Some(RoleArgs::Serve(args)) => serve(&mut checker, args),
-            Some(RoleArgs::Lambda(args)) => lambda(&mut checker, args),
-            Some(RoleArgs::Setup(args)) => setup(&mut checker, args),
-            Some(RoleArgs::Health(args)) => {
-                let (stores, log) = checker.common(variables_only()?);
-                Config {
-                    role: Role::Health(checker.address("--listen", args.listen)),
-                    stores,
-                    log,
-                }
-            }
-            Some(RoleArgs::Sweep(args)) => sweep(&mut checker, args, Role::Sweep),
-            Some(RoleArgs::Recover(args)) => recover(&mut checker, args),
-            Some(RoleArgs::Inspect(args)) => inspect(&mut checker, args),
-            // All Lambda functions run the same binary without arguments.
+        let args = match command_line.role {
+            Some(args) => args,
             None if lookup("AWS_LAMBDA_RUNTIME_API").is_some() => {
-                match lookup("LEAT_ROLE").as_deref() {
-                    None | Some("lambda" | "deliver") => lambda(&mut checker, variables_only()?),
-                    Some("sweep") => sweep(&mut checker, variables_only()?, Role::SweepFunction),
-                    Some("backup") => {
-                        return Self::of_tool(checker, ToolArgs::BackupFunction(variables_only()?));
-                    }
-                    Some(other) => {
-                        checker.problem(format!(
-                        "LEAT_ROLE is `{other}`; it must be `lambda`, `sweep`, `backup` or `deliver`"
-                    ));
-                        lambda(&mut checker, variables_only()?)
-                    }
-                }
+                function_args(&mut checker, lookup)?
             }
-            None => serve(&mut checker, command_line.serve),
+            None => RoleArgs::Serve(command_line.serve),
         };
-        let subscriptions = SubscriptionConfig::check(&mut checker, lookup);
-        checker
-            .finish(Self {
-                command: Command::Role(Box::new(role)),
-                stores,
-                log,
-                subscriptions,
-            })
-            .map_err(UsageError::Values)
+        let invocation = Self::of_args(&mut checker, args, lookup)?;
+        checker.finish(invocation).map_err(UsageError::Values)
+    }
+
+    fn of_args(
+        checker: &mut Checker<'_>,
+        args: RoleArgs,
+        lookup: Lookup<'_>,
+    ) -> Result<Self, UsageError> {
+        let Config { role, stores, log } = match args {
+            RoleArgs::Tool(args) => return Ok(Self::of_tool(checker, args)),
+            RoleArgs::Completions { shell } => return Ok(Self::of_completions(checker, shell)),
+            RoleArgs::Events(args) => {
+                let tool = Tool::Events(args.check(checker, lookup));
+                return Ok(Self::without_store(checker, tool, "leat=warn"));
+            }
+            RoleArgs::Serve(args) => serve(checker, args),
+            RoleArgs::Lambda(args) => lambda(checker, args),
+            RoleArgs::Setup(args) => setup(checker, args),
+            RoleArgs::Health(args) => {
+                let (stores, log) = checker.common(variables_only()?);
+                let role = Role::Health(checker.address("--listen", args.listen));
+                Config { role, stores, log }
+            }
+            RoleArgs::Sweep(args) => sweep(checker, args, Role::Sweep),
+            RoleArgs::SweepFunction(args) => sweep(checker, args, Role::SweepFunction),
+            RoleArgs::Recover(args) => recover(checker, args),
+            RoleArgs::Inspect(args) => inspect(checker, args),
+        };
+        Ok(Self {
+            command: Command::Role(Box::new(role)),
+            stores,
+            log,
+            subscriptions: SubscriptionConfig::check(checker, lookup),
+        })
     }
 
     /// A shell runs this command whenever it starts, so no variable may make it fail or warn.
-    fn of_completions(mut checker: Checker<'_>, shell: clap_complete::Shell) -> Self {
+    fn of_completions(checker: &mut Checker<'_>, shell: clap_complete::Shell) -> Self {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut CommandLine::command(), "leat", &mut script);
-        Self::without_store(&mut checker, Tool::Completions(script), "off")
+        Self::without_store(checker, Tool::Completions(script), "off")
     }
 
     /// A command that opens no store, and ignores the variables for stores and for the log.
@@ -381,18 +364,31 @@ impl Invocation {
         }
     }
 
-    fn of_tool(mut checker: Checker<'_>, args: ToolArgs) -> Result<Self, UsageError> {
-        let (tool, common) = args.check(&mut checker);
+    fn of_tool(checker: &mut Checker<'_>, args: ToolArgs) -> Self {
+        let (tool, common) = args.check(checker);
         let (stores, log) = checker.common(common);
-        checker
-            .finish(Self {
-                command: Command::Tool(Box::new(tool)),
-                stores,
-                log,
-                subscriptions: SubscriptionConfig::default(),
-            })
-            .map_err(UsageError::Values)
+        Self {
+            command: Command::Tool(Box::new(tool)),
+            stores,
+            log,
+            subscriptions: SubscriptionConfig::default(),
+        }
     }
+}
+
+/// All Lambda functions run the same binary without arguments, so `LEAT_ROLE` selects the command.
+fn function_args(checker: &mut Checker<'_>, lookup: Lookup<'_>) -> Result<RoleArgs, UsageError> {
+    Ok(match lookup("LEAT_ROLE").as_deref() {
+        None | Some("lambda" | "deliver") => RoleArgs::Lambda(variables_only()?),
+        Some("sweep") => RoleArgs::SweepFunction(variables_only()?),
+        Some("backup") => RoleArgs::Tool(ToolArgs::BackupFunction(variables_only()?)),
+        Some(other) => {
+            checker.problem(format!(
+                "LEAT_ROLE is `{other}`; it must be `lambda`, `sweep`, `backup` or `deliver`"
+            ));
+            RoleArgs::Lambda(variables_only()?)
+        }
+    })
 }
 
 #[allow(
@@ -428,54 +424,39 @@ fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> Config {
         service: checker.service(args.service, open),
     };
     config.service.options.engine.journal = checker.journal(&args.journal, args.advertise);
-    Config {
-        role: Role::Serve(config),
-        stores,
-        log,
-    }
+    let role = Role::Serve(config);
+    Config { role, stores, log }
 }
 
 fn lambda(checker: &mut Checker<'_>, args: LambdaArgs) -> Config {
     let (stores, mut log) = checker.common(args.common);
     log.otlp_endpoint = checker.otlp_endpoint(args.service.otlp_endpoint.as_deref());
-    let config = LambdaConfig {
+    let role = Role::Lambda(LambdaConfig {
         name: checker.function_name(),
         responses: checker.responses(&args.responses),
         concurrency_max: checker.lambda_environment(),
         service: checker.service(args.service, None),
-    };
-    Config {
-        role: Role::Lambda(config),
-        stores,
-        log,
-    }
+    });
+    Config { role, stores, log }
 }
 
 fn setup(checker: &mut Checker<'_>, args: SetupArgs) -> Config {
     let (stores, log) = checker.common(args.common);
-    let config = SetupConfig {
+    let role = Role::Setup(SetupConfig {
         dry_run: args.dry_run,
-        format: checker.format("--format", &args.format),
-    };
-    Config {
-        role: Role::Setup(config),
-        stores,
-        log,
-    }
+        format: checker.report_format(&args.report),
+    });
+    Config { role, stores, log }
 }
 
-fn sweep(checker: &mut Checker<'_>, args: SweepArgs, role: fn(SweepConfig) -> Role) -> Config {
+fn sweep(checker: &mut Checker<'_>, args: SweepArgs, into_role: fn(SweepConfig) -> Role) -> Config {
     let (stores, log) = checker.common(args.common);
-    let config = SweepConfig {
+    let role = into_role(SweepConfig {
         dry_run: args.dry_run,
         visits_max: checker.visits_max(&args.visits_max),
-        format: checker.format("--format", &args.format),
-    };
-    Config {
-        role: role(config),
-        stores,
-        log,
-    }
+        format: checker.report_format(&args.report),
+    });
+    Config { role, stores, log }
 }
 
 fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Config {
@@ -485,30 +466,22 @@ fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Config {
             "set --express-store to the new express store, or to the one that has lost data",
         );
     }
-    let config = RecoverConfig {
+    let role = Role::Recover(RecoverConfig {
         dry_run: args.dry_run,
         yes: args.yes,
-    };
-    Config {
-        role: Role::Recover(config),
-        stores,
-        log,
-    }
+    });
+    Config { role, stores, log }
 }
 
 fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Config {
     let (stores, log) = checker.common(args.common);
-    let config = InspectConfig {
+    let role = Role::Inspect(InspectConfig {
         container: checker.container(args.container.as_deref(), args.bucket),
         stream: checker.stream(args.stream.as_deref()),
         verify: args.verify,
-        format: checker.format("--format", &args.format),
-    };
-    Config {
-        role: Role::Inspect(config),
-        stores,
-        log,
-    }
+        format: checker.report_format(&args.report),
+    });
+    Config { role, stores, log }
 }
 
 /// Reads the settings of a role from variables only.

@@ -1,7 +1,8 @@
 //! Settings for subscriptions. They are apart from the other settings, whose types are public and cannot get more fields.
 
 use crate::api::Receivers;
-use crate::config::{Lookup, check::Checker};
+use crate::config::Lookup;
+use crate::config::check::{Checker, without_scheme};
 use crate::store::queue_url;
 
 /// How a process takes part in the delivery of subscriptions.
@@ -20,11 +21,8 @@ impl SubscriptionConfig {
         let of_function = |name| lookup("AWS_LAMBDA_RUNTIME_API").and_then(|_| lookup(name));
         let queue = of_function("LEAT_DELIVERY_QUEUE");
         let is_delivery_function = of_function("LEAT_ROLE").is_some_and(|role| role == "deliver");
-        let is_url = |text: &str| text.starts_with("https://") || text.starts_with("http://");
-        if queue
-            .as_deref()
-            .map_or(is_delivery_function, |queue| !is_url(queue))
-        {
+        let is_needed = is_delivery_function || queue.is_some();
+        if is_needed && queue.as_deref().and_then(without_scheme).is_none() {
             checker.problem(
                 "LEAT_DELIVERY_QUEUE must be the URL of a queue of Amazon SQS, not its name or ARN",
             );

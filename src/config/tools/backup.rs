@@ -4,7 +4,8 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use clap::Args;
 
-use crate::config::{args::CommonArgs, check::Checker};
+use crate::config::args::{CommonArgs, ReportArgs};
+use crate::config::{check::Checker, tools::Tool};
 use crate::runtime::telemetry::OutputFormat;
 use crate::store::StoreUrl;
 use crate::tools::backup::{Copies, Expired, Mode, Schedule, Selection};
@@ -47,14 +48,8 @@ struct SharedArgs {
     #[arg(long, env = "LEAT_BACKUP_PROFILE", value_name = "NAME")]
     backup_profile: Option<String>,
 
-    /// Format of the report on stdout: text or json
-    #[arg(
-        long,
-        env = "LEAT_FORMAT",
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    format: String,
+    #[command(flatten)]
+    report: ReportArgs,
 
     #[command(flatten)]
     common: CommonArgs,
@@ -215,7 +210,7 @@ pub(crate) struct RestoreConfig {
     pub(crate) yes: bool,
 }
 
-type Checked = (super::Tool, CommonArgs);
+type Checked = (Tool, CommonArgs);
 
 impl SharedArgs {
     fn check(self, checker: &mut Checker<'_>, flag: &str, url: &str, action: Action) -> Checked {
@@ -229,16 +224,13 @@ impl SharedArgs {
         if url.bucket().is_some() {
             checker.aws();
         }
-        let format = checker.format("--format", &self.format);
-        (
-            super::Tool::Backup(BackupConfig {
-                url,
-                profile: self.backup_profile,
-                format,
-                action,
-            }),
-            self.common,
-        )
+        let config = BackupConfig {
+            url,
+            profile: self.backup_profile,
+            format: checker.report_format(&self.report),
+            action,
+        };
+        (Tool::Backup(config), self.common)
     }
 }
 
@@ -261,12 +253,8 @@ impl BackupArgs {
 
 impl FunctionArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
-        let hours = number(
-            checker,
-            "LEAT_BACKUP_INTERVAL_HOURS",
-            &self.interval_hours,
-            INTERVAL_HOURS,
-        );
+        let name = "LEAT_BACKUP_INTERVAL_HOURS";
+        let hours = checker.number(name, &self.interval_hours, INTERVAL_HOURS);
         let keep_ms = keep_ms(checker, "LEAT_BACKUP_KEEP_DAYS", self.keep_days);
         let schedule = Schedule {
             interval: Duration::from_millis(hours * HOUR_MS),
@@ -335,18 +323,5 @@ fn last_ms_of(text: &str) -> Option<u64> {
 }
 
 fn keep_ms(checker: &mut Checker<'_>, name: &str, days: Option<String>) -> Option<u64> {
-    Some(number(checker, name, &days?, KEEP_DAYS) * 24 * HOUR_MS)
-}
-
-fn number(checker: &mut Checker<'_>, name: &str, text: &str, range: RangeInclusive<u64>) -> u64 {
-    text.parse()
-        .ok()
-        .filter(|number| range.contains(number))
-        .unwrap_or_else(|| {
-            let (min, max) = range.into_inner();
-            checker.problem(format!(
-                "{name} is `{text}`; it must be a number from {min} to {max}"
-            ));
-            max
-        })
+    Some(checker.number(name, &days?, KEEP_DAYS) * 24 * HOUR_MS)
 }

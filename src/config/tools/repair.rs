@@ -57,17 +57,13 @@ pub(crate) struct RepairConfig {
 
 impl RepairArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
-        let container = checker.container(self.container.as_deref(), self.bucket);
-        let stream = checker.stream(self.stream.as_deref());
-        (
-            Tool::Repair(RepairConfig {
-                container,
-                stream,
-                new_history: self.new_history,
-                dry_run: self.dry_run,
-                yes: self.yes,
-            }),
-            self.common,
-        )
+        let config = RepairConfig {
+            container: checker.container(self.container.as_deref(), self.bucket),
+            stream: checker.stream(self.stream.as_deref()),
+            new_history: self.new_history,
+            dry_run: self.dry_run,
+            yes: self.yes,
+        };
+        (Tool::Repair(config), self.common)
     }
 }

@@ -1,10 +1,8 @@
 //! Flags and settings of `leat export` and `leat import`.
 
+use std::fs::File;
 use std::io::Read;
-use std::{
-    fs::File,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
@@ -229,21 +227,19 @@ impl ExportArgs {
             checker.problem(format!("--tag and --type: {why}"));
         }
         if query.is_some() && self.scope.bucket {
-            checker.problem("--tag and --type do not work with --bucket, because messages of Durable Streams have no headers".to_owned());
+            checker.problem("--tag and --type do not work with --bucket, because messages of Durable Streams have no headers");
         }
         if self.events && self.scope.bucket {
-            checker.problem("--events does not work with --bucket, because messages of Durable Streams have no type or tags".to_owned());
+            checker.problem("--events does not work with --bucket, because messages of Durable Streams have no type or tags");
         }
         if query.is_some() && self.scope.key_file.is_some() {
             checker.problem(
-                "--tag and --type do not work with --key-file, because encryption hides headers from queries"
-                    .to_owned(),
+                "--tag and --type do not work with --key-file, because encryption hides headers from queries",
             );
         }
         if self.follow && self.scope.stream.is_none() {
             checker.problem(
-                "--follow needs the name of a stream; to follow all streams, name their feed, such as '$all'"
-                    .to_owned(),
+                "--follow needs the name of a stream; to follow all streams, name their feed, such as '$all'",
             );
         }
         let config = ExportConfig {
