@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::{process::ExitCode, sync::Arc};
 
-use crate::commands::{Stdout, report};
+use crate::commands::{Stdout, exit_code, report};
 use crate::config::Stores;
 use crate::config::stores::{self, BoxError, for_stores};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
@@ -47,12 +47,8 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
             let saved = backup.save(&source, scope.as_ref(), *copies).await?;
             report(format, &saved)?;
             if let Some(keep_ms) = keep_ms {
-                report(
-                    format,
-                    &backup
-                        .prune_older_than(*keep_ms, clock.now_ms(), Mode::Apply)
-                        .await?,
-                )?;
+                let prune = backup.prune_older_than(*keep_ms, clock.now_ms(), Mode::Apply);
+                report(format, &prune.await?)?;
             }
             saved.generation.damage.count
         }
@@ -63,13 +59,8 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
                     return Ok(None);
                 }
                 let source = service(stores, OpenMode::ReadOnly).await?;
-                Ok(schedule
-                    .step(
-                        &open_to_save(&config, stores, &clock).await?,
-                        &source,
-                        deadline,
-                    )
-                    .await?)
+                let backup = open_to_save(&config, stores, &clock).await?;
+                Ok(schedule.step(&backup, &source, deadline).await?)
             };
             lambda::run_backups(step).await?;
             0
@@ -84,34 +75,17 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
         }
         Action::Prune { keep_ms, mode } => {
             let backup = open(&config, &clock).await?;
-            report(
-                format,
-                &backup
-                    .prune_older_than(*keep_ms, clock.now_ms(), *mode)
-                    .await?,
-            )
-            .map(|()| 0)?
+            let prune = backup.prune_older_than(*keep_ms, clock.now_ms(), *mode);
+            report(format, &prune.await?)?;
+            0
         }
         Action::Restore(settings) => {
             check_apart(&config, stores).await?;
-            return Box::pin(restore(
-                &open(&config, &clock).await?,
-                settings,
-                stores,
-                format,
-            ))
-            .await;
+            let backup = open(&config, &clock).await?;
+            return Box::pin(restore(&backup, settings, stores, format)).await;
         }
     };
-    Ok(exit_code(problems))
-}
-
-fn exit_code(problems: u64) -> ExitCode {
-    if problems == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    Ok(exit_code(problems == 0))
 }
 
 /// Says what would be restored, asks, and restores it.
@@ -141,15 +115,11 @@ async fn restore(
     } else {
         Box::new(io::stderr())
     };
-    writeln!(
-        dialog,
-        "Store: {}{}",
-        stores.main,
-        if exists { "" } else { " (new, empty)" }
-    )?;
+    let remark = if exists { "" } else { " (new, empty)" };
+    writeln!(dialog, "Store: {}{remark}", stores.main)?;
     if config.dry_run {
         report(format, &plan)?;
-        return Ok(exit_code(plan.problems.count));
+        return Ok(exit_code(plan.problems.count == 0));
     }
     let mut expired = config.expired;
     if !plan.is_empty() {
@@ -159,12 +129,8 @@ async fn restore(
             return Ok(ExitCode::FAILURE);
         }
         let may_keep = !config.yes && plan.expired.count > 0 && expired == Expired::Remove;
-        if may_keep
-            && confirm(
-                &mut dialog,
-                "Keep what has expired, by removing the time limits of its streams?",
-            )?
-        {
+        let question = "Keep what has expired, by removing the time limits of its streams?";
+        if may_keep && confirm(&mut dialog, question)? {
             expired = Expired::Keep;
         }
     }
@@ -179,7 +145,7 @@ async fn restore(
         )
     })?;
     report(format, &restored)?;
-    Ok(exit_code(restored.problems.count))
+    Ok(exit_code(restored.problems.count == 0))
 }
 
 async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
@@ -220,13 +186,7 @@ async fn open_to_save(
     .await?;
     let backup = Backup::new(store).with_progress();
     let url = stores.main.without_links();
-    if !matches!(
-        config.action,
-        Action::Save {
-            has_moved: true,
-            ..
-        }
-    ) {
+    if !matches!(config.action, Action::Save { has_moved, .. } if has_moved) {
         check_not_a_copy(&backup, &url).await?;
     }
     Ok(backup.with_source_url(url.to_string()))
@@ -295,17 +255,12 @@ async fn connect(
     BackupConfig { url, profile, .. }: &BackupConfig,
     clock: &Clock,
 ) -> Result<Arc<dyn Store>, BoxError> {
-    let options = match url.bucket() {
+    let mut options = match url.bucket() {
         Some(_) => S3Options::new(&store::profile_config(profile.as_deref()).await),
         None => S3Options::default(),
     };
-    let store = store::open(
-        url,
-        &S3Options {
-            clock: Some(clock.clone()),
-            ..options
-        },
-    )?;
+    options.clock = Some(clock.clone());
+    let store = store::open(url, &options)?;
     let store = Retrying::new(Arc::new(Metered::new(store)));
     match store.get(key::STORE).await {
         Ok(None) => Ok(Arc::new(store)),

@@ -51,11 +51,10 @@ pub fn main() -> ExitCode {
     let config = match Invocation::from_process() {
         Ok(config) => config,
         Err(UsageError::CommandLine(error)) => {
-            return usage(
-                &advice(&error).map_or(UsageError::CommandLine(error), |line| {
-                    UsageError::Values(vec![line])
-                }),
-            );
+            return match advice(&error) {
+                Some(line) => usage(&UsageError::Values(vec![line])),
+                None => usage(&UsageError::CommandLine(error)),
+            };
         }
         Err(error) => return usage(&error),
     };
@@ -80,17 +79,13 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     for line in environment::misspelled_variables() {
         tracing::warn!("{line}");
     }
+    let stores = &config.stores;
+    let subscriptions = config.subscriptions;
     let outcome = match config.command {
         Command::Role(role) => {
-            Box::pin(run_role(
-                *role,
-                &config.stores,
-                config.subscriptions,
-                traces.clone(),
-            ))
-            .await
+            Box::pin(run_role(*role, stores, subscriptions, traces.clone())).await
         }
-        Command::Tool(tool) => Box::pin(run_tool(*tool, &config.stores)).await,
+        Command::Tool(tool) => Box::pin(run_tool(*tool, stores)).await,
     };
     if let Some(traces) = traces {
         traces.flush().await;
@@ -131,20 +126,15 @@ async fn run_role(
 
 async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
     match tool {
-        Tool::Backup(config) => Box::pin(backup::run(config, stores)).await,
-        Tool::Completions(script) => Ok(Stdout.write_all(&script).map(|()| ExitCode::SUCCESS)?),
-        Tool::Events(config) => Box::pin(events::run(&config))
-            .await
-            .map(|()| ExitCode::SUCCESS),
-        Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
-        Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
-        Tool::Retention(config) => Box::pin(retention::run(config, stores))
-            .await
-            .map(|()| ExitCode::SUCCESS),
-        Tool::Repair(config) => Box::pin(repair::run(config, stores))
-            .await
-            .map(|()| ExitCode::SUCCESS),
+        Tool::Backup(config) => return Box::pin(backup::run(config, stores)).await,
+        Tool::Export(config) => return Box::pin(transfer::export(config, stores)).await,
+        Tool::Completions(script) => Stdout.write_all(&script)?,
+        Tool::Events(config) => Box::pin(events::run(&config)).await?,
+        Tool::Import(config) => Box::pin(transfer::import(config, stores)).await?,
+        Tool::Retention(config) => Box::pin(retention::run(config, stores)).await?,
+        Tool::Repair(config) => Box::pin(repair::run(config, stores)).await?,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn run_server(
@@ -183,30 +173,21 @@ async fn run_server(
             .or_else(|| address_for_others(own_address, tls.is_some()));
     }
     let leat = Leat::start(store, stores, clock, options, process);
-    let is_local = matches!(auth, Auth::Open) && own_address.ip().is_loopback();
-    leat.allow_receivers(
-        &auth,
-        receivers,
-        if is_local {
-            Loopback::Allowed
-        } else {
-            Loopback::IfNamed
-        },
-    );
+    let loopback = if matches!(auth, Auth::Open) && own_address.ip().is_loopback() {
+        Loopback::Allowed
+    } else {
+        Loopback::IfNamed
+    };
+    leat.allow_receivers(&auth, receivers, loopback);
     let service = leat.service();
-    let engine = leat.service().engine().options();
+    let engine = service.engine().options();
     let address = engine
         .journal
         .as_ref()
         .and_then(|journal| journal.address.clone());
-    let forwarder = address.map(|address| {
-        Forwarder::new(
-            address,
-            opened.record.id.to_string(),
-            &auth,
-            engine.write_timeout,
-        )
-    });
+    let store_id = opened.record.id.to_string();
+    let forwarder =
+        address.map(|address| Forwarder::new(address, store_id, &auth, engine.write_timeout));
     let forwarder = forwarder.transpose()?;
     let others = forwarder
         .clone()
@@ -296,13 +277,8 @@ async fn run_lambda(
     };
     let open = Box::pin(open(stores, Process::Function.open_mode(), &clock));
     let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
-    let leat = Leat::start(
-        store,
-        stores,
-        clock.clone(),
-        config.service.options,
-        Process::Function,
-    );
+    let options = config.service.options;
+    let leat = Leat::start(store, stores, clock.clone(), options, Process::Function);
     leat.allow_receivers(&auth, subscriptions.receivers, Loopback::Never);
     let service = leat.service().clone();
     service
@@ -321,23 +297,13 @@ async fn run_lambda(
         ..leat.api_options()
     };
     let app = api::router(service.clone(), options);
-    let LambdaConfig {
-        responses,
-        concurrency_max,
-        ..
-    } = config;
-    lambda::run(
-        app,
-        service,
-        clock,
-        lambda::Options {
-            responses,
-            concurrency_max,
-            metrics,
-            traces,
-        },
-    )
-    .await?;
+    let options = lambda::Options {
+        responses: config.responses,
+        concurrency_max: config.concurrency_max,
+        metrics,
+        traces,
+    };
+    lambda::run(app, service, clock, options).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -346,17 +312,10 @@ async fn run_sweep_function(
     stores: &Stores,
     queue: Option<String>,
 ) -> Result<ExitCode, BoxError> {
+    let queue = Some(lambda::Queue(queue));
     // The sweep can run before the first request creates the store.
-    lambda::run_sweeps(
-        sweeper(
-            config,
-            stores,
-            OpenMode::ReuseProbe,
-            Some(lambda::Queue(queue)),
-        )
-        .await?,
-    )
-    .await?;
+    let sweeper = sweeper(config, stores, OpenMode::ReuseProbe, queue).await?;
+    lambda::run_sweeps(sweeper).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -378,29 +337,14 @@ async fn run_setup(config: SetupConfig, stores: &Stores) -> Result<ExitCode, Box
             Err(error) => setup.probed(Err(error))?,
         }
     }
-    Ok(if setup.end()? {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(exit_code(setup.end()?))
 }
 
 async fn run_sweep(config: SweepConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    let mode = if config.dry_run {
-        OpenMode::ReadOnly
-    } else {
-        OpenMode::Existing
-    };
-    let done = sweeper(config, stores, mode, None)
-        .await?
-        .sweep_once(None)
-        .await?;
+    let sweeper = sweeper(config, stores, open_mode(config.dry_run), None).await?;
+    let done = sweeper.sweep_once(None).await?;
     report(config.format, &done)?;
-    Ok(if done.is_successful() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(exit_code(done.is_successful()))
 }
 
 async fn run_recover(config: RecoverConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
@@ -438,14 +382,27 @@ async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode
             .verify_with_progress(container, stream, progress)
             .await?;
         report(config.format, &verification)?;
-        return Ok(if verification.problems.is_empty() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        });
+        return Ok(exit_code(verification.problems.is_empty()));
     }
     report(config.format, &inspector.overview(container, stream).await?)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// How a command with `--dry-run` opens the store.
+fn open_mode(is_dry_run: bool) -> OpenMode {
+    if is_dry_run {
+        OpenMode::ReadOnly
+    } else {
+        OpenMode::Existing
+    }
+}
+
+fn exit_code(is_successful: bool) -> ExitCode {
+    if is_successful {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Writes a report to stdout.
@@ -491,14 +448,9 @@ async fn sweeper(
     if let Some(queue) = queue {
         service.subscriptions().set_delivery_queue(Arc::new(queue));
     }
-    let SweepConfig {
-        dry_run,
-        visits_max,
-        ..
-    } = config;
     let options = sweeper::Options {
-        dry_run,
-        visits_max,
+        dry_run: config.dry_run,
+        visits_max: config.visits_max,
         ..sweeper::Options::default()
     };
     Ok(Sweeper::new(service, options))

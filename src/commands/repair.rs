@@ -2,10 +2,10 @@
 
 use std::{io::Write, sync::Arc};
 
-use crate::commands::Stdout;
+use crate::commands::{Stdout, open_mode};
 use crate::config::stores::{BoxError, open};
 use crate::config::{Stores, tools::repair::RepairConfig};
-use crate::storage::{damaged::SET_ASIDE, startup::OpenMode};
+use crate::storage::damaged::SET_ASIDE;
 use crate::tools::inspect;
 use crate::tools::question::confirm;
 use crate::tools::repair::{Renewal, Repairer};
@@ -18,18 +18,9 @@ const PLANS_MAX: usize = 12;
 /// Fails unless the last verification has found no problem.
 pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
     let clock = Clock::system();
-    let mode = if config.dry_run {
-        OpenMode::ReadOnly
-    } else {
-        OpenMode::Existing
-    };
-    let (store, _) = open(stores, mode, &clock).await?;
-    let repairer = Repairer::new(
-        Arc::new(Retrying::new(store)),
-        clock,
-        engine::Options::default(),
-    )
-    .with_progress();
+    let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
+    let store = Arc::new(Retrying::new(store));
+    let repairer = Repairer::new(store, clock, engine::Options::default()).with_progress();
     repair(&repairer, &config).await.map_err(|error| {
         if config.new_history && !config.dry_run {
             format!("no history was begun: {}", describe(&*error)).into()
@@ -49,12 +40,9 @@ async fn drop_states(repairer: &Repairer, config: &RepairConfig) -> Result<(), B
     if config.dry_run {
         return Ok(());
     }
-    let renew = repairer.renew(
-        config.container.as_ref(),
-        config.stream.as_ref(),
-        Renewal::Edition,
-    );
-    let renewed = renew.await?;
+    let container = config.container.as_ref();
+    let stream = config.stream.as_ref();
+    let renewed = repairer.renew(container, stream, Renewal::Edition).await?;
     if renewed > 0 {
         let streams = count(renewed, "stream");
         writeln!(
@@ -81,17 +69,11 @@ async fn begin_histories(repairer: &Repairer, config: &RepairConfig) -> Result<(
     if let Some(problem) = repairer.repeat_erasures().await {
         return Err(format!("{problem}; no history was begun, so repeat the command").into());
     }
-    let renew = repairer.renew(
-        config.container.as_ref(),
-        config.stream.as_ref(),
-        Renewal::History,
-    );
-    let renewed = renew.await?;
-    Ok(writeln!(
-        out,
-        "Began another history in {}.",
-        count(renewed, "stream")
-    )?)
+    let container = config.container.as_ref();
+    let stream = config.stream.as_ref();
+    let renewed = repairer.renew(container, stream, Renewal::History).await?;
+    let streams = count(renewed, "stream");
+    Ok(writeln!(out, "Began another history in {streams}.")?)
 }
 
 /// Carries out plans until one is empty.

@@ -2,22 +2,13 @@
 
 use std::io::Write;
 
-use crate::commands::{Stdout, transfer::service};
+use crate::commands::{Stdout, open_mode, transfer::service};
 use crate::config::{Stores, stores::BoxError, tools::retention::RetentionConfig};
-use crate::storage::startup::OpenMode;
 use crate::tools::{question::confirm, retention::Plan};
 use crate::types::display::count;
 
 pub(super) async fn run(config: RetentionConfig, stores: &Stores) -> Result<(), BoxError> {
-    let service = service(
-        stores,
-        if config.dry_run {
-            OpenMode::ReadOnly
-        } else {
-            OpenMode::Existing
-        },
-    )
-    .await?;
+    let service = service(stores, open_mode(config.dry_run)).await?;
     let plan = Box::pin(Plan::new(&service, &config.basin, config.retention)).await?;
     write!(Stdout, "{plan}")?;
     plan.check_protection()?;

@@ -56,12 +56,8 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
     } else {
         Output::create
     };
-    let output = config
-        .output
-        .as_deref()
-        .map(create)
-        .transpose()
-        .map_err(|why| cannot_write(&why))?;
+    let output = config.output.as_deref().map(create).transpose();
+    let output = output.map_err(|why| cannot_write(&why))?;
     let out: Box<dyn Write> = match &output {
         Some(output) => Box::new(&output.file),
         None => Box::new(io::stdout()),
@@ -102,16 +98,13 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
     }
     let _ = write!(io::stderr(), "{summary}");
     if let Some(partial) = output.as_ref().and_then(Output::partial) {
-        writeln!(
-            io::stderr(),
-            "The incomplete export is in `{}`.",
-            partial.display()
-        )?;
+        let partial = partial.display();
+        writeln!(io::stderr(), "The incomplete export is in `{partial}`.")?;
     }
     Ok(ExitCode::FAILURE)
 }
 
-pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<(), BoxError> {
     let mut reader: Box<dyn BufRead> = match &config.input {
         Some(path) => {
             let file = File::open(path)
@@ -124,14 +117,9 @@ pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<Exit
         None => Box::new(io::stdin().lock()),
     };
     let service = service(stores, OpenMode::ReuseProbe).await?;
-    let (summary, outcome) = import::run(
-        &service,
-        &config,
-        &mut reader,
-        Progress::show("Importing", "records"),
-    )
-    .await;
+    let progress = Progress::show("Importing", "records");
+    let (summary, outcome) = import::run(&service, &config, &mut reader, progress).await;
     write!(Stdout, "{summary}")?;
     let _ = tokio::time::timeout(USAGE_TIMEOUT, service.write_usage()).await;
-    outcome.map(|()| ExitCode::SUCCESS)
+    outcome
 }

@@ -5,7 +5,7 @@ use futures::FutureExt;
 use crate::library::{Feed, Leat, Stream, invalid, of_basin};
 use crate::service::{Result, s2::StreamRef};
 use crate::types::config::BasinConfig;
-use crate::types::feed::FeedConfig;
+use crate::types::feed::{FeedConfig, FeedInfo};
 use crate::types::name::{BasinName, StreamName};
 
 /// A basin: a group of streams with common defaults.
@@ -24,57 +24,44 @@ impl Basin {
     ///
     /// With the default configuration, records expire after seven days. [`BasinConfig::event_store`] keeps them.
     pub async fn ensure(&self, config: BasinConfig) -> Result<()> {
-        self.leat
-            .open_service()?
-            .ensure_basin(&self.name, config)
-            .boxed()
-            .await
-            .map(drop)
+        let service = self.leat.open_service()?;
+        service.ensure_basin(&self.name, config).boxed().await?;
+        Ok(())
     }
 
     /// The handle of a stream, which need not exist. Fails only if the name is invalid.
     pub fn stream(&self, name: &str) -> Result<Stream> {
         let name = StreamName::try_from(name).map_err(invalid)?;
-        Ok(Stream::new(
-            self.leat.clone(),
-            StreamRef::new(self.name.clone(), name),
-        ))
+        let target = StreamRef::new(self.name.clone(), name);
+        Ok(Stream::new(self.leat.clone(), target))
     }
 
     /// Enables the feed of the basin, or changes its retention.
     ///
     /// With many streams, it can fail with [`Error::Unavailable`](crate::Error::Unavailable) before it is done. The next call continues.
     pub async fn enable_feed(&self, config: &FeedConfig) -> Result<Feed> {
-        let info = self
-            .leat
-            .open_service()?
-            .enable_feed(&(&self.name).into(), config)
-            .boxed()
-            .await
-            .map_err(of_basin)?;
-        Ok(Feed::new(self.stream(info.config.name.as_str())?, info))
+        let service = self.leat.open_service()?;
+        let basin = (&self.name).into();
+        let info = service.enable_feed(&basin, config).boxed().await;
+        self.feed_of(info.map_err(of_basin)?)
     }
 
     /// The feed of the basin, if it has one.
     pub async fn feed(&self) -> Result<Option<Feed>> {
-        let info = self
-            .leat
-            .open_service()?
-            .feed(&(&self.name).into())
-            .boxed()
-            .await
-            .map_err(of_basin)?;
-        info.map(|info| Ok(Feed::new(self.stream(info.config.name.as_str())?, info)))
-            .transpose()
+        let service = self.leat.open_service()?;
+        let basin = (&self.name).into();
+        let info = service.feed(&basin).boxed().await.map_err(of_basin)?;
+        info.map(|info| self.feed_of(info)).transpose()
     }
 
     /// Removes the feed with all its events, and returns whether there was one. It can take several calls, like enabling.
     pub async fn remove_feed(&self) -> Result<bool> {
-        self.leat
-            .open_service()?
-            .remove_feed(&(&self.name).into())
-            .boxed()
-            .await
-            .map_err(of_basin)
+        let service = self.leat.open_service()?;
+        let basin = (&self.name).into();
+        service.remove_feed(&basin).boxed().await.map_err(of_basin)
+    }
+
+    fn feed_of(&self, info: FeedInfo) -> Result<Feed> {
+        Ok(Feed::new(self.stream(info.config.name.as_str())?, info))
     }
 }

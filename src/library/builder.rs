@@ -77,12 +77,9 @@ impl Builder {
         let (process, journal) = if is_function {
             (Process::Function, None)
         } else {
-            (
-                Process::Server {
-                    sweep_interval: self.sweep_interval,
-                },
-                Some(JournalOptions::default()),
-            )
+            let sweep_interval = self.sweep_interval;
+            let process = Process::Server { sweep_interval };
+            (process, Some(JournalOptions::default()))
         };
         serve::install_crypto();
         let clock = Clock::system();
@@ -94,15 +91,10 @@ impl Builder {
             ..engine::Options::default()
         }
         .with_memory(memory_bytes);
-        Ok(Leat::start(
-            store,
-            &stores,
-            clock,
-            Options {
-                engine,
-                ..Options::default()
-            },
-            process,
-        ))
+        let options = Options {
+            engine,
+            ..Options::default()
+        };
+        Ok(Leat::start(store, &stores, clock, options, process))
     }
 }

@@ -10,7 +10,7 @@ use crate::library::{Records, Stream, of_basin};
 use crate::service::{Error, Result};
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{EventRead, IndexStatus};
-use crate::types::feed::{EventKind, FeedEvent, FeedFilter, FeedInfo};
+use crate::types::feed::{EventKind, FeedEvent, FeedFilter, FeedInfo, OWN_HEADERS};
 use crate::types::record::{Header, SequencedRecord};
 
 /// The changes of all streams of a basin, in one order.
@@ -142,16 +142,12 @@ impl Feed {
 
     async fn check_is_current(&self) -> Result<()> {
         let Stream { leat, target, .. } = &self.stream;
-        let current = leat
-            .open_service()?
-            .feed(&(&target.basin).into())
-            .boxed()
-            .await
-            .map_err(of_basin)?;
-        current
-            .filter(|current| current.incarnation == self.info.incarnation)
-            .map(drop)
-            .ok_or_else(replaced)
+        let basin = (&target.basin).into();
+        let current = leat.open_service()?.feed(&basin).boxed().await;
+        match current.map_err(of_basin)? {
+            Some(current) if current.incarnation == self.info.incarnation => Ok(()),
+            _ => Err(replaced()),
+        }
     }
 }
 
@@ -232,11 +228,8 @@ impl Events {
                     self.position = seq_num + 1;
                     if self.filter.matches(&change) {
                         // These are the fields of `change`.
-                        headers.drain(
-                            ..headers
-                                .len()
-                                .min(if change.kind == EventKind::Lost { 6 } else { 5 }),
-                        );
+                        let own = OWN_HEADERS + usize::from(change.kind == EventKind::Lost);
+                        headers.drain(..own.min(headers.len()));
                         return Ok(Some(Event {
                             change,
                             headers,

@@ -160,10 +160,8 @@ impl Leat {
 
     /// The handle of a basin, which need not exist. Fails only if the name is invalid.
     pub fn basin(&self, name: &str) -> Result<Basin> {
-        Ok(Basin::new(
-            self.clone(),
-            BasinName::try_from(name).map_err(invalid)?,
-        ))
+        let name = BasinName::try_from(name).map_err(invalid)?;
+        Ok(Basin::new(self.clone(), name))
     }
 
     /// Both HTTP APIs and the web console, for clients with this root token or an access token. Serve it at the root path.

@@ -67,21 +67,16 @@ impl Stream {
     /// Creates the stream, or gives an existing one this configuration over the defaults of its basin.
     pub async fn ensure(&self, config: StreamConfigLayer) -> Result<()> {
         let StreamRef { basin, name, .. } = &self.target;
-        self.leat
-            .open_service()?
-            .ensure_stream(basin, name, config)
-            .boxed()
-            .await
-            .map(drop)
+        let service = self.leat.open_service()?;
+        service.ensure_stream(basin, name, config).boxed().await?;
+        Ok(())
     }
 
     /// Deletes the stream with its records.
     pub async fn delete(&self) -> Result<()> {
-        self.leat
-            .open_service()?
-            .delete_stream(&self.target.basin, &self.target.name)
-            .boxed()
-            .await
+        let StreamRef { basin, name, .. } = &self.target;
+        let service = self.leat.open_service()?;
+        service.delete_stream(basin, name).boxed().await
     }
 
     /// Appends up to 1,000 records and 1 MiB, all or none. They are durable when this returns.
@@ -116,20 +111,14 @@ impl Stream {
     async fn append_if(&self, seq_num: Option<u64>, records: Vec<Record>) -> Result<AppendAck> {
         let input =
             AppendInput::new(records, seq_num, self.fencing_token.clone()).map_err(invalid)?;
-        self.leat
-            .open_service()?
-            .append(&self.target, input)
-            .boxed()
-            .await
+        let service = self.leat.open_service()?;
+        service.append(&self.target, input).boxed().await
     }
 
     /// The sequence number of the next record, and the timestamp of the last.
     pub async fn tail(&self) -> Result<StreamPosition> {
-        self.leat
-            .open_service()?
-            .check_tail(&self.target)
-            .boxed()
-            .await
+        let service = self.leat.open_service()?;
+        service.check_tail(&self.target).boxed().await
     }
 
     /// Reads from a sequence number to the end, which includes all appends that were acknowledged before.
@@ -146,27 +135,18 @@ impl Stream {
     }
 
     async fn records(&self, from: u64, wait_secs: Option<u32>) -> Result<Records> {
-        let start = ReadStart::SeqNum(from);
-        let limits = ReadLimits::default();
         let request = ReadRequest {
-            start,
+            start: ReadStart::SeqNum(from),
             beyond_tail: BeyondTail::Refuse,
-            limits,
+            limits: ReadLimits::default(),
             wait_secs,
         };
-        let session = self
-            .leat
-            .open_service()?
-            .read_session(&self.target, request)
-            .boxed()
-            .await?;
-        let leat = self.leat.clone();
-        let is_following = wait_secs.is_none();
+        let service = self.leat.open_service()?;
         Ok(Records {
-            leat,
-            session,
+            session: service.read_session(&self.target, request).boxed().await?,
+            leat: self.leat.clone(),
             batch: vec::IntoIter::default(),
-            is_following,
+            is_following: wait_secs.is_none(),
             failure: None,
         })
     }
@@ -219,13 +199,9 @@ impl Stream {
             let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
             return Err(Error::Invalid(why.to_owned()).into());
         }
-        Ok(self
-            .leat
-            .open_service()?
-            .events()
-            .append(&self.target, events, condition)
-            .boxed()
-            .await??)
+        let service = self.leat.open_service()?.events();
+        let append = service.append(&self.target, events, condition);
+        Ok(append.boxed().await??)
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would
@@ -248,14 +224,8 @@ impl Stream {
     /// # Ok(()) }
     /// ```
     pub async fn read_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
-        Matches::open(
-            &self.leat,
-            self.leat.open_service()?,
-            &self.target,
-            read.into(),
-            AtEnd::Stop,
-        )
-        .await
+        let service = self.leat.open_service()?;
+        Matches::open(&self.leat, service, &self.target, read.into(), AtEnd::Stop).await
     }
 
     /// The last event that matches a query, if there is one.
@@ -326,14 +296,8 @@ impl Stream {
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes
     /// backwards, or has reached its `before`, ends.
     pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
-        Matches::open(
-            &self.leat,
-            self.leat.open_service()?,
-            &self.target,
-            read.into(),
-            AtEnd::Wait,
-        )
-        .await
+        let service = self.leat.open_service()?;
+        Matches::open(&self.leat, service, &self.target, read.into(), AtEnd::Wait).await
     }
 
     /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
@@ -356,13 +320,8 @@ impl Stream {
         let basin = (&self.target.basin).into();
         let name = &self.target.name;
         loop {
-            let erased = self
-                .leat
-                .open_service()?
-                .erasures()
-                .erase(&basin, name, &request)
-                .boxed()
-                .await?;
+            let erasures = self.leat.open_service()?.erasures();
+            let erased = erasures.erase(&basin, name, &request).boxed().await?;
             if erased.is_complete || request.is_dry_run {
                 return Ok(erased);
             }
@@ -373,13 +332,8 @@ impl Stream {
     pub async fn delete_and_erase(&self) -> Result<Erased> {
         let StreamRef { basin, name, .. } = &self.target;
         loop {
-            let erased = self
-                .leat
-                .open_service()?
-                .erasures()
-                .delete_and_erase(basin, name)
-                .boxed()
-                .await?;
+            let erasures = self.leat.open_service()?.erasures();
+            let erased = erasures.delete_and_erase(basin, name).boxed().await?;
             if erased.is_complete {
                 return Ok(erased);
             }
@@ -390,12 +344,8 @@ impl Stream {
     ///
     /// Without an index, a query reads all records. Releases without events cannot change a stream that has one.
     pub async fn build_index(&self) -> Result<IndexStatus> {
-        self.leat
-            .open_service()?
-            .events()
-            .index(&self.target)
-            .boxed()
-            .await
+        let events = self.leat.open_service()?.events();
+        events.index(&self.target).boxed().await
     }
 }
 
