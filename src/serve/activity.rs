@@ -41,14 +41,15 @@ impl Connections {
         }
     }
 
-    /// Adds a connection. If there are many, closes idle ones.
+    /// Adds a connection. If there are many, closes idle ones: first those without any successful request, then those that have
+    /// been idle for longest. Closing many at once keeps this rare.
     pub(crate) fn add(self: &Arc<Self>) -> OpenConnection {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let activity = Arc::new(Activity::new());
         let mut open = self.open.lock();
         if open.len() >= self.limits.connections_high() {
             let surplus = open.len() - self.limits.connections_kept();
-            close_idle(&mut open, surplus);
+            close_first(&mut open, surplus, Activity::idle);
         }
         open.insert(id, activity.clone());
         OpenConnection {
@@ -68,12 +69,6 @@ impl Connections {
             .div_ceil(4);
         close_first(&mut open, count, Activity::stalled_since);
     }
-}
-
-/// Asks idle connections to close: first those without any successful request, then those that have been idle for longest.
-/// Closing many at once keeps this rare.
-fn close_idle(open: &mut HashMap<u64, Arc<Activity>>, count: usize) {
-    close_first(open, count, Activity::idle);
 }
 
 /// Closes the first connections by this order. Those without a place in it stay open.

@@ -21,12 +21,10 @@ use crate::store::{
 };
 use crate::types::time::Clock;
 
-/// Error for a response without an ETag. Such an object cannot be replaced safely.
+/// Error for a response of this bucket without an ETag. Such an object cannot be replaced safely.
 #[derive(Debug, thiserror::Error)]
-#[error("{bucket} answered without an ETag")]
-struct MissingETag {
-    bucket: String,
-}
+#[error("{0} answered without an ETag")]
+struct MissingETag(String);
 
 /// [`Store`] over clients of the `object_store` library.
 #[derive(Debug)]
@@ -69,15 +67,11 @@ impl Adapter {
     fn path(&self, operation: Operation, key: &str) -> Result<Path> {
         let key = self.with_prefix(key);
         check_key(operation, &key)?;
-        Path::parse(&key).map_err(|source| Error::Refused {
-            operation,
-            key,
-            source: Box::new(source),
-        })
+        Path::parse(&key).map_err(|source| Error::refused(operation, &key, source))
     }
 
     fn classify(&self, operation: Operation, key: &str, error: object_store::Error) -> Error {
-        classify(&self.bucket, operation, self.with_prefix(key), error)
+        classify(&self.bucket, operation, &self.with_prefix(key), error)
     }
 
     /// Converts the answer to a request for an object. Returns `None` if the key does not exist.
@@ -112,14 +106,8 @@ impl Adapter {
             StoreClock::Local => Some(Clock::system().local_ms()),
         };
         let Some(etag) = result.meta.e_tag.clone() else {
-            let source = Box::new(MissingETag {
-                bucket: self.bucket.clone(),
-            });
-            return Err(Error::Refused {
-                operation: Operation::Get,
-                key: self.with_prefix(key),
-                source,
-            });
+            let why = MissingETag(self.bucket.clone());
+            return Err(Error::refused(Operation::Get, &self.with_prefix(key), why));
         };
         let bytes = result
             .bytes()
@@ -152,14 +140,8 @@ impl Adapter {
             .map_err(|error| self.classify(operation, key, error))?;
         written.e_tag.map(ETag::new).ok_or_else(|| {
             // The write succeeded, but its version is unknown.
-            let source = Box::new(MissingETag {
-                bucket: self.bucket.clone(),
-            });
-            Error::Indefinite {
-                operation,
-                key: self.with_prefix(key),
-                source,
-            }
+            let why = MissingETag(self.bucket.clone());
+            Error::indefinite(operation, &self.with_prefix(key), why)
         })
     }
 
@@ -283,20 +265,15 @@ impl Store for Adapter {
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        let ListQuery {
-            prefix,
-            start_after,
-            limit,
-        } = query;
-        let start_after = start_after.map(|key| self.with_prefix(&key));
-        let query = ListQuery {
-            prefix: self.with_prefix(&prefix),
-            start_after,
-            limit,
+        let in_bucket = ListQuery {
+            prefix: self.with_prefix(&query.prefix),
+            start_after: query.start_after.map(|key| self.with_prefix(&key)),
+            limit: query.limit,
         };
-        check_prefix(&query.prefix)?;
-        let listed = self.listing.page(&query).await;
-        let mut listed = listed.map_err(|error| self.classify(Operation::List, &prefix, error))?;
+        check_prefix(&in_bucket.prefix)?;
+        let listed = self.listing.page(&in_bucket).await;
+        let mut listed =
+            listed.map_err(|error| self.classify(Operation::List, &query.prefix, error))?;
         for object in &mut listed {
             object.key.drain(..self.prefix.len());
         }

@@ -19,21 +19,13 @@ enum Class {
 pub(crate) fn classify(
     bucket: &str,
     operation: Operation,
-    key: String,
+    key: &str,
     error: object_store::Error,
 ) -> Error {
     match class(operation, &error) {
-        Class::Conflict => Error::Conflict { operation, key },
-        Class::Refused => Error::Refused {
-            operation,
-            key,
-            source: explain_refusal(bucket, operation, error),
-        },
-        Class::Indefinite => Error::Indefinite {
-            operation,
-            key,
-            source: explain_failure(bucket, error),
-        },
+        Class::Conflict => Error::conflict(operation, key),
+        Class::Refused => Error::refused(operation, key, explain_refusal(bucket, operation, error)),
+        Class::Indefinite => Error::indefinite(operation, key, explain_failure(bucket, error)),
     }
 }
 

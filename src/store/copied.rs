@@ -90,11 +90,8 @@ impl MaybeCopied {
                 .await?;
             Ok(Some(bytes.into()))
         };
-        read.await.map_err(|error: io::Error| Error::Indefinite {
-            operation: Operation::GetRange,
-            key: key.to_owned(),
-            source: error.into(),
-        })
+        read.await
+            .map_err(|error: io::Error| Error::indefinite(Operation::GetRange, key, error))
     }
 
     /// Corrects an object of a copy, and notices a copy by its first object.
@@ -136,17 +133,13 @@ impl MaybeCopied {
         } else {
             "move it to a new place with `leat backup` and `leat restore`"
         };
-        let source = Box::new(ReadOnlyCopy {
+        let why = ReadOnlyCopy {
             url: self.url.to_string(),
             origin,
             kind,
             advice,
-        });
-        Err(Error::Refused {
-            operation,
-            key: key.to_owned(),
-            source,
-        })
+        };
+        Err(Error::refused(operation, key, why))
     }
 }
 

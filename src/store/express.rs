@@ -56,11 +56,7 @@ impl WithExpress {
             Operation::Get | Operation::GetRange | Operation::List
         );
         if self.is_read_only && !is_read {
-            return Err(Error::Refused {
-                operation: Operation::Put,
-                key: key.to_owned(),
-                source: ReadOnly.into(),
-            });
+            return Err(Error::refused(Operation::Put, key, ReadOnly));
         }
         Ok(self.of(key))
     }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::types::time::monotonic;
 
@@ -46,7 +46,7 @@ impl Limiter {
         let _turn = self.turn.lock().await;
         loop {
             let now = monotonic();
-            let delay = self.pace().delay(now);
+            let delay = self.pace.lock().delay(now);
             if delay.is_zero() {
                 return now;
             }
@@ -56,11 +56,7 @@ impl Limiter {
 
     /// Notes that the store refused a request that was sent at this time, because it gets too many.
     pub(crate) fn refused(&self, sent: Instant) {
-        self.pace().refused(sent, monotonic());
-    }
-
-    fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.pace.lock()
+        self.pace.lock().refused(sent, monotonic());
     }
 }
 

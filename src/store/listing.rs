@@ -92,11 +92,7 @@ impl Listing {
 
     /// Lists all keys of the folder that contains the prefix, and returns the first ones that match the query.
     async fn page_from_whole_folder(&self, query: &ListQuery) -> object_store::Result<Vec<Listed>> {
-        let folder = query
-            .prefix
-            .rfind('/')
-            .and_then(|slash| query.prefix.get(..=slash))
-            .unwrap_or("");
+        let folder = query.folder();
         let mut smallest = BTreeMap::new();
         let mut token = None;
         for _ in 0..REQUESTS_MAX {

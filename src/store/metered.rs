@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tracing::Span;
 
 use crate::runtime::telemetry::{self, traces};
@@ -38,33 +38,13 @@ impl Counts {
     /// Number of all requests.
     #[must_use]
     pub fn total(&self) -> u64 {
-        let Self {
-            get,
-            get_range,
-            put,
-            create,
-            replace,
-            copy,
-            delete,
-            list,
-        } = *self;
-        get + get_range + put + create + replace + copy + delete + list
+        self.get + self.get_range + self.list + self.writes()
     }
 
     /// Number of requests that change the store.
     #[must_use]
     pub fn writes(&self) -> u64 {
-        let Self {
-            get: _,
-            get_range: _,
-            put,
-            create,
-            replace,
-            copy,
-            delete,
-            list: _,
-        } = *self;
-        put + create + replace + copy + delete
+        self.put + self.create + self.replace + self.copy + self.delete
     }
 
     fn of(&mut self, operation: Operation) -> &mut u64 {
@@ -121,15 +101,11 @@ impl Metered {
     /// Requests started so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        *self.lock()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock()
+        *self.counts.lock()
     }
 
     fn start(&self, operation: Operation) -> Request {
-        *self.lock().of(operation) += 1;
+        *self.counts.lock().of(operation) += 1;
         let span = traces::store_request(operation.as_str());
         Request {
             operation,

@@ -152,6 +152,11 @@ pub struct ListQuery {
 }
 
 impl ListQuery {
+    /// The deepest folder that contains all keys with the prefix: empty, or a text that ends with `/`.
+    fn folder(&self) -> &str {
+        self.prefix.trim_end_matches(|letter| letter != '/')
+    }
+
     /// Whether the listing contains this key.
     fn matches(&self, key: &str) -> bool {
         key.starts_with(&self.prefix)
@@ -205,10 +210,29 @@ impl Error {
     /// The error for a request that was given up, because the store did not answer in time.
     #[must_use]
     pub fn unanswered(operation: Operation, key: &str) -> Self {
+        Self::indefinite(operation, key, "the time limit has passed")
+    }
+
+    pub(crate) fn conflict(operation: Operation, key: &str) -> Self {
+        Self::Conflict {
+            operation,
+            key: key.to_owned(),
+        }
+    }
+
+    pub(crate) fn refused(operation: Operation, key: &str, source: impl Into<Source>) -> Self {
+        Self::Refused {
+            operation,
+            key: key.to_owned(),
+            source: source.into(),
+        }
+    }
+
+    pub(crate) fn indefinite(operation: Operation, key: &str, source: impl Into<Source>) -> Self {
         Self::Indefinite {
             operation,
             key: key.to_owned(),
-            source: "the time limit has passed".into(),
+            source: source.into(),
         }
     }
 
@@ -291,11 +315,7 @@ fn check_key(operation: Operation, key: &str) -> Result<()> {
     if is_key(key) {
         return Ok(());
     }
-    Err(Error::Refused {
-        operation,
-        key: key.to_owned(),
-        source: Box::new(InvalidKey),
-    })
+    Err(Error::refused(operation, key, InvalidKey))
 }
 
 /// Checks that a valid key can start with this prefix.
@@ -305,11 +325,7 @@ fn check_prefix(prefix: &str) -> Result<()> {
     if has_valid_bytes(prefix) && (!prefix.contains('/') || has_valid_parts(parts)) {
         return Ok(());
     }
-    Err(Error::Refused {
-        operation: Operation::List,
-        key: prefix.to_owned(),
-        source: Box::new(InvalidKey),
-    })
+    Err(Error::refused(Operation::List, prefix, InvalidKey))
 }
 
 pub(crate) fn is_key(key: &str) -> bool {

@@ -172,12 +172,8 @@ impl Probe<'_> {
             } else {
                 Operation::Create
             };
-            backoff
-                .wait_after(Error::Conflict {
-                    operation,
-                    key: self.key.clone(),
-                })
-                .await?;
+            let conflict = Error::conflict(operation, &self.key);
+            backoff.wait_after(conflict).await?;
         }
     }
 
@@ -267,10 +263,7 @@ impl Probe<'_> {
                 Some(Error::Indefinite { .. }) if found.etag != *current => return Ok(found.etag),
                 Some(error) => backoff.wait_after(error).await?,
                 None => {
-                    let conflict = Error::Conflict {
-                        operation: Operation::Replace,
-                        key: self.key.clone(),
-                    };
+                    let conflict = Error::conflict(Operation::Replace, &self.key);
                     backoff.wait_after(conflict).await?;
                 }
             }

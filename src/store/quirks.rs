@@ -54,10 +54,7 @@ impl Quirks {
         if self.replaces_missing
             && !matches!(store.get_if_changed(key, etag).await?, Fetched::Unchanged)
         {
-            return Err(Error::Conflict {
-                operation: Operation::Replace,
-                key: key.to_owned(),
-            });
+            return Err(Error::conflict(Operation::Replace, key));
         }
         let text = if self.needs_unquoted_etags {
             etag.as_str().trim_matches('"')

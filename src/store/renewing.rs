@@ -70,11 +70,8 @@ pub(super) struct Sessions<S>(pub(super) Renewed<S, Invalid>);
 
 impl<S> Sessions<S> {
     fn store(&self, operation: Operation, key: &str) -> Result<Arc<S>> {
-        self.0.current().map_err(|error| Error::Refused {
-            operation,
-            key: key.to_owned(),
-            source: error.into(),
-        })
+        let current = self.0.current();
+        current.map_err(|error| Error::refused(operation, key, error))
     }
 }
 

@@ -221,6 +221,20 @@ pub struct AppendInput {
 }
 
 impl AppendInput {
+    /// An append of plain records without any condition.
+    fn unchecked(records: Vec<Record>, metered_bytes: u64) -> Self {
+        Self {
+            records,
+            metered_bytes,
+            is_encrypted: false,
+            is_for_feed: false,
+            guard: None,
+            match_seq_num: None,
+            fencing_token: None,
+            conditions: None,
+        }
+    }
+
     /// Creates an append to an S2 stream. Checks the number of records, their size, and the syntax of commands.
     pub fn new(
         records: Vec<Record>,
@@ -247,14 +261,9 @@ impl AppendInput {
             )));
         }
         Ok(Self {
-            records,
-            metered_bytes,
-            is_encrypted: false,
-            is_for_feed: false,
             match_seq_num,
             fencing_token,
-            conditions: None,
-            guard: None,
+            ..Self::unchecked(records, metered_bytes)
         })
     }
 
@@ -268,14 +277,10 @@ impl AppendInput {
         fencing_token: Option<FencingToken>,
     ) -> Self {
         Self {
-            records,
-            metered_bytes,
             is_encrypted: true,
-            is_for_feed: false,
             match_seq_num,
             fencing_token,
-            conditions: None,
-            guard: None,
+            ..Self::unchecked(records, metered_bytes)
         }
     }
 
@@ -293,16 +298,9 @@ impl AppendInput {
             )));
         }
         let metered_bytes = records.iter().map(Record::metered_bytes).sum();
-        let conditions = Some(Box::new(conditions));
         Ok(Self {
-            records,
-            metered_bytes,
-            is_encrypted: false,
-            is_for_feed: false,
-            match_seq_num: None,
-            fencing_token: None,
-            conditions,
-            guard: None,
+            conditions: Some(Box::new(conditions)),
+            ..Self::unchecked(records, metered_bytes)
         })
     }
 
@@ -310,16 +308,9 @@ impl AppendInput {
     #[must_use]
     pub fn internal(record: Record, match_seq_num: Option<u64>) -> Self {
         let metered_bytes = record.metered_bytes();
-        let records = vec![record];
         Self {
-            records,
-            metered_bytes,
-            is_encrypted: false,
-            is_for_feed: false,
             match_seq_num,
-            fencing_token: None,
-            conditions: None,
-            guard: None,
+            ..Self::unchecked(vec![record], metered_bytes)
         }
     }
 
@@ -330,16 +321,11 @@ impl AppendInput {
         conditions: Option<Box<AppendConditions>>,
     ) -> Self {
         let metered_bytes = records.iter().map(Record::metered_bytes).sum();
-        let match_seq_num = Some(match_seq_num);
         Self {
-            records,
-            metered_bytes,
-            is_encrypted: false,
             is_for_feed: true,
-            match_seq_num,
-            fencing_token: None,
+            match_seq_num: Some(match_seq_num),
             conditions,
-            guard: None,
+            ..Self::unchecked(records, metered_bytes)
         }
     }
 

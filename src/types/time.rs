@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use time::OffsetDateTime;
+use time::format_description::well_known::{Rfc2822, Rfc3339};
 use tokio::sync::watch;
 
 use crate::types::machine;
@@ -336,36 +338,30 @@ pub fn rfc3339_ns(ns: u64) -> String {
 }
 
 fn format(ns: i128) -> String {
-    time::OffsetDateTime::from_unix_timestamp_nanos(ns)
+    OffsetDateTime::from_unix_timestamp_nanos(ns)
         .ok()
-        .and_then(|at| {
-            at.format(&time::format_description::well_known::Rfc3339)
-                .ok()
-        })
+        .and_then(|at| at.format(&Rfc3339).ok())
         .unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
 }
 
 /// Parses an RFC 3339 time. Times before 1970 become 0.
 #[must_use]
 pub fn rfc3339_ms(text: &str) -> Option<u64> {
-    let at =
-        time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
+    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     Some(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }
 
 /// Parses an RFC 3339 time as nanoseconds since 1970. `None` if it is invalid or after the year 2554.
 #[must_use]
 pub fn parse_rfc3339_ns(text: &str) -> Option<u64> {
-    let at =
-        time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
+    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     u64::try_from(at.unix_timestamp_nanos().max(0)).ok()
 }
 
 /// Parses the time of an HTTP header such as `Date`.
 #[must_use]
 pub fn http_date_ms(text: &str) -> Option<u64> {
-    let at =
-        time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc2822).ok()?;
+    let at = OffsetDateTime::parse(text, &Rfc2822).ok()?;
     u64::try_from(at.unix_timestamp()).ok()?.checked_mul(1_000)
 }
 

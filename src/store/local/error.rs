@@ -73,19 +73,12 @@ impl Failure {
 
     /// Converts the failure to the error of a store operation.
     pub(crate) fn on(self, operation: Operation, key: &str) -> Error {
-        let key = key.to_owned();
         match self {
-            Self::Conflict => Error::Conflict { operation, key },
-            Self::Refused(source) => Error::Refused {
-                operation,
-                key,
-                source,
-            },
-            Self::Missing(source) | Self::Indefinite(source) => Error::Indefinite {
-                operation,
-                key,
-                source,
-            },
+            Self::Conflict => Error::conflict(operation, key),
+            Self::Refused(source) => Error::refused(operation, key, source),
+            Self::Missing(source) | Self::Indefinite(source) => {
+                Error::indefinite(operation, key, source)
+            }
         }
     }
 }

@@ -180,11 +180,7 @@ struct ReservedKey;
 fn check(operation: Operation, key: &str) -> Result<()> {
     crate::store::check_key(operation, key)?;
     if key.split('/').next() == Some(OWN_FOLDER) {
-        return Err(Error::Refused {
-            operation,
-            key: key.to_owned(),
-            source: Box::new(ReservedKey),
-        });
+        return Err(Error::refused(operation, key, ReservedKey));
     }
     Ok(())
 }
@@ -239,10 +235,7 @@ impl Store for LocalStore {
         let Some(version) = Version::parse(etag) else {
             // The ETag has another format, so no object of this store has it.
             check(operation, key)?;
-            return Err(Error::Conflict {
-                operation,
-                key: key.to_owned(),
-            });
+            return Err(Error::conflict(operation, key));
         };
         self.write(operation, key, bytes, Condition::Version(version))
             .await

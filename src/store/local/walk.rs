@@ -35,12 +35,7 @@ impl Lister {
     /// Returns one page of keys.
     pub(crate) fn page(&self, root: &Path, query: &ListQuery) -> Result<Vec<Listed>, Failure> {
         let mut listed = Vec::new();
-        // Start in the deepest folder that contains all keys with the prefix.
-        let begin = query
-            .prefix
-            .rfind('/')
-            .and_then(|slash| query.prefix.get(..=slash))
-            .unwrap_or("");
+        let begin = query.folder();
         if begin.split('/').next() == Some(OWN_FOLDER) {
             return Ok(listed);
         }
@@ -80,8 +75,7 @@ impl Lister {
     fn entries(&self, root: &Path, begin: &str) -> io::Result<Arc<Vec<String>>> {
         let metadata = std::fs::metadata(root.join(begin))?;
         let changed_at = (metadata.ctime(), metadata.ctime_nsec());
-        let last = || self.last.lock();
-        if let Some(known) = &*last()
+        if let Some(known) = &*self.last.lock()
             && (known.begin.as_str(), known.changed_at) == (begin, changed_at)
         {
             return Ok(Arc::clone(&known.entries));
@@ -91,7 +85,7 @@ impl Lister {
         if REMEMBERED_ENTRIES.contains(&entries.len())
             && changed_at.0 + UNCHANGED_SECS_MIN <= now_secs
         {
-            *last() = Some(Folder {
+            *self.last.lock() = Some(Folder {
                 begin: begin.to_owned(),
                 changed_at,
                 entries: Arc::clone(&entries),
