@@ -1,9 +1,9 @@
 // The connection to Leat: time limits, retries, and the creation of basins and feeds.
 
 import { S2, S2Error } from "@s2-dev/streamstore";
-import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure } from "../../typescript/src/retries.js";
-import { isRedirect, isTemporaryFailure, retry } from "../../typescript/src/retries.js";
-import type { Failure } from "../../typescript/src/retries.js";
+import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure } from "./retries.js";
+import { isRedirect, isTemporaryFailure, retry } from "./retries.js";
+import type { Failure } from "./retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
 

@@ -1,4 +1,7 @@
-// The rules for retries. The package for Emmett compiles this file, too, so it imports nothing.
+// The rules for retries.
+//
+// `leat-events` and `leat-emmett` each have this file, so that neither depends on the other. It imports nothing.
+// Change both copies: `.ci/lint` compares them.
 
 export const DEFAULT_TIMEOUT_MS = 30_000;
 const FIRST_PAUSE_MS = 20;

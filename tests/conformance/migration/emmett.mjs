@@ -2,7 +2,7 @@
 // tests/conformance/python/migration.py runs a copy of this file beside a build of leat-emmett.
 
 import { getPostgreSQLEventStore } from "@event-driven-io/emmett-postgresql"
-import { getLeatEventStore } from "./emmett/dist/emmett/src/index.js"
+import { getLeatEventStore } from "./emmett/dist/index.js"
 
 async function readStreams(store) {
   const streams = {}

@@ -95,8 +95,8 @@ class FromPostgres(InEmptyFolder):
         packages = Path(os.environ["NODE_PACKAGES"])
         Path("node_modules").symlink_to(packages / "node_modules")
         shutil.copy(packages / "emmett.mjs", ".")
-        for name in ["emmett", "typescript"]:
-            shutil.copytree(ROOT / "integrations" / name, name, ignore=shutil.ignore_patterns("node_modules", "dist", "tests"))
+        unneeded = shutil.ignore_patterns("node_modules", "dist", "tests")
+        shutil.copytree(ROOT / "integrations/emmett", "emmett", ignore=unneeded)
         run("node_modules/.bin/tsc", "--project", "emmett", "--noCheck", "--types", "")
 
         written = json.loads(run("node", "emmett.mjs", "write"))

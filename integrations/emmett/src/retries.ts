@@ -1,0 +1,80 @@
+// The rules for retries.
+//
+// `leat-events` and `leat-emmett` each have this file, so that neither depends on the other. It imports nothing.
+// Change both copies: `.ci/lint` compares them.
+
+export const DEFAULT_TIMEOUT_MS = 30_000;
+const FIRST_PAUSE_MS = 20;
+const PAUSE_MS_MAX = 1_000;
+const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
+
+/** A failed request. It has no `status` if it got no answer. */
+export type Failure = { status?: number; code?: string };
+
+export type RetryOptions = {
+  /** Time for which a failing operation is repeated. */
+  timeoutMs: number;
+  /** Time that the first attempt may take before `timeoutMs` begins. By default, `timeoutMs` begins when that attempt fails. */
+  waitMs?: number;
+  /** Returns the part of `timeoutMs` that the caller has already used. */
+  spentMs?: () => number;
+  mayRepeat: (error: unknown) => boolean;
+  stop?: AbortSignal;
+  /** Ends a pause early. Unlike `stop`, it leaves the choice of the error to the operation. */
+  wake?: AbortSignal;
+};
+
+/** Whether the same request may succeed later. */
+export function isTemporaryFailure({ status, code }: Failure): boolean {
+  return status === undefined || TEMPORARY_STATUSES.includes(status) || code === "transaction_conflict";
+}
+
+/** Whether the request may have an effect, although it has failed. */
+export function isIndefiniteFailure({ status, code }: Failure): boolean {
+  const isRefused = status !== undefined && status >= 300 && status < 500;
+  return !isRefused && code !== "server_draining";
+}
+
+export function isRedirect(status: number): boolean {
+  return [301, 302, 303, 307, 308].includes(status);
+}
+
+/** Whether `fetch` would follow this answer with a GET, and so turn a write into a read. */
+export function dropsMethod(method: string, status: number): boolean {
+  return status === 303 || (method === "POST" && (status === 301 || status === 302));
+}
+
+/** The time limit of one attempt, which Leat may hold for `waitMs`. */
+export function attemptMs(timeoutMs: number, waitMs: number): number {
+  return Math.ceil(timeoutMs / 2) + waitMs;
+}
+
+/** Repeats a failing operation after growing pauses. */
+export async function retry<Result>(operation: () => Promise<Result>, options: RetryOptions): Promise<Result> {
+  const { timeoutMs, waitMs = Infinity, spentMs, mayRepeat, stop, wake } = options;
+  const waitEnd = performance.now() + waitMs;
+  let deadline: number | undefined;
+  for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
+    try {
+      return await operation();
+    } catch (error) {
+      stop?.throwIfAborted();
+      const now = performance.now();
+      deadline ??= Math.min(now, waitEnd) + Math.max(timeoutMs - (spentMs?.() ?? 0), 0);
+      if (!mayRepeat(error) || now > deadline) throw error;
+    }
+    await pause(pauseMs * (0.5 + Math.random()), wake);
+  }
+}
+
+function pause(durationMs: number, wake: AbortSignal | undefined): Promise<void> {
+  return new Promise((resolve) => {
+    const end = () => {
+      clearTimeout(timer);
+      wake?.removeEventListener("abort", end);
+      resolve();
+    };
+    const timer = setTimeout(end, wake?.aborted ? 0 : durationMs);
+    wake?.addEventListener("abort", end);
+  });
+}
