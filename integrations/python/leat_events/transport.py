@@ -1,6 +1,7 @@
-"""A blocking form of `Api`, with the names on which `leat_eventsourcing` 0.1.4 relies.
+"""What this package offers to `leat_eventsourcing`, with a blocking form of `Api`.
 
-That package can be installed beside this one, and then imports this module.
+Any release of that package can be installed beside this one, so the names in `__all__` must keep working. Apart from
+them and the public names, it imports only from `errors` and `connections`.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,6 +27,8 @@ from .api import (
     route_of,
 )
 from .connections import Connections, Response
+from .reads import Span
+from .routes import Routes, condition_of, count_up_to
 from .runtime import Blocking, finish
 
 __all__ = [
@@ -40,8 +43,13 @@ __all__ = [
     "Json",
     "Request",
     "Response",
+    "Routes",
+    "Span",
     "Transport",
     "compact",
+    "condition_of",
+    "count_up_to",
+    "finish",
     "fits_url",
     "read_request",
     "route_of",

@@ -5,8 +5,7 @@ from typing import NamedTuple
 from uuid import uuid4
 
 from eventsourcing.persistence import IntegrityError, OperationalError
-from leat_events.api import fits_url
-from leat_events.routes import condition_of
+from leat_events.transport import condition_of, fits_url
 
 from ..client import compact
 from ..errors import RequestError

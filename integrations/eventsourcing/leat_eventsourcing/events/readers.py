@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from eventsourcing.persistence import DataError, PersistenceError
 from eventsourcing.utils import get_topic
-from leat_events.reads import Span
+from leat_events.transport import Span
 
 from ..client import Json
 from ..erasure import ErasedEvent

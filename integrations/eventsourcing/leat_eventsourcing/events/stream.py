@@ -9,10 +9,8 @@ from dataclasses import dataclass, replace
 import leat_events
 from eventsourcing.persistence import DataError
 from leat_events import Cursor
-from leat_events.reads import Span
-from leat_events.routes import Routes
-from leat_events.routes import count_up_to as number_of
-from leat_events.runtime import finish
+from leat_events.transport import Routes, Span, finish
+from leat_events.transport import count_up_to as number_of
 
 from ..basins import warn_if_finite
 from ..client import Client, Json, Request, library_errors, stream_path
