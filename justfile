@@ -171,6 +171,11 @@ power-failure *args:
 bench *args:
     cargo bench --bench append -- {{args}}
 
+# Format the Rust, Python, JavaScript and TypeScript files; needs Python and Node
+format:
+    cargo fmt --all
+    .ci/lint --format
+
 # Check the format, lints and documentation
 lint:
     cargo fmt --all -- --check
