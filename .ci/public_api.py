@@ -300,7 +300,9 @@ class Listing(Syntax):
         has_private = None in ids or (isinstance(inner, dict) and inner["has_stripped_fields"])
         if not has_private and "non_exhaustive" not in item["attrs"]:
             names = ", ".join(sorted(field["name"] for field in fields))
-            yield f"exhaustive {name} " + ("unit" if inner is None else f"({names})" if shape == "tuple" else f"{{{names}}}")
+            yield f"exhaustive {name} " + (
+                "unit" if inner is None else f"({names})" if shape == "tuple" else f"{{{names}}}"
+            )
 
     def variants(self, name: str, item: Json) -> Iterator[str]:
         variants = [self.crate.items[variant] for variant in item["inner"]["enum"]["variants"]]
@@ -427,7 +429,9 @@ def check_additions(crate: Crate, listings: Path) -> bool:
     for line in refused:
         print(f"+ {line}")
     if refused:
-        print("Make a hidden item `pub(crate)`, or export it where it is documented. Mark an exhaustive type `#[non_exhaustive]`.")
+        print(
+            "Make a hidden item `pub(crate)`, or export it where it is documented. Mark an exhaustive type `#[non_exhaustive]`."
+        )
         print(f"If that is not possible, copy its line to {listings / 'additions'}, below a comment with the reason.")
     for line in sorted(accepted - found):
         print(f"remove this line from {listings / 'additions'}, because it is not refused: {line}")

@@ -42,7 +42,9 @@ class Rules(unittest.TestCase):
         rustdoc = [str(HERE / "rustdoc-json"), "--crate-name", "leat", "--edition", "2024"]
         subprocess.run([*rustdoc, "--out-dir", str(self.folder), str(library)], check=True)
         script = [sys.executable, str(HERE / "public_api.py"), "--json", str(self.folder / "leat.json")]
-        return subprocess.run([*script, "--listings", str(self.folder), *command], capture_output=True, text=True, check=False)
+        return subprocess.run(
+            [*script, "--listings", str(self.folder), *command], capture_output=True, text=True, check=False
+        )
 
     def assert_prints(self, source: str, *expected: str) -> None:
         """The check prints exactly these violations, and fails if there are any."""
@@ -55,18 +57,24 @@ class Rules(unittest.TestCase):
         self.assert_prints(RELEASE)
 
     def test_a_released_exhaustive_struct_cannot_get_a_private_field(self) -> None:
-        self.assert_prints(RELEASE.replace("pub next: u64", "pub next: u64, more: u8"), "- exhaustive internal::State {next}")
+        self.assert_prints(
+            RELEASE.replace("pub next: u64", "pub next: u64, more: u8"), "- exhaustive internal::State {next}"
+        )
 
     def test_private_items_documented_methods_and_types_that_can_grow_pass(self) -> None:
         root = "#[non_exhaustive] pub enum Kind { One } #[non_exhaustive] pub struct Page { pub next: u64 } pub struct Id(u8);"
         internal = "pub(crate) fn helper() {} impl Shown { pub fn more(&self) {} }"
-        self.assert_prints(extended(root=root, internal=internal).replace("private: u8", "private: u8, pub(crate) more: u8"))
+        self.assert_prints(
+            extended(root=root, internal=internal).replace("private: u8", "private: u8, pub(crate) more: u8")
+        )
 
     def test_a_new_item_in_a_hidden_module_is_refused(self) -> None:
         self.assert_prints(extended(internal="pub fn helper() {}"), "+ hidden internal::helper")
 
     def test_a_new_member_of_a_hidden_type_is_refused(self) -> None:
-        source = extended(internal="impl<A, B> Pair<A, B> { pub fn more(&self) {} }").replace("pub old: u8", "pub old: u8, pub more: u8")
+        source = extended(internal="impl<A, B> Pair<A, B> { pub fn more(&self) {} }").replace(
+            "pub old: u8", "pub old: u8, pub more: u8"
+        )
         self.assert_prints(source, "+ hidden internal::Open.more", "+ hidden internal::Pair::more")
 
     def test_a_new_item_with_doc_hidden_is_refused(self) -> None:

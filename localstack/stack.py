@@ -163,7 +163,9 @@ def emulator(binary: Path) -> Iterator[Emulator]:
             "AWS_EC2_METADATA_DISABLED": "true",
         }
         program = Path(sys.executable).with_name("ministack")
-        process = subprocess.Popen([program], cwd=folder, env=variables, stdout=subprocess.DEVNULL, start_new_session=True)
+        process = subprocess.Popen(
+            [program], cwd=folder, env=variables, stdout=subprocess.DEVNULL, start_new_session=True
+        )
         try:
             wait_until_listening("MiniStack", process, port)
             yield Emulator(port, binary)
@@ -201,7 +203,9 @@ class Stack:
         if found["StackStatus"] not in ("CREATE_COMPLETE", "UPDATE_COMPLETE"):
             events = self._cloudformation.describe_stack_events(StackName=self.name)["StackEvents"]
             failed = [event for event in events if event["ResourceStatus"].endswith("_FAILED")]
-            reasons = "; ".join(f"{event['LogicalResourceId']}: {event.get('ResourceStatusReason')}" for event in failed)
+            reasons = "; ".join(
+                f"{event['LogicalResourceId']}: {event.get('ResourceStatusReason')}" for event in failed
+            )
             raise Failure(f"the deployment has ended as {found['StackStatus']}: {reasons}")
         self.outputs = {output["OutputKey"]: output["OutputValue"] for output in found["Outputs"]}
 
@@ -303,7 +307,10 @@ def main() -> None:
             with stack.serve(arguments.port) as url:
                 stack.deploy(load(), EVERYTHING | dict(arguments.parameters))
                 print("The stack differs from template.yaml:", *EDITS, sep="\n- ", file=sys.stderr)
-                print(f"The APIs of AWS are at http://127.0.0.1:{aws.port}. Ctrl-C deletes the stack and its data.\n", file=sys.stderr)
+                print(
+                    f"The APIs of AWS are at http://127.0.0.1:{aws.port}. Ctrl-C deletes the stack and its data.\n",
+                    file=sys.stderr,
+                )
                 print(f"export LEAT_URL={url} LEAT_ROOT_TOKEN={stack.token()}", flush=True)
                 signal.pause()
     except Failure as failure:

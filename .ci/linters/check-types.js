@@ -1,11 +1,11 @@
 // Checks the types of the given files. Unlike `tsc`, it reports nothing about the files that they import, which may be exempt.
-import ts from "typescript"
+import ts from "typescript";
 
-const client = `${import.meta.dirname}/../../integrations/typescript/src`
+const client = `${import.meta.dirname}/../../integrations/typescript/src`;
 
 // TypeScript needs annotations. In JavaScript, only what can be inferred is checked.
 for (const strict of [true, false]) {
-  const files = process.argv.slice(2).filter((file) => /\.[cm]?tsx?$/.test(file) === strict)
+  const files = process.argv.slice(2).filter((file) => /\.[cm]?tsx?$/.test(file) === strict);
   const options = {
     strict,
     checkJs: true,
@@ -23,10 +23,10 @@ for (const strict of [true, false]) {
       "leat-events/sqlite": [`${client}/views/sqlite.ts`],
     },
     typeRoots: [`${import.meta.dirname}/node_modules/@types`],
-  }
-  const host = ts.createCompilerHost(options)
-  const program = ts.createProgram(files, options, host)
-  const errors = files.flatMap((file) => ts.getPreEmitDiagnostics(program, program.getSourceFile(file)))
-  process.stderr.write(ts.formatDiagnostics(errors, host))
-  if (errors.length > 0) process.exitCode = 1
+  };
+  const host = ts.createCompilerHost(options);
+  const program = ts.createProgram(files, options, host);
+  const errors = files.flatMap((file) => ts.getPreEmitDiagnostics(program, program.getSourceFile(file)));
+  process.stderr.write(ts.formatDiagnostics(errors, host));
+  if (errors.length > 0) process.exitCode = 1;
 }

@@ -1,11 +1,11 @@
 // The recommended rules, for code that runs in Node or in a browser.
-import js from "@eslint/js"
-import { defineConfig } from "eslint/config"
-import globals from "globals"
-import typescript from "typescript-eslint"
+import js from "@eslint/js";
+import { defineConfig } from "eslint/config";
+import globals from "globals";
+import typescript from "typescript-eslint";
 
 export default defineConfig(
   js.configs.recommended,
   { files: ["**/*.{ts,mts,cts,tsx}"], extends: [typescript.configs.recommended] },
   { languageOptions: { globals: { ...globals.node, ...globals.browser } } },
-)
+);

@@ -33,7 +33,9 @@ async def append_events(server: Server, numbers: range, events: int) -> None:
 def run_command(deployment: Deployment, arguments: tuple[str, ...]) -> tuple[dict[str, Any], float]:
     """Returns the report of a command, and its peak memory in MiB."""
     command = [str(deployment.product.binary), *arguments, "--format=json"]
-    with subprocess.Popen(command, env=deployment.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+    with subprocess.Popen(
+        command, env=deployment.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as process:
         output = process.stdout.read() if process.stdout else b""
         _, status, usage = os.wait4(process.pid, 0)
     if status != 0:
@@ -66,9 +68,13 @@ async def run(binary: Path, streams: int, restores: bool) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("leat", type=Path, help="the program")
-    parser.add_argument("streams", type=int, nargs="*", default=[20_000, 200_000], help="sizes; the first is also restored")
+    parser.add_argument(
+        "streams", type=int, nargs="*", default=[20_000, 200_000], help="sizes; the first is also restored"
+    )
     arguments = parser.parse_args()
-    print("| Command | Streams | Streams/s | Peak MiB | MiB written | $ per million streams |\n|---|--:|--:|--:|--:|--:|")
+    print(
+        "| Command | Streams | Streams/s | Peak MiB | MiB written | $ per million streams |\n|---|--:|--:|--:|--:|--:|"
+    )
     for index, streams in enumerate(arguments.streams):
         asyncio.run(run(arguments.leat.resolve(), streams, restores=index == 0))
 

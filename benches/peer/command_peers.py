@@ -87,7 +87,9 @@ class UmaDb(event_stores.UmaDb):
         return self.count_after(tag, 0)[0]
 
     def append_after(self, tag: str, position: int) -> None:
-        self.client.append([self.api.Event(TYPE, DATA.encode(), [tag])], self.api.AppendCondition(self.tagged(tag), position))
+        self.client.append(
+            [self.api.Event(TYPE, DATA.encode(), [tag])], self.api.AppendCondition(self.tagged(tag), position)
+        )
 
     def command(self, tag: str, name: str) -> int:
         state_tag = f"state:{name}:{tag}"
@@ -124,7 +126,9 @@ class Postgres(event_stores.Postgres):
         super().__init__(arguments, cleanup)
         pool = importlib.import_module("psycopg_pool").ConnectionPool
         address = f"host=127.0.0.1 port={self.port} user=bench dbname=postgres"
-        self.pool = cleanup.enter_context(pool(address, min_size=POOL_CONNECTIONS, kwargs={"autocommit": True}, open=False))
+        self.pool = cleanup.enter_context(
+            pool(address, min_size=POOL_CONNECTIONS, kwargs={"autocommit": True}, open=False)
+        )
         self.pool.wait()
         self.execute("CREATE TABLE events (position bigserial PRIMARY KEY, type text, tag text, data text)")
         self.execute("CREATE INDEX ON events (tag, position)")
@@ -148,12 +152,16 @@ class Postgres(event_stores.Postgres):
 
     def command(self, tag: str, name: str) -> int:
         with self.pool.connection() as connection, connection.transaction():
-            state = connection.execute("SELECT count FROM states WHERE name = %s AND tag = %s FOR UPDATE", (name, tag)).fetchone()
+            state = connection.execute(
+                "SELECT count FROM states WHERE name = %s AND tag = %s FOR UPDATE", (name, tag)
+            ).fetchone()
             if state:
                 count = int(state[0])
                 store = "UPDATE states SET count = %(count)s WHERE name = %(name)s AND tag = %(tag)s"
             else:
-                count = len(connection.execute("SELECT * FROM events WHERE tag = %s ORDER BY position", (tag,)).fetchall())
+                count = len(
+                    connection.execute("SELECT * FROM events WHERE tag = %s ORDER BY position", (tag,)).fetchall()
+                )
                 store = "INSERT INTO states VALUES (%(name)s, %(tag)s, %(count)s)"
             connection.execute(
                 f"WITH state AS ({store}) INSERT INTO events (type, tag, data) VALUES (%(type)s, %(tag)s, %(data)s)",
@@ -173,7 +181,11 @@ class Postgres(event_stores.Postgres):
         return bool(self.execute(sale, tag, seats, TYPE, DATA).rowcount)
 
 
-STORES: dict[str, Callable[[argparse.Namespace, ExitStack], Store]] = {"Leat": Leat, "UmaDB": UmaDb, "PostgreSQL": Postgres}
+STORES: dict[str, Callable[[argparse.Namespace, ExitStack], Store]] = {
+    "Leat": Leat,
+    "UmaDB": UmaDb,
+    "PostgreSQL": Postgres,
+}
 
 
 def long_entity(events: int, store: Store, repeat: int) -> dict[str, float]:
@@ -184,7 +196,10 @@ def long_entity(events: int, store: Store, repeat: int) -> dict[str, float]:
         count = store.command(entity_tag(events), f"count-{repeat}")
         milliseconds.append((time.monotonic() - began) * 1000)
         check_count(count, events + repeat * SAVE_AFTER_EVENTS + earlier)
-    return {f"{events:,} events, no state": milliseconds[0], f"{events:,} events, state": statistics.median(milliseconds[1:])}
+    return {
+        f"{events:,} events, no state": milliseconds[0],
+        f"{events:,} events, state": statistics.median(milliseconds[1:]),
+    }
 
 
 def busy_entity(buyers: int, seats: int, store: Store, repeat: int) -> dict[str, float]:

@@ -139,7 +139,12 @@ class Shop:
         if outcome.cpu_seconds is not None:
             requests["CPU of the client, s"] = outcome.cpu_seconds
         outcome.check((await read_tag(self.server, tag))[0], expected)
-        return {"stored": outcome.stored, "s": outcome.seconds, "stored a second": outcome.stored / outcome.seconds, **requests}
+        return {
+            "stored": outcome.stored,
+            "s": outcome.seconds,
+            "stored a second": outcome.stored / outcome.seconds,
+            **requests,
+        }
 
     async def sell(self, rush: Callable[[str, int, int], Rush]) -> Figures:
         """`rush` gets the tag of a show, the number of buyers, and that of the seats."""
@@ -197,7 +202,9 @@ async def conflicts(size: Size, deployment: Deployment) -> Figures:
     shop = await Shop.open(size, deployment)
     url = url_of(await deployment.add_server(NO_SWEEPS))
     tags = [f"counter:{repeat}" for repeat in range(size.repeats)]
-    return medians([await shop.rush(tag, size.buyers, partial(entities.rush_of_conflicts, url, tag, size.buyers)) for tag in tags])
+    return medians(
+        [await shop.rush(tag, size.buyers, partial(entities.rush_of_conflicts, url, tag, size.buyers)) for tag in tags]
+    )
 
 
 def main() -> None:
@@ -205,7 +212,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--leat", type=program, required=True, help="an optimised build of Leat")
     parser.add_argument("--umadb", type=program, help="the server of UmaDB")
-    parser.add_argument("--postgres", type=program, help="the server of PostgreSQL, in a folder with its other programs")
+    parser.add_argument(
+        "--postgres", type=program, help="the server of PostgreSQL, in a folder with its other programs"
+    )
     parser.add_argument("--loads", nargs="+", choices=names, default=names, metavar="LOAD", help=", ".join(names))
     parser.add_argument("--size", choices=SIZES, default="full", help="`small` only shows that the loads work")
     # `print_table` expects these options. The loads have their own simulator, and repeat their measurements themselves.
@@ -215,7 +224,9 @@ def main() -> None:
     if "peers" in arguments.loads:
         for name in ("umadb", "postgres"):
             if not (found := getattr(arguments, name) or shutil.which(name)):
-                parser.error(f"cannot find the program `{name}`: name it with --{name}, or leave `peers` out of --loads")
+                parser.error(
+                    f"cannot find the program `{name}`: name it with --{name}, or leave `peers` out of --loads"
+                )
             setattr(arguments, name, Path(found))
         print_peers(arguments, size)
     notes: list[str] = []

@@ -39,7 +39,9 @@ class Size:
 
 
 SIZES = {
-    "full": Size(events=300_000, entities=(1_000, 50_000), buyers=200, seats=(5_000, 50), functions=32, commands=100, repeats=3),
+    "full": Size(
+        events=300_000, entities=(1_000, 50_000), buyers=200, seats=(5_000, 50), functions=32, commands=100, repeats=3
+    ),
     "small": Size(events=2_000, entities=(20, 200), buyers=12, seats=(300, 3), functions=3, commands=10, repeats=1),
 }
 
@@ -56,7 +58,9 @@ class Rush:
 
     def check(self, found: int, expected: int) -> None:
         if not self.stored == found == expected:
-            raise LoadError(f"{self.stored} commands have succeeded and {found} events are stored, instead of {expected}")
+            raise LoadError(
+                f"{self.stored} commands have succeeded and {found} events are stored, instead of {expected}"
+            )
 
 
 def entity_tag(events: int) -> str:

@@ -12,7 +12,9 @@ ERASED_EVENTS = 100
 
 
 async def chunk_sizes(deployment: Deployment) -> dict[str, int]:
-    return {key: size for key, size in json.loads(await deployment.s3.request("/__sizes/bench")).items() if "/inf/" in key}
+    return {
+        key: size for key, size in json.loads(await deployment.s3.request("/__sizes/bench")).items() if "/inf/" in key
+    }
 
 
 async def chunks_with_scattered_events(deployment: Deployment, keys: list[str]) -> set[str]:
@@ -31,7 +33,11 @@ async def erasure(deployment: Deployment, events: int) -> Figures:
     server = await deployment.add_server("--memory-mib=256", *LIKE_A_FUNCTION)
     await deployment.set_latency(1)
     await deployment.dollars()
-    request, requests, start = {"query": [{"tags": [scattered_tag(tag)]} for tag in range(tags)]}, Latencies(), time.monotonic()
+    request, requests, start = (
+        {"query": [{"tags": [scattered_tag(tag)]} for tag in range(tags)]},
+        Latencies(),
+        time.monotonic(),
+    )
     while not (erased := json.loads(await requests.measure(server.request(f"{STREAM}/erase", request))))["is_complete"]:
         pass
     seconds, dollars = time.monotonic() - start, await deployment.dollars()

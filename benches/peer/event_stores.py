@@ -38,7 +38,9 @@ from tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE, read_tag
 TAGS = 4000
 DATA = b"x" * DATA_BYTES
 # The tags of the first events, in batches.
-BATCHES = [[f"order-{tag}" for tag in range(first, first + 40)] for _ in range(EVENTS_OF_TAG) for first in range(0, TAGS, 40)]
+BATCHES = [
+    [f"order-{tag}" for tag in range(first, first + 40)] for _ in range(EVENTS_OF_TAG) for first in range(0, TAGS, 40)
+]
 LOADS = {"read-1": ("read", 1), "read-64": ("read", 64), "append-1": ("append", 1), "append-64": ("append", 64)}
 STORE_FAILURES = (*FAILURES, ImportError, subprocess.SubprocessError)
 
@@ -93,7 +95,9 @@ class Leat:
             raise LoadError(f"a tag has {found} events instead of {EVENTS_OF_TAG}")
 
     def wrk(self, clients: int, seconds: int, mode: str, *arguments: object) -> Speed:
-        return self.runner.run(run_wrk(self.server, clients, seconds, "events.lua", mode, f"{STREAM}/events", *arguments))
+        return self.runner.run(
+            run_wrk(self.server, clients, seconds, "events.lua", mode, f"{STREAM}/events", *arguments)
+        )
 
     def read(self, clients: int, seconds: int) -> Speed:
         return self.wrk(clients, seconds, "read", TAGS)
@@ -108,7 +112,9 @@ class UmaDb:
     def __init__(self, arguments: argparse.Namespace, cleanup: ExitStack) -> None:
         folder, self.port = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="leat-peer-")), free_port()
         command = [arguments.umadb, f"--listen=127.0.0.1:{self.port}", f"--db-path={folder}"]
-        process = cleanup.enter_context(subprocess.Popen(command, env={"PATH": os.environ["PATH"]}, stdout=subprocess.DEVNULL))
+        process = cleanup.enter_context(
+            subprocess.Popen(command, env={"PATH": os.environ["PATH"]}, stdout=subprocess.DEVNULL)
+        )
         cleanup.callback(process.kill)
         self.pid = process.pid
         wait_until(self.is_listening, "UmaDB")
@@ -118,7 +124,9 @@ class UmaDb:
         batches = (b"".join(self.event(tag.encode()) for tag in tags) for tags in BATCHES)
         grpc_client.call(self.port, "/umadb.v1.DCB/Append", 1, lambda: next(batches, None), 1)
         try:
-            grpc_client.call(self.port, "/umadb.v1.DCB/Append", 1, iter([self.conditional(b"order-0"), None]).__next__, 1)
+            grpc_client.call(
+                self.port, "/umadb.v1.DCB/Append", 1, iter([self.conditional(b"order-0"), None]).__next__, 1
+            )
         except LoadError:
             return
         raise LoadError("UmaDB has ignored a condition: its messages may have changed")
@@ -138,7 +146,9 @@ class UmaDb:
     def conditional(self, tag: bytes) -> bytes:
         return self.event(tag) + field(2, self.query(tag))
 
-    def call(self, method: str, clients: int, seconds: int, message: Callable[[], bytes], response_bytes_min: int) -> Speed:
+    def call(
+        self, method: str, clients: int, seconds: int, message: Callable[[], bytes], response_bytes_min: int
+    ) -> Speed:
         start = time.monotonic()
 
         def next_message() -> bytes | None:
@@ -163,15 +173,29 @@ class Postgres:
     def __init__(self, arguments: argparse.Namespace, cleanup: ExitStack) -> None:
         self.folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="leat-peer-")))
         self.programs, self.port = arguments.postgres.resolve().parent, free_port()
-        self.environment = {"PGHOST": "127.0.0.1", "PGPORT": str(self.port), "PGUSER": "bench", "PGDATABASE": "postgres"}
+        self.environment = {
+            "PGHOST": "127.0.0.1",
+            "PGPORT": str(self.port),
+            "PGUSER": "bench",
+            "PGDATABASE": "postgres",
+        }
         # PostgreSQL does not run as root.
         user = "nobody" if os.geteuid() == 0 else None
         if user:
             shutil.chown(self.folder, user)
-        create = [self.programs / "initdb", "--pgdata=data", "--username=bench", "--auth=trust", "--encoding=UTF8", "--no-sync"]
+        create = [
+            self.programs / "initdb",
+            "--pgdata=data",
+            "--username=bench",
+            "--auth=trust",
+            "--encoding=UTF8",
+            "--no-sync",
+        ]
         subprocess.run(create, check=True, user=user, cwd=self.folder, env={}, stdout=subprocess.DEVNULL)
         serve = [self.programs / "postgres", "-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", ""]
-        process = cleanup.enter_context(subprocess.Popen(serve, user=user, cwd=self.folder, env={}, stderr=subprocess.DEVNULL))
+        process = cleanup.enter_context(
+            subprocess.Popen(serve, user=user, cwd=self.folder, env={}, stderr=subprocess.DEVNULL)
+        )
         cleanup.callback(process.terminate)
         self.pid = process.pid
         probe = [self.programs / "pg_isready", "--quiet"]
@@ -221,15 +245,24 @@ class Postgres:
 
     def read(self, clients: int, seconds: int) -> Speed:
         return self.pgbench(
-            clients, seconds, f"\\set number random(0, {TAGS - 1})\n{self.select_head};\n{self.select_by_tags};", "order"
+            clients,
+            seconds,
+            f"\\set number random(0, {TAGS - 1})\n{self.select_head};\n{self.select_by_tags};",
+            "order",
         )
 
     def append(self, clients: int, seconds: int) -> Speed:
         # A refused append returns no row, which makes `\gset` fail.
-        return self.pgbench(clients, seconds, f"\\set number random(0, {2**48})\n{self.conditional_append} \\gset", new_prefix())
+        return self.pgbench(
+            clients, seconds, f"\\set number random(0, {2**48})\n{self.conditional_append} \\gset", new_prefix()
+        )
 
 
-STORES: dict[str, Callable[[argparse.Namespace, ExitStack], EventStore]] = {"leat": Leat, "umadb": UmaDb, "postgres": Postgres}
+STORES: dict[str, Callable[[argparse.Namespace, ExitStack], EventStore]] = {
+    "leat": Leat,
+    "umadb": UmaDb,
+    "postgres": Postgres,
+}
 
 
 def server_seconds(pid: int) -> float:
@@ -248,7 +281,8 @@ def server_seconds(pid: int) -> float:
 def client_seconds() -> float:
     """CPU time of this process and of the clients that have ended."""
     return sum(
-        usage.ru_utime + usage.ru_stime for usage in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+        usage.ru_utime + usage.ru_stime
+        for usage in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     )
 
 
@@ -266,7 +300,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--leat", type=program, help="an optimised build of Leat")
     parser.add_argument("--umadb", type=program, help="the server of UmaDB")
-    parser.add_argument("--postgres", type=program, help="the server of PostgreSQL, in a folder with its other programs")
+    parser.add_argument(
+        "--postgres", type=program, help="the server of PostgreSQL, in a folder with its other programs"
+    )
     parser.add_argument("--stores", nargs="+", choices=STORES, default=list(STORES))
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
     parser.add_argument("--seconds", type=positive, default=4, help="duration of each load")
@@ -291,7 +327,8 @@ def main() -> None:
             for name, store in stores.items():
                 try:
                     print(
-                        f"| `{load}` | {name} | {' | '.join(map(number, measure(store, load, arguments.seconds)))} |", flush=True
+                        f"| `{load}` | {name} | {' | '.join(map(number, measure(store, load, arguments.seconds)))} |",
+                        flush=True,
                     )
                 except STORE_FAILURES as error:
                     has_failed = True

@@ -122,7 +122,9 @@ async def backlog(deployment: Deployment, streams: int) -> Figures:
     return await read_cold(deployment, streams)
 
 
-async def bulk(deployment: Deployment, megabytes: int, bodies: bool, size: int = 1000, follower: Follower = follow) -> Figures:
+async def bulk(
+    deployment: Deployment, megabytes: int, bodies: bool, size: int = 1000, follower: Follower = follow
+) -> Figures:
     """One stream gets so many megabytes a second, under a memory limit. A follower waits for the records of another one."""
     events = Events()
     server = await deployment.start(f"--memory-mib={BULK_MEMORY_MIB}")

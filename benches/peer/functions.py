@@ -74,7 +74,10 @@ class Cloud(S3):
         super().__init__(latency_factor=1)
         self.cleanup = cleanup
         # As in AWS, the environment that was used last gets the next invocation.
-        self.idle: dict[str, asyncio.LifoQueue[Invocations]] = {"lambda": asyncio.LifoQueue(), "deliver": asyncio.LifoQueue()}
+        self.idle: dict[str, asyncio.LifoQueue[Invocations]] = {
+            "lambda": asyncio.LifoQueue(),
+            "deliver": asyncio.LifoQueue(),
+        }
         self.messages: list[asyncio.Task[None]] = []
         self.delays: dict[int, float] = {}
 
@@ -111,7 +114,12 @@ class Cloud(S3):
         return process
 
     async def runtime(
-        self, role: str, waiting: Invocations, answers: dict[str, asyncio.Future[bytes]], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        role: str,
+        waiting: Invocations,
+        answers: dict[str, asyncio.Future[bytes]],
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
     ) -> None:
         """Serves a connection to the runtime API of one environment."""
         while True:
@@ -124,7 +132,10 @@ class Cloud(S3):
                 self.idle[role].put_nowait(waiting)
                 name = str(uuid.uuid4())
                 event, answers[name] = await waiting.get()
-                headers = {"lambda-runtime-aws-request-id": name, "lambda-runtime-deadline-ms": str(int(time.time() + 120) * 1000)}
+                headers = {
+                    "lambda-runtime-aws-request-id": name,
+                    "lambda-runtime-deadline-ms": str(int(time.time() + 120) * 1000),
+                }
                 out = json.dumps(event).encode()
             elif action == "response":
                 answers.pop(subject).set_result(body)
@@ -167,9 +178,19 @@ class Cloud(S3):
         return Response(body=json.dumps({"Successful": [{"Id": entry["Id"]} for entry in sent["Entries"]]}).encode())
 
     async def call(self, method: str, path: str, body: object) -> None:
-        context = {"domainName": "bench.lambda-url.us-east-1.on.aws", "timeEpoch": 0, "http": {"method": method, "path": path}}
+        context = {
+            "domainName": "bench.lambda-url.us-east-1.on.aws",
+            "timeEpoch": 0,
+            "http": {"method": method, "path": path},
+        }
         headers = HEADERS | {"authorization": f"Bearer {TOKEN}"}
-        event = {"version": "2.0", "rawPath": path, "headers": headers, "requestContext": context, "body": json.dumps(body)}
+        event = {
+            "version": "2.0",
+            "rawPath": path,
+            "headers": headers,
+            "requestContext": context,
+            "body": json.dumps(body),
+        }
         answer = await self.invoke("lambda", event)
         if answer["statusCode"] >= 300:
             raise LoadError(f"{method} {path}: {answer['body']}")
@@ -204,7 +225,9 @@ async def measure(leat: Path, load: Load, seconds: int) -> list[str]:
         if load.subscription:
             if not is_delivered:
                 await cloud.call("PUT", f"/v1/basins/{BASIN}/feed", {})
-            await cloud.call("PUT", f"/v1/basins/{BASIN}/subscriptions/bench", load.subscription | {"queue": "receiver"})
+            await cloud.call(
+                "PUT", f"/v1/basins/{BASIN}/subscriptions/bench", load.subscription | {"queue": "receiver"}
+            )
         # The environments are warm after this.
         await cloud.append(load, 100 if load.per_second else 3)
         cloud.requests, cloud.delays = Counter(), {}
@@ -227,7 +250,12 @@ def main() -> None:
     print("|", " | ".join(columns), "|\n" + "|---" * len(columns) + "|")
     for load in LOADS:
         if arguments.only in load.name:
-            print("|", " | ".join(asyncio.run(measure(arguments.leat.resolve(), load, arguments.seconds))), "|", flush=True)
+            print(
+                "|",
+                " | ".join(asyncio.run(measure(arguments.leat.resolve(), load, arguments.seconds))),
+                "|",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

@@ -58,8 +58,18 @@ class Gateway(Cloud):
             method, target, _ = line.split()
             path, _, query = target.partition("?")
             self.step = f"{method} {path.rpartition('/')[2]}"
-            context = {"domainName": "bench.lambda-url.us-east-1.on.aws", "timeEpoch": 0, "http": {"method": method, "path": path}}
-            event = {"version": "2.0", "rawPath": path, "rawQueryString": query, "headers": headers, "requestContext": context}
+            context = {
+                "domainName": "bench.lambda-url.us-east-1.on.aws",
+                "timeEpoch": 0,
+                "http": {"method": method, "path": path},
+            }
+            event = {
+                "version": "2.0",
+                "rawPath": path,
+                "rawQueryString": query,
+                "headers": headers,
+                "requestContext": context,
+            }
             answer = await self.invoke("lambda", event | {"body": body.decode()})
             content = answer.get("body", "").encode()
             if answer.get("isBase64Encoded"):
@@ -105,7 +115,11 @@ def describe(request: Request, response: Response) -> str:
 
 def rounds_table(trace: list[Traced]) -> list[str]:
     lines = ["| Round trip | During | Requests |", "|--:|---|---|"]
-    for number, step in dict.fromkeys((traced.round, traced.step) for traced in sorted(trace, key=lambda traced: traced.round)):
+    for number, step in dict.fromkeys(
+        (traced.round, traced.step) for traced in sorted(trace, key=lambda traced: traced.round)
+    ):
         requests = Counter(traced.request for traced in trace if (traced.round, traced.step) == (number, step))
-        lines.append(f"| {number} | {step} | {', '.join(f'{count} {request}' for request, count in requests.items())} |")
+        lines.append(
+            f"| {number} | {step} | {', '.join(f'{count} {request}' for request, count in requests.items())} |"
+        )
     return lines

@@ -32,10 +32,13 @@ class Connection:
     def __init__(self, port: int, method: str) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket.sendall(PREFACE + frame(SETTINGS, 0, 0, b"") + frame(WINDOW_UPDATE, 0, 0, (2**31 - 2**16).to_bytes(4)))
+        self.socket.sendall(
+            PREFACE + frame(SETTINGS, 0, 0, b"") + frame(WINDOW_UPDATE, 0, 0, (2**31 - 2**16).to_bytes(4))
+        )
         headers = {":path": method, ":authority": "127.0.0.1", "content-type": "application/grpc", "te": "trailers"}
         self.headers = (
-            POST_HTTP + "".join(f"\x40{len(name):c}{name}{len(value):c}{value}" for name, value in headers.items()).encode()
+            POST_HTTP
+            + "".join(f"\x40{len(name):c}{name}{len(value):c}{value}" for name, value in headers.items()).encode()
         )
         self.stream, self.sent, self.response_bytes, self.unread = -1, 0.0, 0, b""
 
@@ -72,7 +75,9 @@ class Connection:
         return size
 
 
-def call(port: int, method: str, clients: int, next_message: Callable[[], bytes | None], response_bytes_min: int) -> Latencies:
+def call(
+    port: int, method: str, clients: int, next_message: Callable[[], bytes | None], response_bytes_min: int
+) -> Latencies:
     """Each client has a connection, and calls without a pause until there is no next message."""
     latencies = Latencies()
     with ExitStack() as cleanup:

@@ -66,7 +66,11 @@ async def fill(deployment: Deployment, batches: int, tags: int = SCATTERED_TAGS)
 
     await asyncio.gather(*(client() for _ in range(24)))
     await server.kill()
-    return {"events": batches * BATCH_EVENTS, "events, MiB": batches * size / 2**20, "filling, s": time.monotonic() - start}
+    return {
+        "events": batches * BATCH_EVENTS,
+        "events, MiB": batches * size / 2**20,
+        "filling, s": time.monotonic() - start,
+    }
 
 
 async def build_index(deployment: Deployment) -> Figures:
@@ -79,7 +83,10 @@ async def build_index(deployment: Deployment) -> Figures:
         if status.get("is_complete"):
             break
         if len(steps) % 10 == 0:
-            print(f"indexed {status['indexed_to']:,} of {status['tail']:,}, peak {server.peak_mib():.0f} MiB", file=sys.stderr)
+            print(
+                f"indexed {status['indexed_to']:,} of {status['tail']:,}, peak {server.peak_mib():.0f} MiB",
+                file=sys.stderr,
+            )
     figures = {
         "building, requests": len(steps),
         "building, longest request, s": max(steps) / 1000,
@@ -101,10 +108,14 @@ async def index_size(deployment: Deployment, events_mib: float) -> Figures:
             shards[int(start, 16), int(level)].append(size)
     if not shards:
         raise LoadError("the store has no segments")
-    complete = {(start, level) for (start, level), sizes in shards.items() if len(sizes) == 4 ** max(0, level - WHOLE_LEVEL)}
+    complete = {
+        (start, level) for (start, level), sizes in shards.items() if len(sizes) == 4 ** max(0, level - WHOLE_LEVEL)
+    }
 
     def is_covered(start: int, level: int) -> bool:
-        return any((start - start % (SPAN_MIN * 4**above), above) in complete for above in range(level + 1, LEVEL_MAX + 1))
+        return any(
+            (start - start % (SPAN_MIN * 4**above), above) in complete for above in range(level + 1, LEVEL_MAX + 1)
+        )
 
     kept_mib = sum(sum(sizes) for span, sizes in shards.items() if not is_covered(*span)) / 2**20
     total_mib = sum(map(sum, shards.values())) / 2**20
@@ -148,8 +159,8 @@ async def read_absent(deployment: Deployment) -> Figures:
         for number in numbers:
             if (await read_tag(server, f"absent:{number}"))[0]:
                 raise LoadError(f"absent:{number} has events")
-        figures[f"absent tag, mean GETs of reads {numbers.start + 1} to {numbers.stop}"] = await deployment.requests() / len(
-            numbers
+        figures[f"absent tag, mean GETs of reads {numbers.start + 1} to {numbers.stop}"] = (
+            await deployment.requests() / len(numbers)
         )
     return figures
 

@@ -121,12 +121,22 @@ async def send_steadily(deployment: Deployment, server: Server, streams: int, ra
     return appends.figures("append") | cost
 
 
-async def run_wrk(server: Server, connections: int, seconds: int, script: str, *arguments: object) -> tuple[float, float, float]:
+async def run_wrk(
+    server: Server, connections: int, seconds: int, script: str, *arguments: object
+) -> tuple[float, float, float]:
     """Returns requests a second, and p50 and p99 in milliseconds."""
-    options = ["--threads=1", f"--connections={connections}", f"--duration={seconds}", "--timeout=10", f"--script={script}"]
+    options = [
+        "--threads=1",
+        f"--connections={connections}",
+        f"--duration={seconds}",
+        "--timeout=10",
+        f"--script={script}",
+    ]
     options += [f"--header={name}: {value}" for name, value in HEADERS.items()]
     options += [f"http://127.0.0.1:{server.port}", "--", *map(str, arguments)]
-    wrk = await asyncio.create_subprocess_exec("wrk", *options, stdout=asyncio.subprocess.PIPE, cwd=Path(__file__).parent)
+    wrk = await asyncio.create_subprocess_exec(
+        "wrk", *options, stdout=asyncio.subprocess.PIPE, cwd=Path(__file__).parent
+    )
     output = (await wrk.communicate())[0].decode()
     if wrk.returncode != 0 or output.split()[-4] != "0":
         raise LoadError(f"requests have failed: {output}")
@@ -134,7 +144,9 @@ async def run_wrk(server: Server, connections: int, seconds: int, script: str, *
     return rate, median, slowest
 
 
-async def saturated(deployment: Deployment, streams: int, connections: int, batch: tuple[int, int] = (1, 200)) -> Figures:
+async def saturated(
+    deployment: Deployment, streams: int, connections: int, batch: tuple[int, int] = (1, 200)
+) -> Figures:
     """Each connection appends as fast as the server answers. `batch` is the number of records and their size."""
     server = await deployment.start()
     await create_streams(server, streams)
@@ -171,7 +183,9 @@ async def cold_readers(deployment: Deployment) -> Figures:
 
     async def gets(reader: Server) -> float:
         lines = (await reader.request("/metrics")).decode().splitlines()
-        return sum(float(line.split()[-1]) for line in lines if line.startswith("leat_store_requests_total") and '"get' in line)
+        return sum(
+            float(line.split()[-1]) for line in lines if line.startswith("leat_store_requests_total") and '"get' in line
+        )
 
     async def read(number: int, after: float) -> float:
         await asyncio.sleep(after)

@@ -26,7 +26,9 @@ def draw(charts: list[Chart]) -> str:
     lines.append(f'<rect {size} fill="white"/>')
     for index, chart in enumerate(charts):
         lines.append(f'<g transform="translate({index % 2 * CHART_WIDTH + 16} {index // 2 * chart_height + 26})">')
-        lines.append(f'<text font-weight="bold">{escape(chart.title)}</text><text y="18" fill="#555">{escape(chart.unit)}</text>')
+        lines.append(
+            f'<text font-weight="bold">{escape(chart.title)}</text><text y="18" fill="#555">{escape(chart.unit)}</text>'
+        )
         for row, (name, value) in enumerate(chart.bars.items()):
             top, width = 28 + row * ROW_HEIGHT, round(value / max(chart.bars.values()) * BAR_WIDTH)
             lines.append(f'<text y="{top + 13}">{escape(name)}</text>')

@@ -83,13 +83,18 @@ def run_round(runner: asyncio.Runner, leat: Product, file_system: str, folder: P
         subprocess.run(["cp", "--sparse=always", image, copy], check=True)
     # As at the start of the machine. Status 1 means that errors were corrected.
     repair: list[str | Path] = ["e2fsck", "-fy", copy]
-    if file_system == "ext4-without-journal" and subprocess.run(repair, check=False, capture_output=True).returncode > 1:
+    if (
+        file_system == "ext4-without-journal"
+        and subprocess.run(repair, check=False, capture_output=True).returncode > 1
+    ):
         raise LoadError("e2fsck cannot repair the copy")
     with mounted(copy, options), deployment:
         store = deployment.folder / "data"
         links = missing_links(store)
         runner.run(check(runner.run(deployment.add_server()), acknowledged))
-        subprocess.run([leat.binary, "inspect", "--verify", f"--store={store}"], check=True, stdout=subprocess.DEVNULL, env={})
+        subprocess.run(
+            [leat.binary, "inspect", "--verify", f"--store={store}"], check=True, stdout=subprocess.DEVNULL, env={}
+        )
     return f"all {sum(acknowledged):,} acknowledged records are there; {links} files had no link"
 
 

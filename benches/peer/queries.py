@@ -37,7 +37,9 @@ async def start_with_events(deployment: Deployment, events: int, batch: int, *fl
 
 async def orders(deployment: Deployment, rate: int, seconds: int, layout: Layout) -> Figures:
     """Only Leat uses the layout."""
-    return await place_orders(deployment, await deployment.start(), rate, seconds, layout if deployment.product.is_leat else None)
+    return await place_orders(
+        deployment, await deployment.start(), rate, seconds, layout if deployment.product.is_leat else None
+    )
 
 
 async def function_orders(deployment: Deployment) -> Figures:
@@ -59,13 +61,19 @@ async def conditional(deployment: Deployment, clients: int, seconds: int) -> Fig
                 await checked.measure(append_event(server, tag))
             else:
                 event = new_event(tag)
-                record = {"headers": [["type", event["type"]], ["tag", tag], ["id", event["id"]]], "body": event["data"]}
+                record = {
+                    "headers": [["type", event["type"]], ["tag", tag], ["id", event["id"]]],
+                    "body": event["data"],
+                }
                 await plain.measure(server.request(f"{STREAM}/records", {"records": [record]}))
             # Without a pause, all clients would arrive just after a commit.
             await asyncio.sleep(random.uniform(0, 0.1) if clients > 1 else 0)
 
     await asyncio.gather(*(client() for _ in range(clients)))
-    ratio = {"conditional / plain, p50": statistics.median(checked) / statistics.median(plain), "appends": len(plain + checked)}
+    ratio = {
+        "conditional / plain, p50": statistics.median(checked) / statistics.median(plain),
+        "appends": len(plain + checked),
+    }
     return plain.figures("plain append") | checked.figures("conditional append") | ratio
 
 
@@ -110,14 +118,18 @@ def loads(events: int) -> dict[str, Load]:
         "orders-x10": Load("S3", partial(orders, rate=1000, seconds=5, layout=OneStream()), seconds_max=60),
         "orders-function": Load("S3", function_orders, needs_leat=True),
         "max-age": Load("S3", partial(orders, rate=100, seconds=5, layout=OneStream(MAX_AGE))),
-        "max-age-records": Load("S3", partial(orders, rate=100, seconds=5, layout=StreamForEachOrder(MAX_AGE)), needs_leat=True),
+        "max-age-records": Load(
+            "S3", partial(orders, rate=100, seconds=5, layout=StreamForEachOrder(MAX_AGE)), needs_leat=True
+        ),
         "conditional": Load("S3", partial(conditional, clients=1, seconds=20), needs_leat=True),
         "conditional-busy": Load("S3", partial(conditional, clients=32, seconds=8), needs_leat=True),
         "functions": Load("S3", partial(processes, flags=LIKE_A_FUNCTION), needs_leat=True),
         "servers": Load("S3", partial(processes, flags=()), needs_leat=True),
         "history": Load("S3", partial(history, events=events), needs_leat=True, seconds_max=120 + events // 20_000),
         "erasure": Load("S3", partial(erasure, events=events), needs_leat=True, seconds_max=240 + events // 20_000),
-        "history-x10": Load("S3", partial(history, events=10 * events), needs_leat=True, seconds_max=120 + events // 2_000),
+        "history-x10": Load(
+            "S3", partial(history, events=10 * events), needs_leat=True, seconds_max=120 + events // 2_000
+        ),
     }
 
 
@@ -125,7 +137,10 @@ def main() -> None:
     parser = options(__doc__, loads(EVENTS_DEFAULT))
     parser.add_argument("--s2-lite", type=program, help="the binary `server` of the crate s2-lite")
     parser.add_argument(
-        "--events", type=positive, default=EVENTS_DEFAULT, help="events of `history`; `history-x10` has ten times as many"
+        "--events",
+        type=positive,
+        default=EVENTS_DEFAULT,
+        help="events of `history`; `history-x10` has ten times as many",
     )
     arguments = parser.parse_args()
     if arguments.events < EVENTS_MIN:

@@ -54,7 +54,11 @@ class Stack(Cloud):
 
 async def call(cloud: Cloud, method: str, target: str, body: object = None) -> Any:
     path, _, query = target.partition("?")
-    context = {"domainName": "bench.lambda-url.us-east-1.on.aws", "timeEpoch": 0, "http": {"method": method, "path": path}}
+    context = {
+        "domainName": "bench.lambda-url.us-east-1.on.aws",
+        "timeEpoch": 0,
+        "http": {"method": method, "path": path},
+    }
     headers = HEADERS | {"authorization": f"Bearer {TOKEN}"}
     event = {"version": "2.0", "rawPath": path, "rawQueryString": query, "headers": headers, "requestContext": context}
     answer = await cloud.invoke("lambda", event | {"body": "" if body is None else json.dumps(body)})
@@ -131,7 +135,9 @@ async def measure(leat: Path, load: Load, units: int) -> list[str]:
 async def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--leat", type=program, required=True)
-    parser.add_argument("--count", type=positive, default=3, help="appends, orders and sweeps that are counted; each takes five minutes")
+    parser.add_argument(
+        "--count", type=positive, default=3, help="appends, orders and sweeps that are counted; each takes five minutes"
+    )
     arguments = parser.parse_args()
     rows = await asyncio.gather(*(measure(arguments.leat, load, arguments.count) for load in LOADS))
     print("|", " | ".join(["Load", *COLUMNS]), "|\n" + "|---" * (1 + len(COLUMNS)) + "|")

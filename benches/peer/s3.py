@@ -149,7 +149,9 @@ class Bucket:
             else:
                 found, after = self.objects[key], key
                 written = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(found.written))
-                objects.append(element("Contents", Key=key, Size=len(found.content), ETag=found.etag, LastModified=written))
+                objects.append(
+                    element("Contents", Key=key, Size=len(found.content), ETag=found.etag, LastModified=written)
+                )
         more = {"IsTruncated": "true", "NextContinuationToken": after} if key else {"IsTruncated": "false"}
         return document("ListBucketResult", *objects, *folders, **more)
 
@@ -199,7 +201,9 @@ class S3:
         parts = self.parts.pop(upload, {})
         if request.method == "DELETE":
             return Response(204)
-        return bucket.write(request, b"".join(parts[number] for number in sorted(parts)), "CompleteMultipartUploadResult")
+        return bucket.write(
+            request, b"".join(parts[number] for number in sorted(parts)), "CompleteMultipartUploadResult"
+        )
 
     def control(self, request: Request) -> Response:
         """Answers a request of the benchmark itself."""
@@ -209,7 +213,9 @@ class S3:
                 self.read_bytes = 0
                 return Response()
             case "__bill":
-                dollars = sum(OPERATIONS[name].dollars_per_million * count for name, count in self.requests.items()) / 1e6
+                dollars = (
+                    sum(OPERATIONS[name].dollars_per_million * count for name, count in self.requests.items()) / 1e6
+                )
                 bill = {"requests": self.requests, "dollars": dollars, "read_bytes": self.read_bytes}
                 return Response(body=json.dumps(bill).encode())
             case "__latency":
@@ -243,7 +249,10 @@ class S3:
                 bucket, _, key = unquote(path[1:]).partition("/")
                 query = dict(parse_qsl(parameters, keep_blank_values=True))
                 response = await self.respond(Request(method, bucket, key, query, headers, body))
-                headers = response.headers | {"date": formatdate(usegmt=True), "content-length": str(len(response.body))}
+                headers = response.headers | {
+                    "date": formatdate(usegmt=True),
+                    "content-length": str(len(response.body)),
+                }
                 head = encode_head(f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}", headers)
                 writer.write(head if method == "HEAD" else head + response.body)
                 await writer.drain()

@@ -83,7 +83,9 @@ class Server:
         self.cleanup.callback(writer.close)
         return reader, writer
 
-    async def request(self, path: str, content: object = None, method: str = "POST", media: str = "application/json") -> bytes:
+    async def request(
+        self, path: str, content: object = None, method: str = "POST", media: str = "application/json"
+    ) -> bytes:
         """Sends a GET, or uses `method` if there is content. Bytes are sent as they are, and all else as JSON."""
         body = content if isinstance(content, bytes) else json.dumps(content).encode()
         method, body = ("GET", b"") if content is None else (method, body)
@@ -95,7 +97,11 @@ class Server:
         if not status.startswith("HTTP/1.1 2"):
             code = status.split()[1]
             kind = (
-                OverloadError if code in ("408", "429", "500", "503", "504") else ConditionError if code == "412" else LoadError
+                OverloadError
+                if code in ("408", "429", "500", "503", "504")
+                else ConditionError
+                if code == "412"
+                else LoadError
             )
             raise kind(f"{method} {path}: {status} {body!r}")
         return body
@@ -130,9 +136,16 @@ class Deployment(ExitStack):
         """With a `parent`, the files are written into it, and stay there."""
         super().__init__()
         self.product, self.store, self.simulator = product, store, simulator
-        self.folder = Path(tempfile.mkdtemp(dir=parent or self.enter_context(tempfile.TemporaryDirectory(prefix="leat-peer-"))))
+        self.folder = Path(
+            tempfile.mkdtemp(dir=parent or self.enter_context(tempfile.TemporaryDirectory(prefix="leat-peer-")))
+        )
         # Without the settings and credentials of the user.
-        self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "RUST_LOG": "warn", "LEAT_LOG": "warn"}
+        self.environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(self.folder),
+            "RUST_LOG": "warn",
+            "LEAT_LOG": "warn",
+        }
 
     async def spawn(self, command: list[str], ready_path: str) -> Server:
         """Starts a process. A free port is appended to its last argument."""

@@ -38,7 +38,9 @@ class Receiver:
                 fails = self.fails_every and self.calls % self.fails_every == 0
                 if not fails:
                     self.batches.put_nowait(body)
-                writer.write(encode_head("HTTP/1.1 500 Failed" if fails else "HTTP/1.1 200 OK", {"content-length": "0"}))
+                writer.write(
+                    encode_head("HTTP/1.1 500 Failed" if fails else "HTTP/1.1 200 OK", {"content-length": "0"})
+                )
 
     async def check(self) -> None:
         while True:
@@ -69,7 +71,9 @@ async def idle(deployment: Deployment) -> Figures:
     server = await receiver.start(deployment, NO_SWEEPS)
     await deployment.dollars()
     for first in range(0, count, 50):
-        await asyncio.gather(*(receiver.subscribe(server, number, types=["record"]) for number in range(first, first + 50)))
+        await asyncio.gather(
+            *(receiver.subscribe(server, number, types=["record"]) for number in range(first, first + 50))
+        )
     figures = {"requests to S3 for a creation": await deployment.requests() / count}
     await server.append("s")
     start, called = time.monotonic(), set[str]()
@@ -105,7 +109,11 @@ async def crashes(deployment: Deployment) -> Figures:
         await appending
         delays = await events.delays(len(events.acknowledged))
         checking.cancel()
-    counts = {"acknowledged records": len(delays), "delivered in order": len(events.arrived), "repeated events": receiver.repeats}
+    counts = {
+        "acknowledged records": len(delays),
+        "delivered in order": len(events.arrived),
+        "repeated events": receiver.repeats,
+    }
     return {**counts, **delays.figures("delay")}
 
 

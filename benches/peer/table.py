@@ -44,7 +44,9 @@ def options(description: str | None, loads: dict[str, Load]) -> argparse.Argumen
     parser.add_argument("--leat", type=program, required=True, help="an optimised build of Leat")
     parser.add_argument("--baseline", type=program, help="another build of Leat to compare with")
     parser.add_argument("--loads", nargs="+", choices=loads, default=list(loads), metavar="LOAD", help=", ".join(loads))
-    parser.add_argument("--s3", type=Path, default=SIMULATOR, metavar="SCRIPT", help="another simulator, used like s3.py")
+    parser.add_argument(
+        "--s3", type=Path, default=SIMULATOR, metavar="SCRIPT", help="another simulator, used like s3.py"
+    )
     parser.add_argument("--rounds", type=positive, default=1, help="runs of each load; the table has their medians")
     return parser
 
@@ -96,7 +98,9 @@ def print_table(loads: dict[str, Load], arguments: argparse.Namespace, s2_lite: 
                 results.setdefault((name, figure), {})[product] = value
         for (load, figure), values in results.items():
             if load == name:
-                cells = [number(values[p.name]) if p.name in values else "failed" if p in able else "" for p in products]
+                cells = [
+                    number(values[p.name]) if p.name in values else "failed" if p in able else "" for p in products
+                ]
                 print(f"| `{name}` | {figure} | {' | '.join(cells)} |", flush=True)
     if has_failed:
         sys.exit(1)

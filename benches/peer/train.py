@@ -59,7 +59,9 @@ async def durable_streams(deployment: Deployment) -> None:
     messages = [{"type": "paid", "amount": 1.5, "note": "x" * 100}] * 3
     for method, query, content in [("PUT", "", []), ("POST", "", messages), ("GET", "?offset=-1", None)]:
 
-        async def call(server: Server, stream: str, method: str = method, query: str = query, content: object = content) -> bytes:
+        async def call(
+            server: Server, stream: str, method: str = method, query: str = query, content: object = content
+        ) -> bytes:
             return await server.request(f"/v1/stream/{stream}{query}", content, method)
 
         await repeat(server, call, streams=64, clients=64, seconds=3)

@@ -36,10 +36,12 @@ export class Overview {
   /** All orders, including every command that was answered before this call. */
   async list(): Promise<Row[]> {
     // An update that is running may have missed the latest changes. All callers that wait share the next one.
-    this.#nextUpdate ??= this.#lastUpdate.catch(() => {}).then(() => {
-      this.#nextUpdate = undefined;
-      return (this.#lastUpdate = this.#update());
-    });
+    this.#nextUpdate ??= this.#lastUpdate
+      .catch(() => {})
+      .then(() => {
+        this.#nextUpdate = undefined;
+        return (this.#lastUpdate = this.#update());
+      });
     await this.#nextUpdate;
     return [...this.#rows.values()];
   }
@@ -67,12 +69,14 @@ export class Overview {
 
   /** Applies an event of the feed. Its headers say what has happened to which stream. */
   #apply({ headers, body }: ReadRecord): void {
-    if (headers.some(([key]) => key === "leat-lost")) throw new Error(`Position ${this.#next} of the feed was damaged.`);
+    if (headers.some(([key]) => key === "leat-lost"))
+      throw new Error(`Position ${this.#next} of the feed was damaged.`);
     const header = (name: string) => headers.find(([key]) => key === name)![1];
     const [type, stream] = [header("leat-type"), header("leat-stream")];
     if (!stream.startsWith(PREFIX)) return;
     const id = stream.slice(PREFIX.length);
-    if (type === "lost" || type === "reference") throw new Error(`The feed lacks the content of an event of ${stream}.`);
+    if (type === "lost" || type === "reference")
+      throw new Error(`The feed lacks the content of an event of ${stream}.`);
     // Orders are erased as a whole, so an erased event must neither leave a row nor stop the list of the others.
     const isErased = headers.some(([key]) => key === "leat-erased");
     if (type === "created" || type === "deleted" || isErased) this.#rows.delete(id);
@@ -106,7 +110,7 @@ export class Overview {
   async #restore(): Promise<number> {
     let restored = 0;
     const rows: Row[] = [];
-    for (let position = 0; ; ) {
+    for (let position = 0; ;) {
       const { records, next } = await read<Row | Position>(this.#saved, { seqNum: position });
       if (records.length === 0) break;
       for (const { body } of records) {

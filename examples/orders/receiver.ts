@@ -56,7 +56,11 @@ export class Receiver {
     if (body === "") return;
     const event: Body = JSON.parse(body);
     if (event.type !== "paid") return;
-    const receipt: Receipt = { order: stream.slice(PREFIX.length), cents: event.cents, paidAt: new Date(timestamp).toISOString() };
+    const receipt: Receipt = {
+      order: stream.slice(PREFIX.length),
+      cents: event.cents,
+      paidAt: new Date(timestamp).toISOString(),
+    };
     // An event can arrive twice. The receipt must be the first record of its stream, so there is only one.
     await append(this.#basin.stream(`receipt-${receipt.order}`), [receipt], 0).catch((error) => {
       if (!(error instanceof SeqNumMismatchError)) throw error;
@@ -74,7 +78,12 @@ export class Receiver {
     }
     const key = this.#keys.find((key) => key.kid === kid);
     if (!key) return false;
-    return verify(null, Buffer.from(`${seconds}.${body}`), createPublicKey({ key, format: "jwk" }), Buffer.from(signature, "base64url"));
+    return verify(
+      null,
+      Buffer.from(`${seconds}.${body}`),
+      createPublicKey({ key, format: "jwk" }),
+      Buffer.from(signature, "base64url"),
+    );
   }
 }
 

@@ -8,7 +8,8 @@ export const programme: Model<{ show: string; price: Price }[], ShopEvent> = {
   name: "programme-2",
   query: [{ types: ["scheduled"] }],
   initial: [],
-  apply: (shows, { type, data }) => (type === "scheduled" ? [...shows, { show: data.show, price: priceOf(data) }] : shows),
+  apply: (shows, { type, data }) =>
+    type === "scheduled" ? [...shows, { show: data.show, price: priceOf(data) }] : shows,
 };
 
 export function ordersOf(shop: Shop, customer: string, before?: number): ReturnType<Shop["readBackwards"]> {

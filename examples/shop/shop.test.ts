@@ -59,7 +59,10 @@ test("events that arrive twice are mailed under one key, and cancel an order onc
     return handler(request);
   });
   const { events } = await shop.read([{ types: ["mailed", "cancelled"] }]);
-  assert.deepEqual(events.map(({ type }) => type), ["mailed", "cancelled"]);
+  assert.deepEqual(
+    events.map(({ type }) => type),
+    ["mailed", "cancelled"],
+  );
   assert.deepEqual(keys, ["mailed:o1", "mailed:o1"]);
 });
 
@@ -142,7 +145,11 @@ test("the page of an order sees only that order", async () => {
 test("the search finds customers until they are forgotten, and their sales stay", async () => {
   const { shop } = await openShop(9);
   await register(shop, "c2", "ann@example.org", KEY);
-  for (const [id, customer] of [["o1", "c1"], ["o2", "c2"], ["o3", "c2"]]) {
+  for (const [id, customer] of [
+    ["o1", "c1"],
+    ["o2", "c2"],
+    ["o3", "c2"],
+  ]) {
     await order(shop, { order: id, show: "jazz", customer });
     await pay(shop, id);
   }
@@ -151,7 +158,10 @@ test("the search finds customers until they are forgotten, and their sales stay"
   await forget(shop, "c2");
   assert.deepEqual(await found("exam"), ["c1"]);
   const best = await bestCustomers(shop, "EUR");
-  assert.deepEqual(best.map(({ customer, cents }) => `${customer} ${cents}`), ["c2 5000", "c1 2500"]);
+  assert.deepEqual(
+    best.map(({ customer, cents }) => `${customer} ${cents}`),
+    ["c2 5000", "c1 2500"],
+  );
   const [jazz] = await revenueOfShows(shop);
   assert.deepEqual({ ...jazz }, { show: "jazz", tickets: 3, cents: 7_500, currency: "EUR" });
   for (const view of [customers, spending, revenue]) await shop.checkView(view);

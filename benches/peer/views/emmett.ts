@@ -27,7 +27,8 @@ const projection = postgreSQLProjection<Paid>({
   name: "sales",
   canHandle: ["paid"],
   async handle(events, { connection: { client } }) {
-    if (applied === 0) await client.query("CREATE TABLE sales (position INTEGER PRIMARY KEY, cents INTEGER, text TEXT)");
+    if (applied === 0)
+      await client.query("CREATE TABLE sales (position INTEGER PRIMARY KEY, cents INTEGER, text TEXT)");
     for (const { data } of events) {
       await client.query("INSERT INTO sales VALUES ($1, $2, $3)", [applied++, data.cents, data.text]);
     }

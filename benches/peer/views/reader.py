@@ -69,7 +69,13 @@ def insert_without_leat() -> None:
     db = sqlite3.connect(f"{folder}/alone.sqlite")
     db.executescript(f"PRAGMA journal_mode = WAL; {ROWS}")
     data = {"cents": 1, "text": os.urandom(100).hex()}
-    event = {"position": 1, "timestamp": time.time_ns(), "type": "paid", "tags": ["order:1", "customer:1"], "data": data}
+    event = {
+        "position": 1,
+        "timestamp": time.time_ns(),
+        "type": "paid",
+        "tags": ["order:1", "customer:1"],
+        "data": data,
+    }
     page = json.dumps([event] * 10_000)
     for _ in range(0, int(events), 10_000):
         with db:

@@ -27,9 +27,15 @@ export class Checkpoint {
   async save(position: Position): Promise<void> {
     if (position === this.#saved) return;
     const id = randomUUID();
-    const records = [AppendRecord.string({ headers: [[ID, id]], body: JSON.stringify(position) }), AppendRecord.trim(this.#tail)];
+    const records = [
+      AppendRecord.string({ headers: [[ID, id]], body: JSON.stringify(position) }),
+      AppendRecord.trim(this.#tail),
+    ];
     const { isStored } = await this.#stream.append(this.#tail, id, records);
-    if (!isStored) throw new Error(`Another process has moved the checkpoint ${JSON.stringify(this.#stream.name)}. Run a processor only once at a time.`);
+    if (!isStored)
+      throw new Error(
+        `Another process has moved the checkpoint ${JSON.stringify(this.#stream.name)}. Run a processor only once at a time.`,
+      );
     this.#tail += records.length;
     this.#saved = position;
   }

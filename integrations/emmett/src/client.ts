@@ -25,8 +25,10 @@ export class Client {
   readonly #accessToken: string;
 
   constructor({ url, accessToken = "unused", timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
-    if (!/^https?:\/\/./.test(url)) throw new TypeError(`url must begin with http:// or https://, but is ${JSON.stringify(url)}.`);
-    if (!Number.isInteger(timeoutMs) || timeoutMs < 1) throw new TypeError(`timeoutMs must be a positive integer, but is ${timeoutMs}.`);
+    if (!/^https?:\/\/./.test(url))
+      throw new TypeError(`url must begin with http:// or https://, but is ${JSON.stringify(url)}.`);
+    if (!Number.isInteger(timeoutMs) || timeoutMs < 1)
+      throw new TypeError(`timeoutMs must be a positive integer, but is ${timeoutMs}.`);
     this.timeoutMs = timeoutMs;
     this.#accessToken = accessToken;
     this.#endpoint = `${url.replace(/\/+$/, "")}/v1`;
@@ -74,7 +76,8 @@ export class Client {
     return this.retry(async () => {
       const found = await this.#requestFeed("GET", basin).catch(ignore("feed_not_found"));
       const kept = found?.state === "removing" ? undefined : found;
-      if (kept && kept.name !== name) throw new Error(`The feed of ${basin} is named ${JSON.stringify(kept.name)}: set the option feed to that.`);
+      if (kept && kept.name !== name)
+        throw new Error(`The feed of ${basin} is named ${JSON.stringify(kept.name)}: set the option feed to that.`);
       return kept?.state === "active" ? kept : this.#requestFeed("PUT", basin, JSON.stringify(kept ? {} : fresh));
     });
   }

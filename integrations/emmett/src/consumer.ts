@@ -73,13 +73,23 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
   }
 
   /** Adds a projector. Its checkpoint is stored in Leat, unless it has the option `checkpoints`, or an in-memory database. */
-  projector(options: ProjectorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint> & InMemory): Processor<EventType> {
-    if (!options.processorId && !options.projection.name) throw new TypeError("A projector needs a processorId, or a projection with a name.");
-    if (options.truncateOnStart) throw new TypeError("truncateOnStart would keep the checkpoint. To rebuild, empty the read model and raise version.");
+  projector(
+    options: ProjectorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint> & InMemory,
+  ): Processor<EventType> {
+    if (!options.processorId && !options.projection.name)
+      throw new TypeError("A projector needs a processorId, or a projection with a name.");
+    if (options.truncateOnStart)
+      throw new TypeError(
+        "truncateOnStart would keep the checkpoint. To rebuild, empty the read model and raise version.",
+      );
     // `inMemoryProjector` would silently replace `checkpoints` and `processingScope`.
-    if (!options.connectionOptions?.database || options.checkpoints || options.processingScope) return this.#add(projector(options), options);
+    if (!options.connectionOptions?.database || options.checkpoints || options.processingScope)
+      return this.#add(projector(options), options);
     // The checkpoint is in the database, so that both end with the process, and the next one builds the documents again.
-    return this.#add(inMemoryProjector(options as InMemoryProjectorOptions<EventType>), { ...options, checkpoints: true });
+    return this.#add(inMemoryProjector(options as InMemoryProjectorOptions<EventType>), {
+      ...options,
+      checkpoints: true,
+    });
   }
 
   /** Follows the feed until `stop()`, or until all processors have stopped. The first error stops them all. */
@@ -104,13 +114,23 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
 
   #add(processor: Processor<EventType>, settings: Settings): Processor<EventType> {
     if (this.isRunning) throw new Error("Add processors before the consumer starts.");
-    if (this.processors.some(({ id }) => id === processor.id)) throw new Error(`The consumer has a processor ${JSON.stringify(processor.id)} already.`);
-    const { checkpoints, startFrom = "CURRENT", partition = defaultProcessorPartition, version = defaultProcessorVersion } = settings;
+    if (this.processors.some(({ id }) => id === processor.id))
+      throw new Error(`The consumer has a processor ${JSON.stringify(processor.id)} already.`);
+    const {
+      checkpoints,
+      startFrom = "CURRENT",
+      partition = defaultProcessorPartition,
+      version = defaultProcessorVersion,
+    } = settings;
     if (checkpoints && startFrom === "END") {
-      throw new TypeError('With startFrom: "END", Emmett ignores the option checkpoints and skips events at each start. Leave out one of the two.');
+      throw new TypeError(
+        'With startFrom: "END", Emmett ignores the option checkpoints and skips events at each start. Leave out one of the two.',
+      );
     }
     // A `Checkpointer` of Emmett would be called for every event, and write to the bucket each time.
-    const checkpoint = checkpoints ? undefined : new Checkpoint(this.#openCheckpoint(`${processor.id}:${partition}:${version}`));
+    const checkpoint = checkpoints
+      ? undefined
+      : new Checkpoint(this.#openCheckpoint(`${processor.id}:${partition}:${version}`));
     this.#jobs.push({ processor, checkpoint, resumes: startFrom === "CURRENT" || startFrom === "END" });
     return processor;
   }
@@ -146,10 +166,13 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
       await this.#feed.verify(saved, stop);
       return saved;
     }
-    const next = from === "END" ? await this.#feed.tail() : typeof from === "object" ? Number(from.lastCheckpoint) + 1 : 0;
+    const next =
+      from === "END" ? await this.#feed.tail() : typeof from === "object" ? Number(from.lastCheckpoint) + 1 : 0;
     // Emmett remembers a checkpoint that it has stored, also if the transaction around it fails.
     if (!job.checkpoint && next > (job.unfinished ?? next)) {
-      throw new Error(`The processingScope of ${JSON.stringify(job.processor.id)} failed after it had stored a checkpoint. Create a new consumer, which reads it.`);
+      throw new Error(
+        `The processingScope of ${JSON.stringify(job.processor.id)} failed after it had stored a checkpoint. Create a new consumer, which reads it.`,
+      );
     }
     // An invalid position must not replace the checkpoint.
     if (saved) await this.#feed.read(next, undefined, stop);
@@ -195,5 +218,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
 /** Adds the remedy to an error of Emmett that names none. */
 function explain(error: unknown): unknown {
   if (!(error instanceof Error) || error.message !== DATABASE_REQUIRED_ERROR_MESSAGE) return error;
-  return new TypeError("An in-memory projection needs a database: give the projector connectionOptions: { database: getInMemoryDatabase() }.", { cause: error });
+  return new TypeError(
+    "An in-memory projection needs a database: give the projector connectionOptions: { database: getInMemoryDatabase() }.",
+    { cause: error },
+  );
 }

@@ -10,7 +10,9 @@ export class UnknownOutcomeError extends Error {
     readonly expectedStreamVersion: bigint,
     cause: unknown,
   ) {
-    super(`The append to ${JSON.stringify(streamName)} at version ${expectedStreamVersion} may or may not be stored.`, { cause });
+    super(`The append to ${JSON.stringify(streamName)} at version ${expectedStreamVersion} may or may not be stored.`, {
+      cause,
+    });
   }
 }
 
@@ -27,7 +29,10 @@ export class ErasedEventError extends Error {
     readonly streamName: string,
     readonly streamPosition: bigint,
   ) {
-    const remedy = 'To get its type and tags, give the store the option erased: "deliver", and handle events of the type LeatErased.';
-    super(`Version ${streamPosition} of ${JSON.stringify(streamName)} was erased, and your state may depend on it. ${remedy}`);
+    const remedy =
+      'To get its type and tags, give the store the option erased: "deliver", and handle events of the type LeatErased.';
+    super(
+      `Version ${streamPosition} of ${JSON.stringify(streamName)} was erased, and your state may depend on it. ${remedy}`,
+    );
   }
 }

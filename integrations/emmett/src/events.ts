@@ -1,7 +1,12 @@
 // Converts between the events of Emmett and records.
 
 import { JSONParser } from "@event-driven-io/emmett";
-import type { Event, ReadEvent, ReadEventMetadataWithGlobalPosition, ReadEventMetadataWithoutGlobalPosition } from "@event-driven-io/emmett";
+import type {
+  Event,
+  ReadEvent,
+  ReadEventMetadataWithGlobalPosition,
+  ReadEventMetadataWithoutGlobalPosition,
+} from "@event-driven-io/emmett";
 import { AppendRecord } from "@s2-dev/streamstore";
 import type { ReadRecord } from "@s2-dev/streamstore";
 import { ErasedEventError } from "./errors.js";
@@ -25,7 +30,13 @@ type Written = Event & { metadata?: object };
 export type Recorded = ReadEvent<Event, LeatEventMetadata>;
 
 export function encode({ type, data, metadata }: Written, messageId: string): AppendRecord {
-  return AppendRecord.string({ headers: [["type", type], [ID, messageId]], body: JSONParser.stringify({ data, metadata }) });
+  return AppendRecord.string({
+    headers: [
+      ["type", type],
+      [ID, messageId],
+    ],
+    body: JSONParser.stringify({ data, metadata }),
+  });
 }
 
 /** Returns nothing for an erased event that is skipped. */
@@ -65,6 +76,16 @@ function foreignMetadata(record: ReadRecord): object {
   return { ...Object.fromEntries(others.reverse()), ...(tags.length > 0 && { tags }) };
 }
 
-export function recorded({ type, data, metadata }: Written, messageId: string, streamName: string, seqNum: number): Recorded {
-  return { kind: "Event", type, data, metadata: { ...metadata, messageId, streamName, streamPosition: BigInt(seqNum + 1) } };
+export function recorded(
+  { type, data, metadata }: Written,
+  messageId: string,
+  streamName: string,
+  seqNum: number,
+): Recorded {
+  return {
+    kind: "Event",
+    type,
+    data,
+    metadata: { ...metadata, messageId, streamName, streamPosition: BigInt(seqNum + 1) },
+  };
 }

@@ -46,11 +46,17 @@ export class Feed {
     const first = records[0]?.seqNum ?? tail ?? position;
     if (position === 0 && first >= RESTORED_START_MIN) return records;
     if (first > position) {
-      const restored = "If the basin was restored, its feed has all events again: empty the read model, and start from the beginning.";
-      throw missing(`The feed begins at position ${first}, not ${position}. ${restored} Otherwise events have expired.`, first - 1);
+      const restored =
+        "If the basin was restored, its feed has all events again: empty the read model, and start from the beginning.";
+      throw missing(
+        `The feed begins at position ${first}, not ${position}. ${restored} Otherwise events have expired.`,
+        first - 1,
+      );
     }
     if (first < position) {
-      throw new Error(`The checkpoint ${position - 1} is beyond the end of the feed. If the feed was replaced, start from the beginning.`);
+      throw new Error(
+        `The checkpoint ${position - 1} is beyond the end of the feed. If the feed was replaced, start from the beginning.`,
+      );
     }
     return records;
   }
@@ -64,9 +70,11 @@ export class Feed {
     if (type === "reference") {
       const [found] = (await this.#open(name).read({ seqNum }, { count: 1 })).records;
       // Otherwise the event was deleted. The timestamp tells it from a record in a new stream of the same name.
-      if (found?.seqNum === seqNum && found.timestamp.getTime() === Number(headerOf(change, "leat-timestamp"))) record = found;
+      if (found?.seqNum === seqNum && found.timestamp.getTime() === Number(headerOf(change, "leat-timestamp")))
+        record = found;
     }
-    if (type === "lost" || isLost(record ?? change)) throw missing(`The events at position ${change.seqNum} of the feed are lost.`, change.seqNum);
+    if (type === "lost" || isLost(record ?? change))
+      throw missing(`The events at position ${change.seqNum} of the feed are lost.`, change.seqNum);
     const event = record && decode(record, name, seqNum, this.#erased);
     if (!event) return undefined;
     // Emmett prefers `checkpoint`, so one in the stored metadata must not show through.
@@ -76,5 +84,7 @@ export class Feed {
 }
 
 function missing(message: string, last: number): MissingEventsError {
-  return new MissingEventsError(`${message} To go on without them, run once with startFrom: { lastCheckpoint: ${last}n }.`);
+  return new MissingEventsError(
+    `${message} To go on without them, run once with startFrom: { lastCheckpoint: ${last}n }.`,
+  );
 }

@@ -9,7 +9,14 @@ import {
   tryPublishMessagesAfterCommit,
   upcastRecordedMessage,
 } from "@event-driven-io/emmett";
-import type { DefaultEventStoreOptions, Event, EventStore, ExpectedStreamVersion, ReadEvent, ReadStreamOptions } from "@event-driven-io/emmett";
+import type {
+  DefaultEventStoreOptions,
+  Event,
+  EventStore,
+  ExpectedStreamVersion,
+  ReadEvent,
+  ReadStreamOptions,
+} from "@event-driven-io/emmett";
 import type { AppendRecord } from "@s2-dev/streamstore";
 import { Client } from "./client.js";
 import type { ClientOptions } from "./client.js";
@@ -42,8 +49,10 @@ export interface LeatEventStore extends EventStore<LeatEventMetadata> {
 /** Returns an event store. It sends no request yet, and has nothing to close. */
 export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStore {
   const { basin, checkpointBasin = `${basin}-checkpoints`, feed = "$all", erased = "error", hooks } = options;
-  if (!["error", "deliver", "skip"].includes(erased)) throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
-  if (checkpointBasin === basin) throw new TypeError("checkpointBasin must differ from basin: each checkpoint would be a new event in the feed.");
+  if (!["error", "deliver", "skip"].includes(erased))
+    throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
+  if (checkpointBasin === basin)
+    throw new TypeError("checkpointBasin must differ from basin: each checkpoint would be a new event in the feed.");
   const client = new Client(options);
   const open = (name: string) => new Stream(client, basin, name);
 
@@ -62,7 +71,10 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
 
     streamExists: async (name) => (await open(name).tail()) > 0,
 
-    async readStream<Read extends Event, Stored extends Event>(name: string, options?: ReadStreamOptions<bigint, Read, Stored>) {
+    async readStream<Read extends Event, Stored extends Event>(
+      name: string,
+      options?: ReadStreamOptions<bigint, Read, Stored>,
+    ) {
       const events: ReadEvent<Read, LeatEventMetadata>[] = [];
       const { tail } = await scan(open(name), erased, options ?? {}, (event) => events.push(event));
       return { events, currentStreamVersion: BigInt(tail), streamExists: tail > 0 };
@@ -93,7 +105,13 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
 }
 
 /** Returns the sequence number of the first record. */
-async function append(stream: Stream, id: string, records: AppendRecord[], expected: ExpectedStreamVersion | undefined, timeoutMs: number) {
+async function append(
+  stream: Stream,
+  id: string,
+  records: AppendRecord[],
+  expected: ExpectedStreamVersion | undefined,
+  timeoutMs: number,
+) {
   const exact = expected === STREAM_DOES_NOT_EXIST ? 0n : typeof expected === "bigint" ? expected : undefined;
   const deadline = performance.now() + timeoutMs;
   // An append without a position could not be repeated safely, so every append gets one.
@@ -105,7 +123,9 @@ async function append(stream: Stream, id: string, records: AppendRecord[], expec
     if (exact !== undefined) throw new ExpectedVersionConflictError(BigInt(outcome.tail), expected ?? exact);
     position = outcome.tail;
   } while (performance.now() < deadline);
-  throw new Error(`Other writers of ${JSON.stringify(stream.name)} were faster for ${timeoutMs} ms. Nothing was stored.`);
+  throw new Error(
+    `Other writers of ${JSON.stringify(stream.name)} were faster for ${timeoutMs} ms. Nothing was stored.`,
+  );
 }
 
 /** Visits the selected events. Returns the sequence number after them, and that after the stream. */
@@ -122,14 +142,16 @@ async function scan<Read extends Event, Stored extends Event>(
   while (next < Math.min(end, tail ?? Infinity)) {
     const page = await stream.read({ seqNum: next }, { count: Math.min(end - next, 1_000) });
     const first = page.records[0]?.seqNum ?? page.tail ?? next;
-    if (first > next) throw new MissingEventsError(`The events of ${name} up to version ${first} have expired or were trimmed.`);
+    if (first > next)
+      throw new MissingEventsError(`The events of ${name} up to version ${first} have expired or were trimmed.`);
     tail = page.records.length > 0 ? page.tail : first;
     for (const record of page.records) {
       next = record.seqNum + 1;
       const isCommand = headerOf(record, "") !== undefined;
       if (isCommand) continue;
       if (isLost(record)) throw new MissingEventsError(`Version ${next} of ${name} is lost.`);
-      const event = decode(record, stream.name, record.seqNum, erased) as ReadEvent<Stored, LeatEventMetadata> | undefined;
+      const event = decode(record, stream.name, record.seqNum, erased) as
+        ReadEvent<Stored, LeatEventMetadata> | undefined;
       if (event) visit(upcastRecordedMessage<Read, Stored, LeatEventMetadata>(event, schema?.versioning));
     }
   }

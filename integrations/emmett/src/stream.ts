@@ -28,7 +28,9 @@ export class Stream {
     if (["", ".", ".."].includes(name)) throw new TypeError(`${JSON.stringify(name)} cannot be the name of a stream.`);
     // The SDK would refuse these with an error that looks like a lost connection.
     if (Buffer.byteLength(name) > NAME_BYTES_MAX || name.includes("\0") || /\p{Surrogate}/u.test(name)) {
-      throw new TypeError(`The name of a stream has up to ${NAME_BYTES_MAX} bytes of UTF-8 and no NUL, but is ${JSON.stringify(name)}.`);
+      throw new TypeError(
+        `The name of a stream has up to ${NAME_BYTES_MAX} bytes of UTF-8 and no NUL, but is ${JSON.stringify(name)}.`,
+      );
     }
     this.#client = client;
     this.#basin = client.s2.basin(basin);
@@ -36,7 +38,8 @@ export class Stream {
 
   /** Reads up to 1,000 records. */
   async read(from: ReadFrom, options: ReadOptions = {}): Promise<Page> {
-    const read = () => this.#client.retry(() => this.#readOnce(from, options), options.stop, 1_000 * (options.waitSecs ?? 0));
+    const read = () =>
+      this.#client.retry(() => this.#readOnce(from, options), options.stop, 1_000 * (options.waitSecs ?? 0));
     const isBlank = ({ records, tail }: Page) => records.length === 0 && tail === undefined;
     const page = await read();
     if (options.waitSecs || !isBlank(page)) return page;
@@ -76,7 +79,9 @@ export class Stream {
         const [found] = page.records;
         // A record without its headers does not show whose it was.
         if (found?.seqNum === position && !isErased(found) && !isLost(found)) {
-          return headerOf(found, ID) === id ? { isStored: true } : { isStored: false, tail: tail ?? page.tail ?? position + 1 };
+          return headerOf(found, ID) === id
+            ? { isStored: true }
+            : { isStored: false, tail: tail ?? page.tail ?? position + 1 };
         }
         if (mayBeStored) throw error;
         return { isStored: false, tail: tail ?? 0 };

@@ -43,12 +43,19 @@ test("a consumer gets all events in order, and the next one continues after them
 
 test("a projector follows new events until it is stopped, with a token for records only", async () => {
   const { options } = await setUp(1);
-  const scope = { basins: { prefix: options.basin }, streams: { prefix: "" }, op_groups: { stream: { read: true, write: true } } };
+  const scope = {
+    basins: { prefix: options.basin },
+    streams: { prefix: "" },
+    op_groups: { stream: { read: true, write: true } },
+  };
   const { access_token: accessToken } = await call("POST", "access-tokens", { id: options.basin, scope });
   const store = getLeatEventStore({ ...options, accessToken });
   const seen = new EventEmitter();
   const consumer = store.consumer<Added>();
-  consumer.projector({ processorId: "test", projection: { canHandle: ["Added"], handle: (events) => void seen.emit("event", ...events) } });
+  consumer.projector({
+    processorId: "test",
+    projection: { canHandle: ["Added"], handle: (events) => void seen.emit("event", ...events) },
+  });
   const running = consumer.start();
   await once(seen, "event");
   const [[event]] = await Promise.all([once(seen, "event"), store.appendToStream("b", added(2))]);
@@ -62,8 +69,14 @@ test("a projector follows new events until it is stopped, with a token for recor
 
 test("an event whose handler fails is delivered again, and those before it are not", async () => {
   const { store } = await setUp(1, 2, 3);
-  await assert.rejects(consume(store, { eachMessage: ({ data }: Added) => assert.equal(data.n, 1, "thrown") }), /thrown/);
-  await assert.rejects(consume(store, { eachMessage: () => ({ type: "STOP", error: new EmmettError("returned") }) }), /returned/);
+  await assert.rejects(
+    consume(store, { eachMessage: ({ data }: Added) => assert.equal(data.n, 1, "thrown") }),
+    /thrown/,
+  );
+  await assert.rejects(
+    consume(store, { eachMessage: () => ({ type: "STOP", error: new EmmettError("returned") }) }),
+    /returned/,
+  );
   assert.deepEqual(await consume(store, { stopAfter: () => true }), [2]);
   assert.deepEqual(await consume(store), [3]);
 });
@@ -77,9 +90,15 @@ test("startFrom moves the checkpoint, and a processor can keep its own", async (
   let lastCheckpoint = 1n;
   const save = async ({ message }: { message: { metadata: { globalPosition: bigint } } }) =>
     ({ success: true, newCheckpoint: (lastCheckpoint = message.metadata.globalPosition) }) as const;
-  assert.deepEqual(await consume(store, { checkpoints: { read: async () => ({ lastCheckpoint }), store: save } }), [2, 3]);
+  assert.deepEqual(
+    await consume(store, { checkpoints: { read: async () => ({ lastCheckpoint }), store: save } }),
+    [2, 3],
+  );
   assert.equal(lastCheckpoint, 3n);
-  await assert.rejects(consume(store, { startFrom: "END", checkpoints: { read: async () => ({ lastCheckpoint }), store: save } }), /skips events/);
+  await assert.rejects(
+    consume(store, { startFrom: "END", checkpoints: { read: async () => ({ lastCheckpoint }), store: save } }),
+    /skips events/,
+  );
   await assert.rejects(consume(store, { startFrom: { lastCheckpoint: 50n } }), /beyond the end of the feed/);
   assert.deepEqual(await consume(store), []);
 });
@@ -116,7 +135,10 @@ test("a consumer does not skip an event whose transaction has failed", async () 
     },
     checkpoints: {
       read: async () => committed,
-      store: async ({ message }) => ({ success: true, newCheckpoint: (pending.lastCheckpoint = message.metadata.globalPosition) }),
+      store: async ({ message }) => ({
+        success: true,
+        newCheckpoint: (pending.lastCheckpoint = message.metadata.globalPosition),
+      }),
     },
     processingScope: async (handler, context) => {
       pending = structuredClone(committed);
@@ -137,7 +159,10 @@ test("a checkpoint notices a second process, and does not take its own lost resp
   const { options, store } = await setUp(1);
   assert.deepEqual(await consume(getLeatEventStore({ ...options, url: await proxy(context, [loseResponse]) })), [1]);
   await store.appendToStream("a", added(2));
-  await assert.rejects(consume(store, { eachMessage: async () => assert.deepEqual(await consume(store), [2]) }), /Another process/);
+  await assert.rejects(
+    consume(store, { eachMessage: async () => assert.deepEqual(await consume(store), [2]) }),
+    /Another process/,
+  );
 });
 
 test("setUp adds a feed with the earlier events and infinite retention, and a consumer notices its replacement", async () => {
@@ -177,21 +202,37 @@ test("expired and lost events stop a consumer", async (context) => {
   for (const edit of edits) {
     const url = await proxy(context, [], async (forward) => {
       const response = await forward();
-      return response.ok && response.url.includes("all/records") ? Response.json(JSON.parse(edit(await response.text()))) : response;
+      return response.ok && response.url.includes("all/records")
+        ? Response.json(JSON.parse(edit(await response.text())))
+        : response;
     });
-    const isExplained = (error: unknown) => error instanceof MissingEventsError && error.message.includes("lastCheckpoint: 1n");
+    const isExplained = (error: unknown) =>
+      error instanceof MissingEventsError && error.message.includes("lastCheckpoint: 1n");
     await assert.rejects(consume(getLeatEventStore({ ...options, url })), isExplained);
   }
 });
 
 test("a read and a consumer get the same events for the records of other writers", async () => {
   const { options, store } = await setUp();
-  const placed = { headers: [["type", "placed"], ["command", "c1"], ["command", "c2"]], body: '{"cents":3200}' };
+  const placed = {
+    headers: [
+      ["type", "placed"],
+      ["command", "c1"],
+      ["command", "c2"],
+    ],
+    body: '{"cents":3200}',
+  };
   const records = [placed, { headers: [["", "fence"]] }, { body: '{"data":1}' }, { body: "text" }, { body: "[1]" }];
   await call("POST", `streams/s/records?basin=${options.basin}`, { records });
-  await call("POST", `streams/s/events?basin=${options.basin}`, { events: [{ type: "paid", tags: ["a", "b"], id: "p1" }] });
-  const event = (type: string, data: object, version: bigint, more = {}) =>
-    ({ kind: "Event", type, data, metadata: { messageId: `s:${version - 1n}`, streamName: "s", streamPosition: version, ...more } });
+  await call("POST", `streams/s/events?basin=${options.basin}`, {
+    events: [{ type: "paid", tags: ["a", "b"], id: "p1" }],
+  });
+  const event = (type: string, data: object, version: bigint, more = {}) => ({
+    kind: "Event",
+    type,
+    data,
+    metadata: { messageId: `s:${version - 1n}`, streamName: "s", streamPosition: version, ...more },
+  });
   const expected = [
     event("placed", { cents: 3200 }, 1n, { command: "c1" }),
     event("LeatRecord", { data: 1 }, 3n),
@@ -202,8 +243,10 @@ test("a read and a consumer get the same events for the records of other writers
   assert.deepEqual((await store.readStream("s")).events, expected);
   const seen: unknown[] = [];
   await consume(store, { eachMessage: (event: unknown) => void seen.push(event) });
-  const inFeed = ({ metadata, ...rest }: ReturnType<typeof event>) =>
-    ({ ...rest, metadata: { ...metadata, globalPosition: metadata.streamPosition, checkpoint: metadata.streamPosition } });
+  const inFeed = ({ metadata, ...rest }: ReturnType<typeof event>) => ({
+    ...rest,
+    metadata: { ...metadata, globalPosition: metadata.streamPosition, checkpoint: metadata.streamPosition },
+  });
   assert.deepEqual(seen, expected.map(inFeed));
 });
 
@@ -240,7 +283,10 @@ test("connectionOptions replace neither the processingScope of a projector nor i
     });
     await consumer.catchUp();
   }
-  assert.deepEqual(seen, [["own", 1], ["own", 2]]);
+  assert.deepEqual(seen, [
+    ["own", 1],
+    ["own", 2],
+  ]);
 });
 
 test("setUp warns about a feed that forgets", async (context) => {
@@ -265,19 +311,28 @@ for (const bodies of [true, false]) {
     await assert.rejects(strict.readStream("a"), /Version 2 of "a" was erased.*erased: "deliver"/);
     await assert.rejects(consume(strict), ErasedEventError);
     assert.deepEqual(await consume(skipping), [4]);
-    const sum = await skipping.aggregateStream("a", { initialState: () => 0, evolve: (sum: number, { data }: Added) => sum + data.n });
+    const sum = await skipping.aggregateStream("a", {
+      initialState: () => 0,
+      evolve: (sum: number, { data }: Added) => sum + data.n,
+    });
     assert.deepEqual(sum, { state: 5, currentStreamVersion: 4n, streamExists: true });
     await assert.rejects(strict.appendToStream("a", added(0), { expectedStreamVersion: 3n }), { current: "4" });
 
-    await call("POST", `streams/a/events?basin=${options.basin}`, { events: [{ type: "Moved", tags: ["person:7"], data: { to: "Oslo" } }] });
+    await call("POST", `streams/a/events?basin=${options.basin}`, {
+      events: [{ type: "Moved", tags: ["person:7"], data: { to: "Oslo" } }],
+    });
     await call("POST", `streams/a/erase?basin=${options.basin}`, { query: [{ tags: ["person:7"] }] });
     const delivering = getLeatEventStore({ ...options, erased: "deliver" });
-    const contentOf = (event: Added | ErasedEvent) => (event.type === "LeatErased" ? [event.data.type, ...event.data.tags] : event.data.n);
+    const contentOf = (event: Added | ErasedEvent) =>
+      event.type === "LeatErased" ? [event.data.type, ...event.data.tags] : event.data.n;
     const expected = [1, ["Added"], 4, ["Added"], ["Moved", "person:7"]];
     assert.deepEqual((await delivering.readStream<Added | ErasedEvent>("a")).events.map(contentOf), expected);
     const consumed: unknown[] = [];
     const consumer = delivering.consumer<Added | ErasedEvent>();
-    consumer.reactor({ processorId: "delivered", eachMessage: (event: Added | ErasedEvent) => void consumed.push(contentOf(event)) });
+    consumer.reactor({
+      processorId: "delivered",
+      eachMessage: (event: Added | ErasedEvent) => void consumed.push(contentOf(event)),
+    });
     await consumer.catchUp();
     assert.deepEqual(consumed, expected);
   });
@@ -285,17 +340,22 @@ for (const bodies of [true, false]) {
 
 const { LEAT_BINARY = "", LEAT_TEST_FOLDER: cwd, LEAT_TEST_FOLDER_URL = "" } = process.env;
 
-test("after a restore, a checkpoint is refused and a new processor gets all events", { skip: !cwd && "it needs the store" }, async () => {
-  const options = { ...freshOptions(), url: LEAT_TEST_FOLDER_URL };
-  const store = getLeatEventStore(options);
-  await store.setUp();
-  await store.appendToStream("a", added(1, 2));
-  const leat = (...parameters: string[]) => promisify(execFile)(LEAT_BINARY, [...parameters, "--store", "./store", options.basin], { cwd, env: {} });
-  await consume(store);
-  await leat("backup", "--to", `./${options.basin}`);
-  await call("DELETE", `basins/${options.basin}/feed`, undefined, options.url);
-  await leat("restore", "--from", `./${options.basin}`, "--yes");
-  await assert.rejects(consume(store), /If the basin was restored/);
-  assert.deepEqual(await consume(store, { version: 2 }), [1, 2]);
-  assert.deepEqual(await consume(store, { version: 2 }), []);
-});
+test(
+  "after a restore, a checkpoint is refused and a new processor gets all events",
+  { skip: !cwd && "it needs the store" },
+  async () => {
+    const options = { ...freshOptions(), url: LEAT_TEST_FOLDER_URL };
+    const store = getLeatEventStore(options);
+    await store.setUp();
+    await store.appendToStream("a", added(1, 2));
+    const leat = (...parameters: string[]) =>
+      promisify(execFile)(LEAT_BINARY, [...parameters, "--store", "./store", options.basin], { cwd, env: {} });
+    await consume(store);
+    await leat("backup", "--to", `./${options.basin}`);
+    await call("DELETE", `basins/${options.basin}/feed`, undefined, options.url);
+    await leat("restore", "--from", `./${options.basin}`, "--yes");
+    await assert.rejects(consume(store), /If the basin was restored/);
+    assert.deepEqual(await consume(store, { version: 2 }), [1, 2]);
+    assert.deepEqual(await consume(store, { version: 2 }), []);
+  },
+);

@@ -20,23 +20,54 @@ await store.appendToStream("short", added(1));
 const sum = { initialState: () => 0, evolve: (state: number, { data }: Added) => state + data.n };
 
 test("versions, ranges and conflicts are those of the in-memory store of Emmett", async () => {
-  const conflict = (error: unknown) => (error instanceof ExpectedVersionConflictError ? error.message : Promise.reject(error));
+  const conflict = (error: unknown) =>
+    error instanceof ExpectedVersionConflictError ? error.message : Promise.reject(error);
   const observe = async (store: EventStore) => {
     const seen: unknown[] = [await store.readStream("same"), await store.aggregateStream("same", sum)];
-    const versions = [STREAM_EXISTS, 1n, STREAM_DOES_NOT_EXIST, STREAM_DOES_NOT_EXIST, 0n, 2n, 3n, 9n, STREAM_EXISTS, NO_CONCURRENCY_CHECK, undefined];
+    const versions = [
+      STREAM_EXISTS,
+      1n,
+      STREAM_DOES_NOT_EXIST,
+      STREAM_DOES_NOT_EXIST,
+      0n,
+      2n,
+      3n,
+      9n,
+      STREAM_EXISTS,
+      NO_CONCURRENCY_CHECK,
+      undefined,
+    ];
     for (const [n, expectedStreamVersion] of versions.entries()) {
-      seen.push(await store.appendToStream("same", added(n, n + 100), { expectedStreamVersion }).catch(conflict), await store.streamExists("same"));
+      seen.push(
+        await store.appendToStream("same", added(n, n + 100), { expectedStreamVersion }).catch(conflict),
+        await store.streamExists("same"),
+      );
     }
-    const reads = [{}, { from: 3n }, { to: 4n }, { from: 2n, to: 2n }, { from: 1n, maxCount: 2n }, { from: 50n }, { to: 50n }];
+    const reads = [
+      {},
+      { from: 3n },
+      { to: 4n },
+      { from: 2n, to: 2n },
+      { from: 1n, maxCount: 2n },
+      { from: 50n },
+      { to: 50n },
+    ];
     for (const read of [...reads, { to: 1n, expectedStreamVersion: 10n }, { expectedStreamVersion: 9n }]) {
       try {
         const { events, ...rest } = await store.readStream("same", read);
-        seen.push(rest, events.map((event) => ({ ...event, metadata: [event.metadata.streamName, event.metadata.streamPosition] })));
+        seen.push(
+          rest,
+          events.map((event) => ({ ...event, metadata: [event.metadata.streamName, event.metadata.streamPosition] })),
+        );
       } catch (error) {
         seen.push(await conflict(error));
       }
     }
-    return [...seen, await store.aggregateStream("same", sum), await store.aggregateStream("same", { ...sum, read: { to: 3n } })];
+    return [
+      ...seen,
+      await store.aggregateStream("same", sum),
+      await store.aggregateStream("same", { ...sum, read: { to: 3n } }),
+    ];
   };
   assert.deepEqual(await observe(store), await observe(getInMemoryEventStore()));
 });
@@ -62,11 +93,17 @@ test("metadata is kept, events are cast down and up, and the hook gets what a re
   const downcast = (event: Dated): Stored => ({ ...event, data: { ms: event.data.at.getTime() } });
   const upcast = (event: Stored): Dated => ({ ...event, data: { at: new Date(event.data.ms) } });
   const published: unknown[] = [];
-  const hooked = getLeatEventStore({ ...options, hooks: { onAfterCommit: (events) => void published.push(...events) } });
+  const hooked = getLeatEventStore({
+    ...options,
+    hooks: { onAfterCommit: (events) => void published.push(...events) },
+  });
   const event: Dated = { type: "Größe", data: { at: new Date(5) }, metadata: { user: "Zoë" } };
   await hooked.appendToStream("cast", [event], { schema: { versioning: { downcast } } });
   const { events } = await store.readStream("cast", { schema: { versioning: { upcast } } });
-  assert.deepEqual(events.map(({ data, metadata }) => [data, metadata.user]), [[event.data, "Zoë"]]);
+  assert.deepEqual(
+    events.map(({ data, metadata }) => [data, metadata.user]),
+    [[event.data, "Zoë"]],
+  );
   assert.deepEqual(published, events);
 });
 
@@ -82,7 +119,10 @@ test("streams get infinite retention, however the basin creates them", async () 
   for (const config of [{}, { create_stream_on_append: true }, { create_stream_on_read: true }]) {
     const other = freshOptions();
     await call("POST", "basins", { basin: other.basin, config });
-    await assert.rejects(getLeatEventStore(other).appendToStream("t", added(1), { expectedStreamVersion: 1n }), ExpectedVersionConflictError);
+    await assert.rejects(
+      getLeatEventStore(other).appendToStream("t", added(1), { expectedStreamVersion: 1n }),
+      ExpectedVersionConflictError,
+    );
     await getLeatEventStore(other).appendToStream("s", added(1));
     assert.deepEqual((await call("GET", `streams/s?basin=${other.basin}`)).retention_policy, { infinite: {} });
   }
@@ -109,7 +149,10 @@ const FAULTS: Record<string, Fault[]> = {
   "its request is lost, and then a response": [loseRequest, loseResponse],
   "it is stored and answered with 500": [(forward) => forward().then(refuse(500, "storage"))],
   "a proxy sends it twice": [(forward) => forward().then(forward)],
-  "it arrives just before its repetition": [async (forward) => void (delayed = forward), (forward) => delayed().then(forward)],
+  "it arrives just before its repetition": [
+    async (forward) => void (delayed = forward),
+    (forward) => delayed().then(forward),
+  ],
   "Leat is busy": [refuse(429, "rate_limited")],
 };
 for (const [index, [what, faults]] of Object.entries(FAULTS).entries()) {
@@ -125,14 +168,20 @@ for (const [index, [what, faults]] of Object.entries(FAULTS).entries()) {
 
 test("after a lost request, an equal event of another writer is a conflict", async (context) => {
   const url = await proxy(context, [async () => void (await store.appendToStream("rival", added(1)))]);
-  const append = getLeatEventStore({ ...options, url }).appendToStream("rival", added(1), { expectedStreamVersion: 0n });
+  const append = getLeatEventStore({ ...options, url }).appendToStream("rival", added(1), {
+    expectedStreamVersion: 0n,
+  });
   await assert.rejects(append, ExpectedVersionConflictError);
   assert.deepEqual(await numbersOf(store, "rival"), [1]);
 });
 
 test("after a lost response, a later event of another writer is no conflict", async (context) => {
-  const url = await proxy(context, [async (forward) => void (await forward().then(() => store.appendToStream("later", added(2))))]);
-  const result = await getLeatEventStore({ ...options, url }).appendToStream("later", added(1), { expectedStreamVersion: 0n });
+  const url = await proxy(context, [
+    async (forward) => void (await forward().then(() => store.appendToStream("later", added(2)))),
+  ]);
+  const result = await getLeatEventStore({ ...options, url }).appendToStream("later", added(1), {
+    expectedStreamVersion: 0n,
+  });
   assert.equal(result.nextExpectedStreamVersion, 1n);
   assert.deepEqual(await numbersOf(store, "later"), [1, 2]);
 });
@@ -140,11 +189,16 @@ test("after a lost response, a later event of another writer is no conflict", as
 test("an outcome that cannot be read is unknown, and a refusal is not", async (context) => {
   const append = async (faults: Fault[], others: Fault, timeoutMs?: number) => {
     const url = await proxy(context, faults, others);
-    return getLeatEventStore({ ...options, url, timeoutMs }).appendToStream("unknown", added(1), { expectedStreamVersion: 0n });
+    return getLeatEventStore({ ...options, url, timeoutMs }).appendToStream("unknown", added(1), {
+      expectedStreamVersion: 0n,
+    });
   };
   const denied = refuse(403, "permission_denied");
   await assert.rejects(append([], loseRequest, 100), UnknownOutcomeError);
-  await assert.rejects(append([], () => new Promise(() => {}), 100), UnknownOutcomeError);
+  await assert.rejects(
+    append([], () => new Promise(() => {}), 100),
+    UnknownOutcomeError,
+  );
   await assert.rejects(append([refuse(429, "rate_limited")], denied), { status: 403 });
   await assert.rejects(append([loseResponse], denied), UnknownOutcomeError);
   assert.deepEqual(await numbersOf(store, "unknown"), [1]);

@@ -37,7 +37,10 @@ export type Fault = (forward: () => Promise<Response>) => Promise<Response | voi
 export const loseResponse: Fault = async (forward) => void (await forward());
 export const loseRequest: Fault = async () => {};
 /** Redirects a request to its own address. */
-export const redirect = (status: 301 | 308): Fault => async () => Response.redirect(url, status);
+export const redirect =
+  (status: 301 | 308): Fault =>
+  async () =>
+    Response.redirect(url, status);
 export const pass: Fault = (forward) => forward();
 
 /** Starts a proxy that applies one fault to each append, and `others` to all other requests. Returns its address. */
@@ -46,9 +49,13 @@ export async function proxy(test: TestContext, appends: Fault[], others = pass):
   const server = createServer(async (request, response) => {
     const { method } = request;
     const body = method === "GET" ? undefined : await buffer(request);
-    const headers = Object.entries(request.headers).filter(([name]) => /^(s2-.*|accept|authorization|content-type)$/.test(name));
+    const headers = Object.entries(request.headers).filter(([name]) =>
+      /^(s2-.*|accept|authorization|content-type)$/.test(name),
+    );
     const fault = (method === "POST" && left.shift()) || others;
-    const answer = await fault(() => fetch(url + request.url, { method, body, headers: headers as [string, string][] }));
+    const answer = await fault(() =>
+      fetch(url + request.url, { method, body, headers: headers as [string, string][] }),
+    );
     if (!answer) return void response.destroy();
     const location = answer.headers.has("location") ? { location: request.url } : {};
     response.writeHead(answer.status, { "content-type": answer.headers.get("content-type") ?? "", ...location });

@@ -32,7 +32,9 @@ def encode(event: StoredEvent) -> Record:
 
 def decode(record: Record, stream: str) -> StoredEvent:
     if record.is_lost():
-        raise LostEventError(f"Record {record.seq_num} of {stream!r} is lost: a repair has replaced it by a placeholder")
+        raise LostEventError(
+            f"Record {record.seq_num} of {stream!r} is lost: a repair has replaced it by a placeholder"
+        )
     headers = dict(record.headers)
     text = stream.partition("/")[2]
     try:
@@ -72,13 +74,17 @@ class LeatAggregateRecorder(StreamRecorder):
         if not stored_events:
             return None
         if len({event.originator_id for event in stored_events}) > 1:
-            raise NotSupportedError("Leat has no transactions across streams: save one aggregate at a time, or use leat_eventsourcing.events")
+            raise NotSupportedError(
+                "Leat has no transactions across streams: save one aggregate at a time, or use leat_eventsourcing.events"
+            )
         stream = self._open(stored_events[0].originator_id)
         last = stream.last()
         first = first_version_of(stream, last) + last.seq_num + 1 if last else stored_events[0].originator_version
         for version, event in enumerate(stored_events, first):
             if event.originator_version != version:
-                raise IntegrityError(f"The next version of {stream.name!r} is {version}, not {event.originator_version}")
+                raise IntegrityError(
+                    f"The next version of {stream.name!r} is {version}, not {event.originator_version}"
+                )
         if not stream.try_append(last.seq_num + 1 if last else 0, [encode(event) for event in stored_events]):
             raise IntegrityError(f"Another writer has saved version {first} of {stream.name!r}")
         return None
@@ -149,7 +155,14 @@ class LeatSnapshotRecorder(StreamRecorder):
         return self._select(stream, stream.last(), gt=gt, lte=lte, desc=desc, limit=limit)
 
     def _select(
-        self, stream: Stream, last: Record | None, *, gt: int | None = None, lte: int | None = None, desc: bool, limit: int | None
+        self,
+        stream: Stream,
+        last: Record | None,
+        *,
+        gt: int | None = None,
+        lte: int | None = None,
+        desc: bool,
+        limit: int | None,
     ) -> Sequence[StoredEvent]:
         def matches(snapshot: StoredEvent) -> bool:
             version = snapshot.originator_version
@@ -159,5 +172,8 @@ class LeatSnapshotRecorder(StreamRecorder):
             return []
         if desc and limit == 1 and last.has_content() and matches(newest := decode(last, stream.name)):
             return [newest]
-        found = filter(matches, (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content()))
+        found = filter(
+            matches,
+            (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content()),
+        )
         return list(reversed(deque(found, maxlen=limit)) if desc else islice(found, limit))

@@ -48,4 +48,6 @@ def enable_feed(client: Client, basin: str, name: str) -> None:
 
 def warn_if_finite(what: str, config: Json) -> None:
     if age := config["retention_policy"].get("age"):
-        warnings.warn(f'{what} deletes events after {age} seconds: set its retention_policy to {{"infinite":{{}}}}', stacklevel=2)
+        warnings.warn(
+            f'{what} deletes events after {age} seconds: set its retention_policy to {{"infinite":{{}}}}', stacklevel=2
+        )

@@ -30,7 +30,9 @@ class ErasedEvent:
         if self.topic is not None:
             if not hasattr(aggregate, "apply_erased"):
                 what = f"Version {self.originator_version} of aggregate {self.originator_id}"
-                raise ErasedEventError(f"{what} was erased. Give {type(aggregate).__name__} a method apply_erased(self, event)")
+                raise ErasedEventError(
+                    f"{what} was erased. Give {type(aggregate).__name__} a method apply_erased(self, event)"
+                )
             aggregate.apply_erased(self)
         aggregate.version = self.originator_version
         return aggregate
@@ -57,7 +59,9 @@ class Erasure:
         if self.mode == "error":
             raise ErasedEventError(f"{what} was erased, and your state may depend on it. {self.advice}")
 
-    def stand_in(self, originator_id: UUID | str, version: int, topic: str | None = None, tags: Sequence[str] = ()) -> StoredEvent:
+    def stand_in(
+        self, originator_id: UUID | str, version: int, topic: str | None = None, tags: Sequence[str] = ()
+    ) -> StoredEvent:
         self.check(f"Version {version} of aggregate {originator_id}")
         fields = {} if self.skips else {"topic": topic, "tags": list(tags)}
         return StoredEvent(originator_id, version, get_topic(ErasedEvent), self.encode_state(fields))

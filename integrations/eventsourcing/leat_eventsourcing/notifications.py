@@ -105,7 +105,9 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
             raise self._no_feed()
         first = page.start(position)
         if first > position and not (position == 0 and first >= RESTORED_START_MIN):
-            raise DataError(f"The notifications up to id {first} have expired. If the basin was restored, rebuild the view")
+            raise DataError(
+                f"The notifications up to id {first} have expired. If the basin was restored, rebuild the view"
+            )
         return page
 
     def notification_of(self, change: Record, topics: Sequence[str]) -> Notification | None:
@@ -118,7 +120,9 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
         if not name.startswith(self._prefix) or kind not in (b"record", b"reference", b"lost"):
             return None
         if kind == b"lost":
-            raise LostEventError(f"The events at id {change.seq_num + 1} are lost. To go on without them, start after it")
+            raise LostEventError(
+                f"The events at id {change.seq_num + 1} are lost. To go on without them, start after it"
+            )
         record = change
         if kind == b"reference":
             seq_num, timestamp = int(headers[b"leat-seq-num"]), int(headers[b"leat-timestamp"])
@@ -142,11 +146,15 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
 def check_tracked(notification_id: int, following: Page) -> None:
     """A reader that continues after an id has got it from the feed, so that cannot be shorter."""
     if following.start(notification_id) < notification_id:
-        raise DataError(f"Id {notification_id} is beyond the end of the feed. If the feed was replaced, rebuild the view")
+        raise DataError(
+            f"Id {notification_id} is beyond the end of the feed. If the feed was replaced, rebuild the view"
+        )
 
 
 class LeatSubscription(Subscription[LeatApplicationRecorder]):
-    def __init__(self, recorder: LeatApplicationRecorder, client: Client, gt: int | None, topics: Sequence[str]) -> None:
+    def __init__(
+        self, recorder: LeatApplicationRecorder, client: Client, gt: int | None, topics: Sequence[str]
+    ) -> None:
         super().__init__(recorder, gt, topics)
         self._client = client
         self._position = int(gt or 0)

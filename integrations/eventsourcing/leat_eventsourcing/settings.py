@@ -50,7 +50,9 @@ class BaseFactory(InfrastructureFactory[TrackingRecorder]):
 
     def _choose_erasure(self) -> Erasure:
         """In a stream for each aggregate, the topic is a header that an erasure removes, so there is nothing to deliver."""
-        mode = self._setting("LEAT_ERASED", "error", "error|skip", "'error' or 'skip' ('deliver' needs leat_eventsourcing.events)")
+        mode = self._setting(
+            "LEAT_ERASED", "error", "error|skip", "'error' or 'skip' ('deliver' needs leat_eventsourcing.events)"
+        )
         return Erasure(mode, "LEAT_ERASED=skip goes on as if it had never happened", self._encode_state)
 
     def _encode_state(self, fields: dict[str, Any]) -> bytes:

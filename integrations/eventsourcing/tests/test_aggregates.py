@@ -111,7 +111,14 @@ class BothModules:
         self.assertRaises(UnknownOutcomeError, faulty.insert_events, events(2))
 
     def test_a_state_comes_back_byte_for_byte(self):
-        json = [b'{ "data" : 1.10,"a":"\\u00fc\xc3\xbc","a":1e400}', b' {"a":\n1}\r\n', b'",\\"data\\":"', b'"\\ud800"', b"null", b"9" * 5_000]
+        json = [
+            b'{ "data" : 1.10,"a":"\\u00fc\xc3\xbc","a":1e400}',
+            b' {"a":\n1}\r\n',
+            b'",\\"data\\":"',
+            b'"\\ud800"',
+            b"null",
+            b"9" * 5_000,
+        ]
         states = [*json, b"", b" ", b" \xff\n", b"\xef\xbb\xbf{}", b"[" * 200 + b"]" * 200]
         saved = [StoredEvent("a:1 +&\n", version, "größe", state) for version, state in enumerate(states)]
         self.recorder.insert_events(saved)

@@ -91,7 +91,9 @@ class StreamForEachAggregate(BothModules, LeatCase):
     stream, advice = "Application/{}", "skip"
 
     def test_erased_events_cannot_be_delivered(self):
-        self.assertRaisesRegex(InfrastructureFactoryError, "needs leat_eventsourcing.events", self.new_factory, LEAT_ERASED="deliver")
+        self.assertRaisesRegex(
+            InfrastructureFactoryError, "needs leat_eventsourcing.events", self.new_factory, LEAT_ERASED="deliver"
+        )
 
 
 class OneStream(BothModules, LeatCase):
@@ -100,7 +102,9 @@ class OneStream(BothModules, LeatCase):
     def test_an_aggregate_gets_a_delivered_event_if_it_has_a_method_for_that(self):
         self.erase(2)
         delivering = self.enterContext(Application(ENCODED | {"LEAT_ERASED": "deliver"}))
-        self.assertRaisesRegex(ErasedEventError, "Give Diary a method apply_erased", delivering.repository.get, self.diary)
+        self.assertRaisesRegex(
+            ErasedEventError, "Give Diary a method apply_erased", delivering.repository.get, self.diary
+        )
         with patch.object(Diary, "apply_erased", lambda diary, erased: diary.notes.append(erased.topic), create=True):
             diary = delivering.repository.get(self.diary)
         self.assertEqual((diary.notes, diary.version), (["a", get_topic(Diary.Noted), "c"], 4))
@@ -115,14 +119,21 @@ class OneStream(BothModules, LeatCase):
         self.assertEqual(recorder.max_notification_id(), last.id)
         self.assertEqual(next(recorder.subscribe(gt=3, topics=[noted, get_topic(ErasedEvent)])).id, last.id)
         subscription = recorder.subscribe(gt=3, topics=[noted])
-        for read in [subscription.__next__, subscription.__next__, lambda: recorder.select_notifications(None, 10, topics=[noted])]:
+        for read in [
+            subscription.__next__,
+            subscription.__next__,
+            lambda: recorder.select_notifications(None, 10, topics=[noted]),
+        ]:
             self.assertRaisesRegex(ErasedEventError, "to the topics", read)
 
     def test_a_dcb_read_delivers_the_type_and_tags_of_an_erased_event(self):
         recorder = self.new_factory(LEAT_ERASED="deliver").dcb_recorder()
         recorder.append([DCBEvent("enrolled", b"1", ["course:1", f"person:{n}"]) for n in (6, 7)])
         self.post("Test", "erase", {"query": [{"tags": ["person:7"]}]})
-        expected = [DCBEvent("enrolled", b"1", ["course:1", "person:6"]), ErasedDCBEvent("enrolled", b"", ["course:1", "person:7"])]
+        expected = [
+            DCBEvent("enrolled", b"1", ["course:1", "person:6"]),
+            ErasedDCBEvent("enrolled", b"", ["course:1", "person:7"]),
+        ]
         self.assertEqual([found.event for found in recorder.read()], expected)
         self.assertEqual(next(recorder.subscribe(after=1)).event, expected[1])
 

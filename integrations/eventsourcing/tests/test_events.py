@@ -59,9 +59,13 @@ class Events(LeatCase):
         for *query, inclusive in product([None, 1, 3, 50], [1, 9], [None, 0, 2], [(), ["x"]], [True, False]):
             if query[0] == 50 and not inclusive:
                 continue
-            found, expected = (of.select_notifications(*query, inclusive_of_start=inclusive) for of in (self.recorder, model))
+            found, expected = (
+                of.select_notifications(*query, inclusive_of_start=inclusive) for of in (self.recorder, model)
+            )
             self.assertEqual(found, expected, query)
-        self.assertRaisesRegex(DataError, "beyond the end", self.recorder.select_notifications, 50, 1, inclusive_of_start=False)
+        self.assertRaisesRegex(
+            DataError, "beyond the end", self.recorder.select_notifications, 50, 1, inclusive_of_start=False
+        )
         self.assertRaisesRegex(DataError, "beyond the end", next, self.recorder.subscribe(gt=50))
 
     def test_a_tracked_save_that_is_overtaken_succeeds_only_with_a_higher_position(self):
@@ -75,7 +79,12 @@ class Events(LeatCase):
         self.assertEqual((self.recorder.select_events("a"), self.recorder.max_tracking_id("up")), (events(5), 5))
 
     def test_each_runner_continues_a_system_where_the_last_one_has_stopped(self):
-        runners = [system.SingleThreadedRunner, system.MultiThreadedRunner, system.NewSingleThreadedRunner, system.NewMultiThreadedRunner]
+        runners = [
+            system.SingleThreadedRunner,
+            system.MultiThreadedRunner,
+            system.NewSingleThreadedRunner,
+            system.NewMultiThreadedRunner,
+        ]
         for count, runner_class in enumerate(runners, 1):
             with runner_class(system.System([[Application, Tally]])) as runner:
                 leader, follower = runner.get(Application), runner.get(Tally)
@@ -147,7 +156,9 @@ class Events(LeatCase):
         # The recorders found a version just before it expired, or before the stream was replaced by a shorter one.
         with patch.object(LeatAggregateRecorder, "_find", lambda _self, _id, version: version):
             for desc in [False, True]:
-                self.assertRaisesRegex(DataError, "first 3 events .* expired", self.recorder.select_events, "a", gt=1, desc=desc)
+                self.assertRaisesRegex(
+                    DataError, "first 3 events .* expired", self.recorder.select_events, "a", gt=1, desc=desc
+                )
                 self.assertEqual([snapshots.select_events("a", gt=gt, desc=desc) for gt in (1, 50)], [[], []])
 
     def test_a_running_application_notices_another_history_except_of_its_snapshots(self):
@@ -196,4 +207,6 @@ class Events(LeatCase):
             for version in [1, 2]:
                 recorder.insert_events(events(version))
         self.assertEqual(len(logs.output), 1)
-        self.assertWarnsRegex(UserWarning, "after 604800 seconds", self.new_factory("Chosen", LEAT_BASIN=basin).application_recorder)
+        self.assertWarnsRegex(
+            UserWarning, "after 604800 seconds", self.new_factory("Chosen", LEAT_BASIN=basin).application_recorder
+        )

@@ -54,7 +54,9 @@ class Notifications(LeatCase):
             found = recorder.select_notifications(start, limit, stop, list(topics), inclusive_of_start=inclusive)
             self.assertEqual(found, expected)
         self.assertEqual(recorder.select_notifications(50, 1), [])
-        self.assertRaisesRegex(DataError, "beyond the end", recorder.select_notifications, 50, 1, inclusive_of_start=False)
+        self.assertRaisesRegex(
+            DataError, "beyond the end", recorder.select_notifications, 50, 1, inclusive_of_start=False
+        )
 
     def test_a_selection_ends_although_another_application_keeps_writing(self):
         recorder, other = self.new_factory().application_recorder(), self.new_factory("Other").application_recorder()
@@ -116,7 +118,9 @@ class Notifications(LeatCase):
 
     def test_a_lost_event_is_an_error_until_the_reader_starts_after_it(self):
         recorder = self.new_factory().application_recorder()
-        call("POST", f"streams/Test%2Fa/records?basin={self.basin}", {"records": [{"headers": [["leat-lost", "true"]]}]})
+        call(
+            "POST", f"streams/Test%2Fa/records?basin={self.basin}", {"records": [{"headers": [["leat-lost", "true"]]}]}
+        )
         save(recorder, "b", 1)
         self.assertRaisesRegex(DataError, "at id 2 are lost", recorder.select_notifications, None, 10)
         self.assertEqual(len(recorder.select_notifications(3, 10)), 1)

@@ -43,16 +43,23 @@ export class Connection {
 
   constructor({ url, accessToken, link, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
     if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
-      throw new TypeError(`url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`);
+      throw new TypeError(
+        `url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`,
+      );
     }
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
     }
-    if (link !== undefined && (typeof link !== "string" || link === "")) throw new TypeError("link must be the field link of what the method link returns.");
-    if (link && accessToken) throw new TypeError("A client takes either a link or an accessToken, and a browser must not get the token.");
+    if (link !== undefined && (typeof link !== "string" || link === ""))
+      throw new TypeError("link must be the field link of what the method link returns.");
+    if (link && accessToken)
+      throw new TypeError("A client takes either a link or an accessToken, and a browser must not get the token.");
     this.#link = link;
     this.#url = url.replace(/\/+$/, "");
-    this.#headers = new Headers({ "content-type": "application/json", ...(accessToken && { authorization: `Bearer ${accessToken}` }) });
+    this.#headers = new Headers({
+      "content-type": "application/json",
+      ...(accessToken && { authorization: `Bearer ${accessToken}` }),
+    });
     this.timeoutMs = timeoutMs;
     // Browsers refuse `fetch` as a method of another object.
     this.#fetch = (url, init) => (ownFetch ?? fetch)(url, init);
@@ -108,12 +115,19 @@ export class Connection {
     const answer = status === 204 ? {} : parseObject(text);
     if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
-    if (ok) throw new LeatError("no_answer", `The answer of ${source} is incomplete, or not from Leat: ${text.slice(0, 200)}`);
+    if (ok)
+      throw new LeatError(
+        "no_answer",
+        `The answer of ${source} is incomplete, or not from Leat: ${text.slice(0, 200)}`,
+      );
     const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, { status, position, oldest });
   }
 
-  async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<[Response, string]> {
+  async #exchange(
+    { path, parameters = {}, body, method, signal }: Request,
+    limitMs: number,
+  ): Promise<[Response, string]> {
     signal?.throwIfAborted();
     const given = Object.entries({ ...parameters, link: this.#link });
     const query = given.flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
@@ -166,7 +180,10 @@ function hasNotConnected(failure: unknown): boolean {
   const reason = outer.cause ?? outer;
   // A name with several addresses has an error for each.
   const attempts: (Details | undefined)[] = Array.isArray(reason.errors) ? reason.errors : [reason];
-  return attempts.length > 0 && attempts.every((attempt) => attempt?.syscall === "connect" || CONNECT_CODES.includes(attempt?.code ?? ""));
+  return (
+    attempts.length > 0 &&
+    attempts.every((attempt) => attempt?.syscall === "connect" || CONNECT_CODES.includes(attempt?.code ?? ""))
+  );
 }
 
 export function isTemporary(error: unknown): boolean {

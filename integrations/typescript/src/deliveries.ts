@@ -3,7 +3,8 @@
 import type { AnyEvent, Cursor, Query, ReadEvent } from "./types.js";
 
 /** Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with `groupByTag`. */
-export type Target = { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
+export type Target =
+  { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
 
 export type SubscribeOptions<Type extends string = string> = Target & {
   /** Default: all events. */
@@ -26,7 +27,12 @@ export type SubscribeOptions<Type extends string = string> = Target & {
 };
 
 /** A `Request` of fetch, Node's `IncomingMessage`, the Lambda event of a function URL, gateway or load balancer, or `{ headers, body }`. */
-export type WebhookRequest = { headers?: object | null; multiValueHeaders?: object | null; body?: unknown; isBase64Encoded?: boolean };
+export type WebhookRequest = {
+  headers?: object | null;
+  multiValueHeaders?: object | null;
+  body?: unknown;
+  isBase64Encoded?: boolean;
+};
 
 /** One of the `Records` of a Lambda event, a message of the AWS SDK, or the body of either. */
 export type SqsMessage = SqsRecord | { Body?: string } | string;

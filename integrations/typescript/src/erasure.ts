@@ -20,13 +20,24 @@ type Answer = {
 };
 
 /** `target.path` is the path of the stream. */
-export async function erase(connection: Connection, target: { path: string; basin: string }, query: Query, options: EraseOptions): Promise<Erasure> {
+export async function erase(
+  connection: Connection,
+  target: { path: string; basin: string },
+  query: Query,
+  options: EraseOptions,
+): Promise<Erasure> {
   checkArray(query, "The query of an erasure");
   // A misspelt `dryRun` would erase.
   checkOptions("erase", options, ["dryRun", "confirmAll", "signal"]);
   const { dryRun, confirmAll, signal } = options;
   const body = JSON.stringify({ query, dry_run: dryRun, confirm_all: confirmAll });
-  const request = { path: `${target.path}/erase`, parameters: { basin: target.basin }, body, expects: "is_complete", signal };
+  const request = {
+    path: `${target.path}/erase`,
+    parameters: { basin: target.basin },
+    body,
+    expects: "is_complete",
+    signal,
+  };
   if (dryRun) return previewOf((await connection.call<Answer>(request)).body);
 
   let hasBegun = false;
@@ -34,19 +45,28 @@ export async function erase(connection: Connection, target: { path: string; basi
   const advance = async () => {
     const { body: answer } = await connection.call<Answer>(request, (error) => (hasBegun ||= isIndefinite(error)));
     hasBegun = true;
-    if (!answer.is_complete && answer.searched === searched) throw new LeatError(STALLED, `It stays at ${searched} searched positions.`);
+    if (!answer.is_complete && answer.searched === searched)
+      throw new LeatError(STALLED, `It stays at ${searched} searched positions.`);
     searched = answer.searched;
     return answer;
   };
   try {
     for (;;) {
-      const answer = await connection.retry(advance, (error) => error instanceof LeatError && error.code === STALLED, signal);
+      const answer = await connection.retry(
+        advance,
+        (error) => error instanceof LeatError && error.code === STALLED,
+        signal,
+      );
       if (answer.is_complete) return { events: answer.records, copies: answer.copies, isComplete: true };
     }
   } catch (cause) {
     if (!hasBegun) throw cause;
     const reason = isAbort(cause, signal) || !(cause instanceof Error) ? "The signal has aborted." : cause.message;
-    throw new LeatError(STALLED, `The erasure may have begun, and is not known to be complete: call erase again. ${reason}`, { cause });
+    throw new LeatError(
+      STALLED,
+      `The erasure may have begun, and is not known to be complete: call erase again. ${reason}`,
+      { cause },
+    );
   }
 }
 

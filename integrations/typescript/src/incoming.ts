@@ -29,7 +29,9 @@ export function headerOf(request: WebhookRequest, name: string): string | undefi
   // A load balancer sends only one of the two fields.
   const headers = fields.headers ?? fields.multiValueHeaders;
   if (typeof headers !== "object" || headers === null) {
-    throw new TypeError("A request must be a Request, an IncomingMessage, a Lambda event of a URL or gateway, or { headers, body }.");
+    throw new TypeError(
+      "A request must be a Request, an IncomingMessage, a Lambda event of a URL or gateway, or { headers, body }.",
+    );
   }
   if ("get" in headers && typeof headers.get === "function") return headers.get(name) ?? undefined;
   const value: unknown = Object.entries(headers).find(([given]) => given.toLowerCase() === name)?.[1];
@@ -62,7 +64,9 @@ function bytesOf(body: unknown, { isBase64Encoded }: Fields): Uint8Array {
   if (typeof body === "string") return isBase64Encoded ? fromBase64(body) : utf8(body);
   if (ArrayBuffer.isView(body)) return new Uint8Array(body.buffer, body.byteOffset, body.byteLength);
   if (body instanceof ArrayBuffer) return new Uint8Array(body);
-  throw new TypeError("The body of the request was already read or parsed, and its signature needs the bytes. Put this route before any body parser.");
+  throw new TypeError(
+    "The body of the request was already read or parsed, and its signature needs the bytes. Put this route before any body parser.",
+  );
 }
 
 function isWebStream(body: unknown): body is ReadableStream<Uint8Array> {

@@ -50,7 +50,8 @@ export function isModel(value: unknown): boolean {
 
 /** Returns the model, without the tags of commands that were copied into its queries. */
 export function checkModel(value: unknown, what = "A model"): AnyModel {
-  if (!isModel(value)) throw new TypeError(`${what} must be an object with name, query, initial and the function apply.`);
+  if (!isModel(value))
+    throw new TypeError(`${what} must be an object with name, query, initial and the function apply.`);
   const model = value as AnyModel;
   const { name, query, conflictsWith = query, counts, codec, erased, from } = model;
   if (typeof name !== "string" || name === "" || new Blob([name]).size > NAME_BYTES_MAX) {
@@ -59,7 +60,8 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
   const invalid = (rule: string) => new TypeError(`In the model ${JSON.stringify(name)}, ${rule}.`);
   if (!isQuery(query)) throw invalid("query must be an array of items with types and tags");
   if (!isQuery(conflictsWith)) throw invalid("conflictsWith must be an array of items with types and tags");
-  if (codec && (typeof codec.encode !== "function" || typeof codec.decode !== "function")) throw invalid("codec must have the functions encode and decode");
+  if (codec && (typeof codec.encode !== "function" || typeof codec.decode !== "function"))
+    throw invalid("codec must have the functions encode and decode");
   if (![undefined, "error", "deliver", "skip"].includes(erased)) {
     throw invalid(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}`);
   }
@@ -67,9 +69,11 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
     throw invalid(`from must be "start" or "oldest", but is ${JSON.stringify(from)}`);
   }
   if (counts) {
-    if (!isItem(counts.uses) || typeof counts.left !== "function") throw invalid("counts must have the item uses and the function left");
+    if (!isItem(counts.uses) || typeof counts.left !== "function")
+      throw invalid("counts must have the item uses and the function left");
     const hasUses = (items: Query) => itemsOf(items).some((item) => isSameItem(item, counts.uses));
-    if (!hasUses(query) || !hasUses(conflictsWith)) throw invalid("counts.uses must be an item of query, and of conflictsWith if that is set");
+    if (!hasUses(query) || !hasUses(conflictsWith))
+      throw invalid("counts.uses must be an item of query, and of conflictsWith if that is set");
   }
   if (![...query, ...conflictsWith].some(hasCopiedTag)) return model;
   return {

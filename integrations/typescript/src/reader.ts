@@ -115,10 +115,14 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const start = checkCursor(after);
     const events: Found<E>[] = [];
     let cursor: Cursor | undefined;
-    for (let bound = before; ; ) {
+    for (let bound = before; ;) {
       const missing = Math.min((limit ?? Infinity) - events.length, PAGE_EVENTS_MAX);
       const history = cursor?.history ?? start.history;
-      const page = await this.#fetchPage(query, { ...start, history }, { backwards: true, before: bound, limit: missing, signal });
+      const page = await this.#fetchPage(
+        query,
+        { ...start, history },
+        { backwards: true, before: bound, limit: missing, signal },
+      );
       cursor ??= { position: page.head, history: page.history };
       events.push(...this.accepted(page.events));
       if (events.length === limit) return { events, cursor };
@@ -137,9 +141,11 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   async #fetchPage(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
-    const answer = await this.#connection.call<Page<E>>(this.#request(query, cursor, options)).catch((error: unknown) => {
-      throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
-    });
+    const answer = await this.#connection
+      .call<Page<E>>(this.#request(query, cursor, options))
+      .catch((error: unknown) => {
+        throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
+      });
     answer.body.events.forEach(unmark);
     return answer.body;
   }
@@ -165,7 +171,8 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
     if (isOtherHistory || error.code === "other_history") return this.otherHistory();
     if (error.code === "beyond_end") return this.#beyondEnd(cursor);
-    if (error.code === "events_gone" && error.oldest !== undefined) return this.#gapBefore(error.oldest, cursor.history);
+    if (error.code === "events_gone" && error.oldest !== undefined)
+      return this.#gapBefore(error.oldest, cursor.history);
     return error;
   }
 
@@ -177,7 +184,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   otherHistory(): LeatError {
-    return new LeatError("other_history", `${this.#name} was deleted, restored or recovered, or the cursor is from another stream. Read from the start.`);
+    return new LeatError(
+      "other_history",
+      `${this.#name} was deleted, restored or recovered, or the cursor is from another stream. Read from the start.`,
+    );
   }
 
   otherEdition(): LeatError {
@@ -209,7 +219,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const remedy = lost
       ? 'To go on without lost events, set the option lost: "skip".'
       : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
-    throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, { position });
+    throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, {
+      position,
+    });
   }
 }
 
@@ -225,6 +237,9 @@ function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Gen
 /** Anything else would silently count as the start. */
 export function checkCursor(after: Cursor | undefined): Cursor {
   const { position, history } = after ?? START;
-  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string")) return { position, history };
-  throw new TypeError(`after must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`);
+  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string"))
+    return { position, history };
+  throw new TypeError(
+    `after must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`,
+  );
 }

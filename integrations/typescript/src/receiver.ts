@@ -50,7 +50,10 @@ export class Receiver {
   openMessage(message: SqsMessage, subscriptions: readonly string[]): Envelope {
     const { body, Body } = (message ?? {}) as { body?: unknown; Body?: unknown };
     const text = typeof message === "string" ? message : (body ?? Body);
-    if (typeof text !== "string") throw new TypeError("A message must be one of the Records of a Lambda event, a message of the AWS SDK, or its body.");
+    if (typeof text !== "string")
+      throw new TypeError(
+        "A message must be one of the Records of a Lambda event, a message of the AWS SDK, or its body.",
+      );
     return this.#open(text, subscriptions);
   }
 
@@ -72,11 +75,17 @@ export class Receiver {
     // All subscriptions of a store share the keys, so another one could be pointed at this receiver.
     if (envelope.basin !== this.#options.basin || !subscriptions.includes(envelope.subscription_id)) {
       const sender = `${JSON.stringify(envelope.subscription_id)} of the basin ${JSON.stringify(envelope.basin)}`;
-      throw new LeatError("other_subscription", `This receiver does not take the events of the subscription ${sender}.`);
+      throw new LeatError(
+        "other_subscription",
+        `This receiver does not take the events of the subscription ${sender}.`,
+      );
     }
     if (!envelope.events.every((event) => Array.isArray(event?.tags) && Number.isSafeInteger(event.position))) {
       const name = JSON.stringify(envelope.subscription_id);
-      throw new LeatError("bad_delivery", `The subscription ${name} does not have the format "events". Delete it, and create it with subscribe.`);
+      throw new LeatError(
+        "bad_delivery",
+        `The subscription ${name} does not have the format "events". Delete it, and create it with subscribe.`,
+      );
     }
     envelope.events.forEach(unmark);
     return envelope;
@@ -102,7 +111,9 @@ export class Receiver {
     const treatment = options[kind] ?? this.#options[kind] ?? "error";
     if (treatment !== "error") return treatment === "deliver";
     const remedy = `To go on without such events, give the receiver the option ${kind}: "skip".`;
-    throw new LeatError(`event_${kind}`, `The event at position ${event.position} was ${kind}. ${remedy}`, { position: event.position });
+    throw new LeatError(`event_${kind}`, `The event at position ${event.position} was ${kind}. ${remedy}`, {
+      position: event.position,
+    });
   }
 }
 
@@ -128,7 +139,8 @@ export async function complete(returned: unknown, what: string): Promise<void> {
 export function checkHandlerOptions(method: string, options: HandlerOptions, further: string[] = []): void {
   checkOptions(method, options, ["erased", "lost", "onExpired", ...further]);
   for (const kind of ["erased", "lost"] as const) {
-    if (![undefined, "error", "skip"].includes(options[kind])) throw new TypeError(`${kind} must be "error" or "skip", but is ${JSON.stringify(options[kind])}.`);
+    if (![undefined, "error", "skip"].includes(options[kind]))
+      throw new TypeError(`${kind} must be "error" or "skip", but is ${JSON.stringify(options[kind])}.`);
   }
 }
 
@@ -142,10 +154,18 @@ export function subscriptionsOf(method: string, options: ReceiveOptions): string
   return names;
 }
 
-async function reportExpired(subscription: string, position: number, count: number, { onExpired }: HandlerOptions): Promise<void> {
+async function reportExpired(
+  subscription: string,
+  position: number,
+  count: number,
+  { onExpired }: HandlerOptions,
+): Promise<void> {
   if (onExpired) return complete(onExpired({ subscription, position, count }), "onExpired");
   const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
-  throw new LeatError("events_gone", `${fact} To go on without them, give the receiver the option onExpired.`, { position, oldest: position + 1 });
+  throw new LeatError("events_gone", `${fact} To go on without them, give the receiver the option onExpired.`, {
+    position,
+    oldest: position + 1,
+  });
 }
 
 function parseEnvelope(text: string): Envelope {

@@ -30,7 +30,8 @@ export class CommandId {
   readonly #streamName: string;
 
   constructor(id: string, streamName: string) {
-    if (typeof id !== "string" || id === "") throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
+    if (typeof id !== "string" || id === "")
+      throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
     this.#id = id;
     this.#tag = COMMAND_PREFIX + id;
     this.#streamName = streamName;
@@ -58,7 +59,8 @@ export class CommandId {
 
   #inUse(position: number, details: { cause?: unknown } = {}): LeatError {
     const fact = `The commandId ${JSON.stringify(this.#id)} has stored events at position ${position} of ${this.#streamName}, and this call does not decide the same.`;
-    const remedy = "Another command needs another id. If this is a repeat, keep the time and random values out of the tags and data of its events.";
+    const remedy =
+      "Another command needs another id. If this is a repeat, keep the time and random values out of the tags and data of its events.";
     return new LeatError("id_in_use", `${fact} ${remedy}`, { ...details, position });
   }
 }
@@ -68,7 +70,9 @@ function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
   const tagged = events.filter(({ tags }) => tags.includes(tag));
   const [first] = tagged;
   if (!first) return [];
-  return tagged.filter(({ position, timestamp }, index) => position === first.position + index && timestamp === first.timestamp);
+  return tagged.filter(
+    ({ position, timestamp }, index) => position === first.position + index && timestamp === first.timestamp,
+  );
 }
 
 /** Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no data to compare. */

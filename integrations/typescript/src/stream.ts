@@ -20,7 +20,17 @@ import { untilAborted } from "./signals.js";
 import { Subscriptions } from "./subscriptions.js";
 import { hasCopiedTag, itemForRead, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
 import { Turns } from "./turns.js";
-import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor, DecideOptions, Decision } from "./types.js";
+import type {
+  AnyEvent,
+  Appended,
+  AppendOptions,
+  BackwardsOptions,
+  Batch,
+  Condition,
+  Cursor,
+  DecideOptions,
+  Decision,
+} from "./types.js";
 import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
 import type { ReadEvent, ReadOptions } from "./types.js";
 import { checkNotNested, OpenViews } from "./view.js";
@@ -54,10 +64,13 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const { basin, stream, erased = "error", lost = "error", codeVersion = "" } = options;
     for (const [name, value] of Object.entries({ basin, stream })) {
       // A URL cannot have dots as a part of its path.
-      if (typeof value !== "string" || /^\.{0,2}$/.test(value)) throw new TypeError(`${JSON.stringify(value)} cannot be the name of a ${name}.`);
+      if (typeof value !== "string" || /^\.{0,2}$/.test(value))
+        throw new TypeError(`${JSON.stringify(value)} cannot be the name of a ${name}.`);
     }
-    if (!["error", "deliver", "skip"].includes(erased)) throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
-    if (!["error", "skip"].includes(lost)) throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
+    if (!["error", "deliver", "skip"].includes(erased))
+      throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
+    if (!["error", "skip"].includes(lost))
+      throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
     if (typeof codeVersion !== "string") {
       throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
     }
@@ -103,7 +116,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
       if (!hasCode(error, "permission_denied")) throw error;
     });
     await create("streams", { stream, config: FOREVER }, { basin });
-    const config = await this.#connection.call<{ retention_policy: { age?: number } }>({ path: this.#path, parameters: { basin } });
+    const config = await this.#connection.call<{ retention_policy: { age?: number } }>({
+      path: this.#path,
+      parameters: { basin },
+    });
     const { age } = config.body.retention_policy;
     if (!age || (age === BUILT_IN_RETENTION_SECS && (await this.#awaitsFirstEvent()))) return;
     const remedy = 'set its retention_policy to {"infinite":{}}';
@@ -134,7 +150,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /** Returns the newest event that matches, if there is one, and the cursor for a condition. */
-  async last(query: Query<E["type"]> = [], options: ReadOptions = {}): Promise<{ event: ReadEvent<E, OnErased> | undefined; cursor: Cursor }> {
+  async last(
+    query: Query<E["type"]> = [],
+    options: ReadOptions = {},
+  ): Promise<{ event: ReadEvent<E, OnErased> | undefined; cursor: Cursor }> {
     const { events, cursor } = await this.readBackwards(query, { ...options, limit: 1 });
     return { event: events[0], cursor };
   }
@@ -221,7 +240,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * If the `commandId` was used before, `decision` gets the state from before that command. It must then return the same types,
    * tags and data, or the call fails with `id_in_use`.
    */
-  decide<State>(model: Model<State, E, OnErased>, decision: Decision<State, E>, options?: DecideOptions): Promise<Appended | undefined>;
+  decide<State>(
+    model: Model<State, E, OnErased>,
+    decision: Decision<State, E>,
+    options?: DecideOptions,
+  ): Promise<Appended | undefined>;
   /** Decides on several models at once, and appends on one condition. `decision` gets each state under the key of its model. */
   decide<States extends Record<string, unknown>>(
     models: Models<States, E, OnErased>,
@@ -236,7 +259,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * If the `commandId` was used before, `decision` gets the events from before that command. It must then return the same types,
    * tags and data, or the call fails with `id_in_use`.
    */
-  decide(query: Query<E["type"]>, decision: Decision<ReadEvent<E, OnErased>[], E>, options?: DecideOptions): Promise<Appended | undefined>;
+  decide(
+    query: Query<E["type"]>,
+    decision: Decision<ReadEvent<E, OnErased>[], E>,
+    options?: DecideOptions,
+  ): Promise<Appended | undefined>;
   async decide(
     subject: unknown,
     decision: Decision<never, E>,
@@ -339,7 +366,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     id: CommandId | undefined,
     signal: AbortSignal | undefined,
   ): Promise<Appended | undefined> {
-    if (query.some(isModel)) throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
+    if (query.some(isModel))
+      throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
     const boundary = id && query.length > 0 ? [...query, id.item] : query;
     // A decision that changes its argument must not change that of the next attempt.
     const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events), query);
@@ -379,7 +407,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * chosen it. In that case, the answer to that append has the warning.
    */
   async #awaitsFirstEvent(): Promise<boolean> {
-    const request = { path: `${this.#path}/events`, parameters: { basin: this.#options.basin, limit: 1 }, expects: "events" };
+    const request = {
+      path: `${this.#path}/events`,
+      parameters: { basin: this.#options.basin, limit: 1 },
+      expects: "events",
+    };
     // A token that sets streams up need not be allowed to read them.
     const page = await this.#connection.call<Page<E>>(request).catch(() => undefined);
     return page?.body.head === null && page.body.warning !== undefined;
@@ -408,7 +440,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /** Yields only batches that advance. */
-  async *#batches(query: Query, options: ReadOptions, waitSecs: number | undefined): AsyncGenerator<Batch<E, OnErased>, void> {
+  async *#batches(
+    query: Query,
+    options: ReadOptions,
+    waitSecs: number | undefined,
+  ): AsyncGenerator<Batch<E, OnErased>, void> {
     const { after, signal } = options;
     let position = after?.position ?? null;
     for await (const { events, cursor } of this.#reader.batches(this.#forRead(query), after, { signal, waitSecs })) {

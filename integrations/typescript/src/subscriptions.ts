@@ -6,7 +6,20 @@ import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode,
 import { canonicalQuery } from "./models.js";
 import type { Options, Query } from "./types.js";
 
-const OPTIONS = ["url", "queue", "groupByTag", "query", "delayMs", "from", "parkAfter", "batchEvents", "batchBytes", "timeoutMs", "headers", "signal"];
+const OPTIONS = [
+  "url",
+  "queue",
+  "groupByTag",
+  "query",
+  "delayMs",
+  "from",
+  "parkAfter",
+  "batchEvents",
+  "batchBytes",
+  "timeoutMs",
+  "headers",
+  "signal",
+];
 
 /** A subscription as Leat shows it. */
 type Shown = Record<string, unknown> & {
@@ -36,7 +49,8 @@ export class Subscriptions {
       return found ? this.#change(name, found, options) : this.#create(name, options);
     };
     // Another process can create or delete the subscription between the two requests.
-    const isRace = (error: unknown) => hasCode(error, "resource_already_exists") || hasCode(error, "subscription_not_found");
+    const isRace = (error: unknown) =>
+      hasCode(error, "resource_already_exists") || hasCode(error, "subscription_not_found");
     await this.#connection.retry(ensure, isRace, options.signal);
   }
 
@@ -60,10 +74,12 @@ export class Subscriptions {
     const { query, groupByTag, signal } = options;
     const fixed = { format: "events", stream: this.#stream, query, group_by_tag: groupByTag };
     const body = JSON.stringify({ ...fixed, ...startOf(options), ...settingsOf(options) });
-    await this.#connection.call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal }).catch((error: unknown) => {
-      const explained = explainOldRelease(error, "history", "begin a subscription at a cursor", "0.1.5");
-      throw explainOldRelease(explained, "format", "send events to a subscription");
-    });
+    await this.#connection
+      .call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal })
+      .catch((error: unknown) => {
+        const explained = explainOldRelease(error, "history", "begin a subscription at a cursor", "0.1.5");
+        throw explainOldRelease(explained, "format", "send events to a subscription");
+      });
   }
 
   /** Sends only differences, because each change costs a write and ends the pause after a failed call. */
@@ -72,25 +88,40 @@ export class Subscriptions {
     const fixed = fixedDifference(found, options);
     if (fixed) {
       const remedy = `Choose a new name, or call unsubscribe and then subscribe with from: ${found.position}, which is its position now.`;
-      throw new LeatError("other_subscription", `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed. ${remedy}`, {
-        position: found.position,
-      });
+      throw new LeatError(
+        "other_subscription",
+        `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed. ${remedy}`,
+        {
+          position: found.position,
+        },
+      );
     }
     // Resuming would let a trial restore call the real receivers, and would overrule an operator.
     if (found.status === "paused") {
-      console.warn(`The subscription ${JSON.stringify(name)} is paused, as after a restore. It sends nothing until you resume it in the console.`);
+      console.warn(
+        `The subscription ${JSON.stringify(name)} is paused, as after a restore. It sends nothing until you resume it in the console.`,
+      );
     }
     const changes = changesTo(found, options);
     if (changes.length === 0) return;
     const body = JSON.stringify(Object.fromEntries(changes));
-    await this.#connection.call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal: options.signal });
+    await this.#connection.call({
+      method: "PATCH",
+      path: this.#pathOf(name),
+      body,
+      expects: "position",
+      signal: options.signal,
+    });
   }
 
   /** All streams of a basin share the names of subscriptions. */
   #checkIsOwn(name: string, { stream }: Shown): void {
     if (stream === this.#stream) return;
     const followed = stream ? `the stream ${JSON.stringify(stream)}` : "the feed";
-    throw new LeatError("other_subscription", `The subscription ${JSON.stringify(name)} follows ${followed}, not ${JSON.stringify(this.#stream)}.`);
+    throw new LeatError(
+      "other_subscription",
+      `The subscription ${JSON.stringify(name)} follows ${followed}, not ${JSON.stringify(this.#stream)}.`,
+    );
   }
 
   #pathOf(name: string): string {
@@ -119,7 +150,16 @@ function isPosition(value: unknown): value is number {
 }
 
 /** The fields that Leat can change later. */
-function settingsOf({ url, queue, delayMs, parkAfter, batchEvents, batchBytes, timeoutMs, headers }: SubscribeOptions): Record<string, unknown> {
+function settingsOf({
+  url,
+  queue,
+  delayMs,
+  parkAfter,
+  batchEvents,
+  batchBytes,
+  timeoutMs,
+  headers,
+}: SubscribeOptions): Record<string, unknown> {
   const limits = { park_after: parkAfter, batch_events: batchEvents, batch_bytes: batchBytes, timeout_ms: timeoutMs };
   return { url, queue, delay_ms: delayMs || undefined, headers, ...limits };
 }
@@ -134,10 +174,13 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
 
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
 function fixedDifference(found: Shown, { url, query = [], groupByTag }: SubscribeOptions): string | undefined {
-  if (Boolean(found.url) !== (url !== undefined)) return found.url ? "a url instead of a queue" : "a queue instead of a url";
+  if (Boolean(found.url) !== (url !== undefined))
+    return found.url ? "a url instead of a queue" : "a queue instead of a url";
   if (found.format !== "events") return 'the format "records"';
-  if (canonicalQuery(found.query ?? []) !== canonicalQuery(query)) return `the query ${JSON.stringify(found.query ?? [])}`;
-  if ((found.group_by_tag ?? undefined) !== groupByTag) return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
+  if (canonicalQuery(found.query ?? []) !== canonicalQuery(query))
+    return `the query ${JSON.stringify(found.query ?? [])}`;
+  if ((found.group_by_tag ?? undefined) !== groupByTag)
+    return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
   return undefined;
 }
 
@@ -148,5 +191,6 @@ function checkSubscribeOptions(options: SubscribeOptions): void {
   checkArray(query, "query");
   startOf(options);
   // JSON turns NaN into null, which would remove the setting.
-  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) checkWholeNumber(name, options[name], 0);
+  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const)
+    checkWholeNumber(name, options[name], 0);
 }

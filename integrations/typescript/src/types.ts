@@ -34,7 +34,11 @@ export type Query<Type extends string = string> = readonly QueryItem<Type>[];
 export type QueryItem<Type extends string = string> = { types?: readonly Type[]; tags?: readonly string[] };
 
 /** Folds the events of the type `E` that match a query into a `State`. */
-export type Model<State, E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Fold<State, E["type"], ReadEvent<E, OnErased>>;
+export type Model<State, E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Fold<
+  State,
+  E["type"],
+  ReadEvent<E, OnErased>
+>;
 
 /** A model whose queries name the types `Type`, and which applies events of the type `Event`. */
 export type Fold<State, Type extends string, Event> = {
@@ -71,12 +75,17 @@ export type Models<States, E extends AnyEvent = AnyEvent, OnErased extends "deli
 };
 
 /** Returns the events of a command. To refuse the command, it throws or returns none. */
-export type Decision<Input, E extends AnyEvent = AnyEvent> = (input: Input) => readonly NewEvent<E>[] | Promise<readonly NewEvent<E>[]>;
+export type Decision<Input, E extends AnyEvent = AnyEvent> = (
+  input: Input,
+) => readonly NewEvent<E>[] | Promise<readonly NewEvent<E>[]>;
 
 /** How far a read has got. It can be stored as JSON. In an empty stream, `position` is `null`. */
 export type Cursor = { position: number | null; history: string | null };
 
-export type Batch<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = { events: ReadEvent<E, OnErased>[]; cursor: Cursor };
+export type Batch<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
+  events: ReadEvent<E, OnErased>[];
+  cursor: Cursor;
+};
 
 /** No event after the cursor may match. Without a cursor, no event at all may match. */
 export type Condition<Type extends string = string> = { failIfEventsMatch: Query<Type>; after?: Cursor };

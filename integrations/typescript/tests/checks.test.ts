@@ -13,7 +13,11 @@ import { added, gate, MINE, numbers, range, refuse, setUp, TAG, testOfLeat, url 
 import type { Added } from "./support.js";
 
 const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
-const codeOf = (call: Promise<unknown>) => call.then(() => "ok", ({ code }: LeatError) => code);
+const codeOf = (call: Promise<unknown>) =>
+  call.then(
+    () => "ok",
+    ({ code }: LeatError) => code,
+  );
 
 function warningsOf(context: TestContext): () => string[] {
   const { mock } = context.mock.method(console, "warn", () => {});
@@ -50,7 +54,10 @@ test("an array with named keys is refused, and a lossy initial state causes a wa
   const warnings = warningsOf(context);
   const { stream, open } = await setUp();
   const seen = { name: "seen", query: MINE, initial: [], apply: (ids: string[]) => Object.assign(ids, { a: true }) };
-  await assert.rejects(stream.decide<string[]>(seen, () => added(1)), /is an array with the key "a"/);
+  await assert.rejects(
+    stream.decide<string[]>(seen, () => added(1)),
+    /is an array with the key "a"/,
+  );
   await stream.append(added(1));
   assert.equal((await stream.state<string[]>({ ...seen, apply: () => /a/.exec("a")! }))[0], "a");
   const initial = {
@@ -60,7 +67,10 @@ test("an array with named keys is refused, and a lossy initial state causes a wa
   };
   await stream.state({ name: "getter", query: MINE, initial, apply: (state) => state });
   await open().state({ ...sum, initial: 0.5, codec: { encode: Math.floor, decode: Number } });
-  assert.deepEqual(warnings().map((warning) => warning.includes("another state than initial")), [true, true]);
+  assert.deepEqual(
+    warnings().map((warning) => warning.includes("another state than initial")),
+    [true, true],
+  );
 });
 
 test("a buyer tolerates nothing if its codec loses a part of the count", async (context) => {
@@ -189,7 +199,10 @@ test("a reaction can build its query and its events from the tags of its event",
     shop.decide([{ types: ["paid"], tags }], (paid) => (paid.length > 0 ? [] : [{ type: "cancelled", tags }]));
   await store.deliver(shop.webhookHandler({ deadline }));
   const { events } = await shop.read([{ types: ["cancelled"] }]);
-  assert.deepEqual(events.map(({ tags }) => tags), [["order:2"]]);
+  assert.deepEqual(
+    events.map(({ tags }) => tags),
+    [["order:2"]],
+  );
   assert.equal((await shop.read([{ tags: ["order:1", "command:place-order:1"] }])).events.length, 1);
   assert.match(warnings()[0]!, /only the events of one command/);
 });
@@ -271,7 +284,10 @@ test("a fold whose own events keep being erased fails when its time is over", as
     return Response.json({ ...page, edition: `${erased}-${isFirst}` });
   };
   const stream = new EventStream<Added>({ ...options, fetch, erased: "skip", timeoutMs: 50 });
-  await assert.rejects(stream.decide(sum, () => added(1)), { code: "other_edition", message: /each attempt/ });
+  await assert.rejects(
+    stream.decide(sum, () => added(1)),
+    { code: "other_edition", message: /each attempt/ },
+  );
 });
 
 test("an earlier release cannot drop states", async () => {

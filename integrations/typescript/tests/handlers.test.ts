@@ -114,7 +114,13 @@ test("a bad event is parked alone, and an outage parks nothing", async (context)
     const { status, headers } = await failing(new UnavailableError("down", { retryAfterMs }))(post(call));
     return [status, headers.get("retry-after")];
   };
-  assert.deepEqual([await pauseAfter(1_500), await pauseAfter(NaN)], [[503, "2"], [503, null]]);
+  assert.deepEqual(
+    [await pauseAfter(1_500), await pauseAfter(NaN)],
+    [
+      [503, "2"],
+      [503, null],
+    ],
+  );
   await assert.rejects(store.deliver(failing(new UnavailableError("down"))), /503: down/);
   const ofLeat = [new LeatError("authn", "", { status: 401 }), new LeatError("timed_out", "")];
   for (const error of ofLeat) await assert.rejects(store.deliver(failing(error)), /503/);
@@ -127,7 +133,11 @@ test("a bad event is parked alone, and an outage parks nothing", async (context)
 
 test("the store in memory parks only for the status 422 with a position of the batch", async (context) => {
   const { store } = await setUp(context);
-  for (const [status, position] of [[422, "3"], [422, ""], [500, "1"]] as const) {
+  for (const [status, position] of [
+    [422, "3"],
+    [422, ""],
+    [500, "1"],
+  ] as const) {
     const answer = () => new Response("", { status, headers: { "leat-refused": position } });
     await assert.rejects(store.deliver(answer), /has answered/);
   }
@@ -263,7 +273,10 @@ test("a resent event has the history in which it was parked", async (context) =>
 test("a function whose time runs out keeps the messages that are done", async (context) => {
   const { stream, tried, logged } = await setUp(context);
   const pass = stopClock(context);
-  const handler = stream.sqsHandler(logged(() => pass(9_600)), { reportBatchItemFailures: true });
+  const handler = stream.sqsHandler(
+    logged(() => pass(9_600)),
+    { reportBatchItemFailures: true },
+  );
   const { batchItemFailures } = await handler(records({}, {}, {}), remaining(10_000));
   assert.deepEqual([tried, batchItemFailures.map(({ itemIdentifier }) => itemIdentifier)], [[0], ["m1", "m2"]]);
 });

@@ -21,15 +21,33 @@ async function comparer() {
     for (const { send, ids } of sides) {
       const { method, route = "events", parameters = {}, body } = requestFor(ids);
       const given = Object.entries({ basin: options.basin, ...parameters }).filter(([, value]) => value !== undefined);
-      const search = given.map(([name, value]) => `${name}=${encodeURIComponent(typeof value === "object" ? JSON.stringify(value) : `${value}`)}`);
+      const search = given.map(
+        ([name, value]) =>
+          `${name}=${encodeURIComponent(typeof value === "object" ? JSON.stringify(value) : `${value}`)}`,
+      );
       const target = `${url}/v1/streams/${encodeURIComponent(options.stream)}/${route}?${search.join("&")}`;
-      const response = await send(target, { method: method ?? (body ? "POST" : "GET"), headers, body: JSON.stringify(body) });
-      const json = JSON.parse((await response.text()) || "{}", (field, value) => (field === "timestamp" || field === "message" ? "" : value));
+      const response = await send(target, {
+        method: method ?? (body ? "POST" : "GET"),
+        headers,
+        body: JSON.stringify(body),
+      });
+      const json = JSON.parse((await response.text()) || "{}", (field, value) =>
+        field === "timestamp" || field === "message" ? "" : value,
+      );
       const { history = ids.history, edition = ids.edition, mark = ids.mark, ...rest } = json;
-      answers.push({ status: response.status, repeat: response.headers.get("leat-repeat"), isNewEdition: edition !== ids.edition, ...rest });
+      answers.push({
+        status: response.status,
+        repeat: response.headers.get("leat-repeat"),
+        isNewEdition: edition !== ids.edition,
+        ...rest,
+      });
       Object.assign(ids, { history, edition, mark });
     }
-    assert.deepEqual(answers[1], answers[0], `${JSON.stringify(requestFor(sides[0]!.ids)).slice(0, 300)}\n${JSON.stringify(answers).slice(0, 3_000)}`);
+    assert.deepEqual(
+      answers[1],
+      answers[0],
+      `${JSON.stringify(requestFor(sides[0]!.ids)).slice(0, 300)}\n${JSON.stringify(answers).slice(0, 3_000)}`,
+    );
     return answers[0];
   };
 }
@@ -47,9 +65,23 @@ testOfLeat("both stores answer a fixed series of mixed requests alike", async ()
   let tail = 0;
   const position = () => maybe(below(2) ? below(tail + 2) : Math.max(tail - below(4), 0));
   for (let step = 0; step < 600; step++) {
-    const events = range(1 + below(3)).map((n) => ({ type: `type${below(4)}`, tags: some("tag"), data: step, id: `${step}-${n}` }));
-    const condition = maybe({ fail_if_events_match: query().map((item) => ({ ...item, tolerate: maybe(below(3)) })), after: position() });
-    const read = { query: query(), after: position(), before: position(), limit: maybe(1 + below(4)), backwards: maybe(true) };
+    const events = range(1 + below(3)).map((n) => ({
+      type: `type${below(4)}`,
+      tags: some("tag"),
+      data: step,
+      id: `${step}-${n}`,
+    }));
+    const condition = maybe({
+      fail_if_events_match: query().map((item) => ({ ...item, tolerate: maybe(below(3)) })),
+      after: position(),
+    });
+    const read = {
+      query: query(),
+      after: position(),
+      before: position(),
+      limit: maybe(1 + below(4)),
+      backwards: maybe(true),
+    };
     const erasure = { query: [{ types: [`type${below(4)}`], tags: [`tag${below(4)}`] }], dry_run: maybe(true) };
     const earlier = appends[below(appends.length + 1)];
     const at = position() ?? 0;
@@ -67,9 +99,12 @@ testOfLeat("both stores answer a fixed series of mixed requests alike", async ()
     const answer = await compare(requests[below(requests.length)]!);
     if (answer.last >= tail) appends.push(events);
     tail = Math.max(tail, (answer.last ?? -1) + 1);
-    outcomes.add(answer.code ?? (answer.repeat && "repeat") ?? (answer.state && "state") ?? (answer.records > 0 && "erased"));
+    outcomes.add(
+      answer.code ?? (answer.repeat && "repeat") ?? (answer.state && "state") ?? (answer.records > 0 && "erased"),
+    );
   }
-  for (const outcome of ["condition_failed", "id_in_use", "beyond_end", "other_edition", "repeat", "state", "erased"]) assert.ok(outcomes.has(outcome), outcome);
+  for (const outcome of ["condition_failed", "id_in_use", "beyond_end", "other_edition", "repeat", "state", "erased"])
+    assert.ok(outcomes.has(outcome), outcome);
 });
 
 testOfLeat("both stores report the erasures since a mark alike", async () => {
@@ -103,12 +138,22 @@ testOfLeat("both stores have the same limits and codes", async () => {
     ...around((1 << 20) - 17, (size) => ({ data: "x".repeat(size) })),
     ...["", "type", "leat-x", "trace"].map((name) => ({ metadata: { [name]: "1" } })),
     ...["/w==", "WzFd", "IFsxXQ==", "", "no base64!"].map((data_base64) => ({ data_base64 })),
-    ...[{ type: "" }, { type: undefined }, { type: 1 }, { tags: [""] }, { tags: "a" }, { tags: [null] }, { tags: ["\ud800"] }, { tags: null }],
+    ...[
+      { type: "" },
+      { type: undefined },
+      { type: 1 },
+      { tags: [""] },
+      { tags: "a" },
+      { tags: [null] },
+      { tags: ["\ud800"] },
+      { tags: null },
+    ],
     ...[{ data: null }, { data: 1, data_base64: "AA==" }, { metadata: { n: 1 } }, { metadata: {} }, { position: 1 }],
   ];
   for (const event of events) await compare(() => ({ body: { events: [{ type: "a", ...event }] } }));
   for (const size of [0, 1_000, 1_001]) await compare(() => ({ body: { events: Array(size).fill({ type: "b" }) } }));
-  for (let page = { has_more: true, next: undefined }; page.has_more; ) page = await compare(() => ({ parameters: { after: page.next } }));
+  for (let page = { has_more: true, next: undefined }; page.has_more;)
+    page = await compare(() => ({ parameters: { after: page.next } }));
 
   const queries = [
     ...around(256, (size) => Array(size).fill({ types: ["c"] })),
@@ -119,20 +164,45 @@ testOfLeat("both stores have the same limits and codes", async () => {
   ];
   for (const [number, query] of queries.entries()) {
     await compare(() => ({ route: "events/query", body: { query } }));
-    for (const id of [undefined, `q${number}`]) await compare(() => ({ body: { events: [{ type: "d", id }], condition: { fail_if_events_match: query } } }));
+    for (const id of [undefined, `q${number}`])
+      await compare(() => ({ body: { events: [{ type: "d", id }], condition: { fail_if_events_match: query } } }));
   }
-  const reads = [{ limit: 0 }, { after: -1 }, { aftre: 1 }, { query: "[" }, { query: [{ tag: "a" }] }, { state: "a", after: 1 }, { basin: "no-such-basin" }];
-  for (const parameters of [...reads, { history: "made up" }, { history: "0".repeat(16) }]) await compare(() => ({ parameters }));
-  for (const fields of [...around((1 << 20) - 2, (size) => ({ data: "x".repeat(size) })), { name: "" }, { position: 9_999 }, { edition: "x" }]) {
-    await compare(({ edition }) => ({ method: "PUT", route: "state", body: { name: "a", query: [], position: 0, edition, data: 1, ...fields } }));
+  const reads = [
+    { limit: 0 },
+    { after: -1 },
+    { aftre: 1 },
+    { query: "[" },
+    { query: [{ tag: "a" }] },
+    { state: "a", after: 1 },
+    { basin: "no-such-basin" },
+  ];
+  for (const parameters of [...reads, { history: "made up" }, { history: "0".repeat(16) }])
+    await compare(() => ({ parameters }));
+  for (const fields of [
+    ...around((1 << 20) - 2, (size) => ({ data: "x".repeat(size) })),
+    { name: "" },
+    { position: 9_999 },
+    { edition: "x" },
+  ]) {
+    await compare(({ edition }) => ({
+      method: "PUT",
+      route: "state",
+      body: { name: "a", query: [], position: 0, edition, data: 1, ...fields },
+    }));
   }
 });
 
 test("a delivery in memory fails if no subscription has such a receiver", async () => {
   const store = new MemoryStore();
-  await assert.rejects(store.deliverSqs(async () => {}), /No subscription has a queue/);
+  await assert.rejects(
+    store.deliverSqs(async () => {}),
+    /No subscription has a queue/,
+  );
   await store.open().subscribe("mails", { queue: "jobs" });
-  await assert.rejects(store.deliver(() => new Response()), /No subscription has a url/);
+  await assert.rejects(
+    store.deliver(() => new Response()),
+    /No subscription has a url/,
+  );
 });
 
 test("reactions that cause each other without end fail a delivery in memory", async () => {

@@ -25,7 +25,11 @@ function watch(options: Options, intercept: Intercept = (_, forward) => forward(
   const watchingFetch = async (url: string, init: RequestInit) => {
     const { pathname, searchParams } = new URL(url);
     const isAppend = init.method === "POST" && pathname.endsWith("/events");
-    const request: Sent = { kind: init.method === "PUT" ? "save" : isAppend ? "append" : "read", parameters: searchParams, body: String(init.body) };
+    const request: Sent = {
+      kind: init.method === "PUT" ? "save" : isAppend ? "append" : "read",
+      parameters: searchParams,
+      body: String(init.body),
+    };
     sent.push(request);
     const response = await intercept(request, () => fetch(url, { ...init, signal: null }));
     // Reads run at the same time, so nothing is awaited within the addition.
@@ -136,7 +140,10 @@ test("a command with a narrower condition reads the current state, also after it
   const { client, sent } = watch(options);
   const wallet: Model<number, Added> = { ...sum, conflictsWith: [{ tags: [TAG, "withdrawal"] }] };
   await Promise.all([1, 2, 3].map(() => client.decide(wallet, () => [event(-1, TAG, "withdrawal")])));
-  assert.deepEqual(sent.filter(({ parameters }) => parameters.has("max_age_ms")), []);
+  assert.deepEqual(
+    sent.filter(({ parameters }) => parameters.has("max_age_ms")),
+    [],
+  );
 });
 
 test("a condition on several models begins at the lowest head", async () => {
@@ -166,9 +173,18 @@ test("a command that has waited refuses only on a current state", async () => {
   const { stream, options } = await setUp();
   await stream.append(ones(1));
   const { client, sent } = watch(options);
-  const outcomes = await Promise.allSettled([client.decide(sum, () => []), client.decide(sum, () => assert.fail("refused"))]);
-  assert.deepEqual(outcomes.map(({ status }) => status), ["fulfilled", "rejected"]);
-  assert.deepEqual(sent.map(({ parameters }) => parameters.has("max_age_ms")), [false, true, false]);
+  const outcomes = await Promise.allSettled([
+    client.decide(sum, () => []),
+    client.decide(sum, () => assert.fail("refused")),
+  ]);
+  assert.deepEqual(
+    outcomes.map(({ status }) => status),
+    ["fulfilled", "rejected"],
+  );
+  assert.deepEqual(
+    sent.map(({ parameters }) => parameters.has("max_age_ms")),
+    [false, true, false],
+  );
 });
 
 test("a waiting command ends with its signal, or when its own time is over", async () => {
@@ -184,8 +200,12 @@ test("a waiting command ends with its signal, or when its own time is over", asy
   await Promise.all([first, third]);
   assert.equal(await stream.state(sum), 3);
 
-  const { client, sent } = watch({ ...options, timeoutMs: 1 }, ({ kind }, forward) => (kind === "append" ? lose() : forward()));
-  const errors = await Promise.all(range(3).map(() => client.decide(sum, () => added(1)).catch(({ name }: Error) => name)));
+  const { client, sent } = watch({ ...options, timeoutMs: 1 }, ({ kind }, forward) =>
+    kind === "append" ? lose() : forward(),
+  );
+  const errors = await Promise.all(
+    range(3).map(() => client.decide(sum, () => added(1)).catch(({ name }: Error) => name)),
+  );
   assert.deepEqual(errors, ["UnknownOutcomeError", "LeatError", "LeatError"]);
   assert.equal(sent.filter(({ kind }) => kind === "read").length, 1);
 });
@@ -197,9 +217,13 @@ test("an erasure reaches cached and saved states, and each treatment has its own
   assert.deepEqual([await stream.state(sum), await skipping.state(sum)], [110, 110]);
   await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
   assert.equal(await skipping.state(sum), 10);
-  for (const client of [stream, open()]) await assert.rejects(client.state(sum), { code: "event_erased", position: 10 });
+  for (const client of [stream, open()])
+    await assert.rejects(client.state(sum), { code: "event_erased", position: 10 });
   const delivering = new EventStream<Added, "deliver">({ ...options, erased: "deliver" });
-  assert.equal(await delivering.state({ ...sum, apply: (total, event) => total + (event.erased ? 0.5 : event.data) }), 10.5);
+  assert.equal(
+    await delivering.state({ ...sum, apply: (total, event) => total + (event.erased ? 0.5 : event.data) }),
+    10.5,
+  );
   assert.equal(await delivering.state(seats(20)), 9);
   // @ts-expect-error This model does not expect erased events.
   await assert.rejects(delivering.state({ ...sum, name: "unprepared" }), /NaN/);
@@ -214,7 +238,13 @@ testOfLeat("a stream that is created again, or whose events expire, drops the ca
   await stream.append(added(2, 3));
   assert.equal(await stream.state(sum), 5);
   await call("PATCH", "", { retention_policy: { age: 1 } });
-  while (await stream.read().then(() => true, () => false)) await sleep(200);
+  while (
+    await stream.read().then(
+      () => true,
+      () => false,
+    )
+  )
+    await sleep(200);
   await assert.rejects(stream.state(sum), { code: "events_gone", oldest: 2 });
 });
 
@@ -223,7 +253,9 @@ test("a fold whose edition keeps changing ends, and is neither cached nor saved"
   await stream.append(ones(1_000));
   await stream.append(ones(1));
   let pages = 0;
-  const { client, takeKinds } = watch(options, async (_, forward) => Response.json({ ...(await (await forward()).json()), edition: `${pages++}` }));
+  const { client, takeKinds } = watch(options, async (_, forward) =>
+    Response.json({ ...(await (await forward()).json()), edition: `${pages++}` }),
+  );
   for (let n = 0; n < 2; n++) {
     assert.equal(await client.state(sum), 1_001);
     assert.deepEqual(takeKinds(), Array(8).fill("read"));
@@ -244,16 +276,37 @@ test("a save that fails is no error, is not repeated, and ends before its comman
   });
   await client.decide(sum, () => added(1));
   order.push("command");
-  assert.deepEqual([order, takeKinds()], [["save", "command"], ["read", "save", "append"]]);
+  assert.deepEqual(
+    [order, takeKinds()],
+    [
+      ["save", "command"],
+      ["read", "save", "append"],
+    ],
+  );
 });
 
 test("a state that does not survive JSON is refused, unless the model has a codec", async () => {
   const { stream, options } = await setUp();
   await stream.append(added(...range(10)));
-  const values = { Map: new Map(), Date: new Date(0), undefined: undefined, NaN: NaN, bigint: 1n, Promise: Promise.resolve() };
+  const values = {
+    Map: new Map(),
+    Date: new Date(0),
+    undefined: undefined,
+    NaN: NaN,
+    bigint: 1n,
+    Promise: Promise.resolve(),
+  };
   for (const [kind, value] of Object.entries(values)) {
-    const model: Model<unknown, Added> = { name: kind, query: MINE, initial: null, apply: () => ({ list: [{ bad: value }] }) };
-    await assert.rejects(stream.decide(model, () => added(1)), { name: "TypeError", message: new RegExp(`${kind} in the field "bad".*codec`) });
+    const model: Model<unknown, Added> = {
+      name: kind,
+      query: MINE,
+      initial: null,
+      apply: () => ({ list: [{ bad: value }] }),
+    };
+    await assert.rejects(
+      stream.decide(model, () => added(1)),
+      { name: "TypeError", message: new RegExp(`${kind} in the field "bad".*codec`) },
+    );
   }
   const seen: Model<Map<number, Date>, Added> = {
     name: "seen",
@@ -281,16 +334,25 @@ test("a saved state may be null, and one that cannot be decoded is ignored", asy
   assert.deepEqual([await cold.client.state(nothing), cold.received.events], [null, 0]);
   await stream.state({ ...sum, codec: { encode: String, decode: Number } });
   const decode = (json: unknown) => (typeof json === "number" ? json : assert.fail("no number"));
-  for (const client of [open(), stream]) assert.equal(await client.state({ ...sum, codec: { encode: (total) => total, decode } }), 10);
+  for (const client of [open(), stream])
+    assert.equal(await client.state({ ...sum, codec: { encode: (total) => total, decode } }), 10);
 });
 
 test("the cache drops its oldest states when it is full", async () => {
   const { stream, options } = await setUp();
   await stream.append(ones(1));
   const { client, sent } = watch(options);
-  const large = (name: string): Model<string, Added> => ({ name, query: MINE, initial: "", apply: () => "x".repeat(6 << 20) });
+  const large = (name: string): Model<string, Added> => ({
+    name,
+    query: MINE,
+    initial: "",
+    apply: () => "x".repeat(6 << 20),
+  });
   for (const name of ["a", "b", "a", "c", "a", "b"]) await client.state(large(name));
-  assert.deepEqual(sent.map(({ parameters }) => parameters.has("after")), [false, false, true, false, true, false]);
+  assert.deepEqual(
+    sent.map(({ parameters }) => parameters.has("after")),
+    [false, false, true, false, true, false],
+  );
 });
 
 test("a command id costs one more read, and its repeat decides on the earlier state", async () => {
@@ -307,8 +369,14 @@ test("a command id costs one more read, and its repeat decides on the earlier st
   await stream.append(ones(20));
   assert.equal(await stream.state(sum), 60);
   assert.deepEqual(await command(stream), { first: 20, last: 20 });
-  await assert.rejects(stream.decide(sum, () => added(7), { commandId: "c1" }), { code: "id_in_use", position: 20 });
-  await assert.rejects(stream.decide(sum, () => assert.fail("refused"), { commandId: "c1" }), { code: "id_in_use" });
+  await assert.rejects(
+    stream.decide(sum, () => added(7), { commandId: "c1" }),
+    { code: "id_in_use", position: 20 },
+  );
+  await assert.rejects(
+    stream.decide(sum, () => assert.fail("refused"), { commandId: "c1" }),
+    { code: "id_in_use" },
+  );
   assert.equal(await stream.state(sum), 60);
 });
 
@@ -338,7 +406,8 @@ test("a command is not refused because its own first run has taken the last seat
 test("models work through a release that refuses states and tolerances", async () => {
   const { stream, options } = await setUp();
   await stream.append(ones(10));
-  const unknown = (name: string) => Response.json({ code: "bad_query", message: `unknown field \`${name}\`` }, { status: 400 });
+  const unknown = (name: string) =>
+    Response.json({ code: "bad_query", message: `unknown field \`${name}\`` }, { status: 400 });
   const old = watch(options, async ({ parameters }, forward) => {
     if (parameters.has("state")) return unknown("state");
     return Response.json({ ...(await (await forward()).json()), edition: undefined });
@@ -346,7 +415,9 @@ test("models work through a release that refuses states and tolerances", async (
   for (let n = 0; n < 2; n++) await old.client.decide(seats(20), buy);
   assert.deepEqual(tolerancesOf(old.sent), [0]);
   assert.deepEqual(old.takeKinds(), ["read", "read", "append", "read", "read", "append"]);
-  const mixed = watch(options, async ({ body }, forward) => (body.includes("tolerate") ? unknown("tolerate") : forward()));
+  const mixed = watch(options, async ({ body }, forward) =>
+    body.includes("tolerate") ? unknown("tolerate") : forward(),
+  );
   await mixed.client.decide(seats(20), buy);
   assert.equal(await stream.state(seats(20)), 7);
 });
@@ -365,13 +436,26 @@ test("wrong models are named, and store nothing", async () => {
     [{ counts: { uses: MINE[0], left: () => undefined } }, /counts.left must return a number/],
   ];
   await stream.append(added(1));
-  for (const [fields, message] of wrong) await assert.rejects(stream.decide({ ...sum, ...fields }, () => added(2)), { name: "TypeError", message });
+  for (const [fields, message] of wrong)
+    await assert.rejects(
+      stream.decide({ ...sum, ...fields }, () => added(2)),
+      { name: "TypeError", message },
+    );
   assert.throws(() => seats(-1), /capacity must be/);
-  await assert.rejects(stream.decide({}, () => added(2)), /at least one model/);
+  await assert.rejects(
+    stream.decide({}, () => added(2)),
+    /at least one model/,
+  );
   // @ts-expect-error Several models are in an object.
-  await assert.rejects(stream.decide([sum, sum], () => added(2)), /must be in an object/);
+  await assert.rejects(
+    stream.decide([sum, sum], () => added(2)),
+    /must be in an object/,
+  );
   // @ts-expect-error The state is a number.
-  await assert.rejects(stream.decide({ sum }, (states) => added(states.sum.at(0))), TypeError);
+  await assert.rejects(
+    stream.decide({ sum }, (states) => added(states.sum.at(0))),
+    TypeError,
+  );
   // @ts-expect-error The stream has no such type.
   assert.equal(await stream.state(capacity({ types: ["removed"] }, 3)), 3);
   assert.deepEqual(numbers(await stream.read()), [1]);

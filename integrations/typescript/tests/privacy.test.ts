@@ -9,7 +9,8 @@ import type { Added } from "./support.js";
 
 const PERSON = [{ tags: ["person:7"] }];
 const personal = { type: "added" as const, tags: [TAG, "person:7"], data: 7 };
-const unfinished = (searched: number) => async () => Response.json({ records: 0, copies: 0, searched, is_complete: false }, { status: 202 });
+const unfinished = (searched: number) => async () =>
+  Response.json({ records: 0, copies: 0, searched, is_complete: false }, { status: 202 });
 
 test("a dry run only counts, and an erasure goes on until it is complete", async () => {
   const { stream, open, faulty } = await setUp();
@@ -30,8 +31,10 @@ test("an erasure that may have begun says so, and a refused one does not", async
   const denied = refuse(403, "permission_denied");
   await assert.rejects(faulty([denied]).erase(PERSON), { code: "permission_denied" });
   const incomplete = { code: "erasure_incomplete", message: /call erase again/ };
-  for (const first of [unfinished(1), loseResponse]) await assert.rejects(faulty([first, denied]).erase(PERSON), incomplete);
-  for (const fetch of [unfinished(1), lose]) await assert.rejects(open({ fetch, timeoutMs: 1 }).erase(PERSON), incomplete);
+  for (const first of [unfinished(1), loseResponse])
+    await assert.rejects(faulty([first, denied]).erase(PERSON), incomplete);
+  for (const fetch of [unfinished(1), lose])
+    await assert.rejects(open({ fetch, timeoutMs: 1 }).erase(PERSON), incomplete);
 });
 
 test("an erasure of everything needs a confirmation, and a misspelt option erases nothing", async () => {
@@ -62,7 +65,8 @@ test("a client with a link reads and follows its query, and nothing else", async
   const following = browser.follow([], { after: all.cursor });
   await stream.append([other, ...added(12)]);
   assert.deepEqual(numbers((await following.next()).value!), [12]);
-  for (const query of [[{ tags: ["other"] }], [...MINE, { types: ["added" as const] }]]) await assert.rejects(browser.read(query), { status: 403 });
+  for (const query of [[{ tags: ["other"] }], [...MINE, { types: ["added" as const] }]])
+    await assert.rejects(browser.read(query), { status: 403 });
   await assert.rejects(new EventStream({ ...link, stream: "other" }).read(), { status: 403 });
   await assert.rejects(browser.append(added(1)), { name: "LeatError" });
   await assert.rejects(new EventStream({ ...link, link: `${link.link}x` }).read(), { status: 401 });
@@ -83,7 +87,11 @@ testOfLeat("a token for a query reads its events without naming the query", asyn
   await stream.append([...added(1), personal]);
   const scope = { basins: { exact: options.basin }, streams: { exact: options.stream }, read_events: PERSON };
   const headers = { authorization: `Bearer ${options.accessToken}`, "content-type": "application/json" };
-  const issued = await fetch(`${options.url}/v1/access-tokens`, { method: "POST", headers, body: JSON.stringify({ id: options.basin, scope }) });
+  const issued = await fetch(`${options.url}/v1/access-tokens`, {
+    method: "POST",
+    headers,
+    body: JSON.stringify({ id: options.basin, scope }),
+  });
   const { access_token: accessToken } = await issued.json();
   assert.deepEqual(numbers(await open({ accessToken }).read()), [7]);
 });
@@ -91,9 +99,11 @@ testOfLeat("a token for a query reads its events without naming the query", asyn
 test("a link that would read everything is never returned", async () => {
   const { stream, faulty } = await setUp();
   for (const query of [[], [...MINE, { tags: [] }]]) await assert.rejects(stream.link(query), /would read all events/);
-  const unknownField = async () => Response.json({ code: "bad_json", message: "body: unknown field `query`" }, { status: 400 });
+  const unknownField = async () =>
+    Response.json({ code: "bad_json", message: "body: unknown field `query`" }, { status: 400 });
   const wholeStream = async () => Response.json({ link: `e30.${btoa('{"basin":"b","stream":"s"}')}.e30` });
-  for (const old of [unknownField, wholeStream]) await assert.rejects(faulty([old]).link(MINE), { code: "not_supported" });
+  for (const old of [unknownField, wholeStream])
+    await assert.rejects(faulty([old]).link(MINE), { code: "not_supported" });
   await assert.rejects(stream.link(MINE, { expiresIn: 0 }), { code: "invalid" });
   await assert.rejects(stream.link(MINE, { expiresIn: NaN }), /expiresIn must be/);
 });

@@ -33,7 +33,8 @@ async function signedCall(basin = "unit-tests") {
 }
 
 const post = (call: Call) => new Request(HOOK, { method: "POST", ...call });
-const message = (events: object[], more = {}) => JSON.stringify({ subscription_id: "mails", basin: "unit-tests", events, ...more });
+const message = (events: object[], more = {}) =>
+  JSON.stringify({ subscription_id: "mails", basin: "unit-tests", events, ...more });
 
 test("a request has the same events in each form", async () => {
   const { stream, call } = await signedCall();
@@ -61,7 +62,8 @@ test("a handler answers in the form of its platform", async (context) => {
   const server = createServer(handler).listen(0, "127.0.0.1");
   context.after(() => server.close().closeAllConnections());
   await once(server, "listening");
-  const send = (body: string) => fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`, { method: "POST", ...call, body });
+  const send = (body: string) =>
+    fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`, { method: "POST", ...call, body });
   const statusesFor = async (body: string) => [
     (await handler(post({ ...call, body }))).status,
     (await handler({ ...call, body }, { functionName: "mailer" })).statusCode,
@@ -95,14 +97,22 @@ test("a wrong, old or foreign request is refused with its cause", async (context
   await refuses({ headers: {}, body: call.body }, 401, /no header/);
   await refuses(signedWith("v1,abc"), 401, /has a secret/);
   await refuses(signedWith(`${call.headers[SIGNATURE]}A`), 401, /form/);
-  await refuses(signedWith(call.headers[SIGNATURE]!.replace(/\d+/, (seconds) => `${Number(seconds) + 1}`)), 401, /does not fit/);
+  await refuses(
+    signedWith(call.headers[SIGNATURE]!.replace(/\d+/, (seconds) => `${Number(seconds) + 1}`)),
+    401,
+    /does not fit/,
+  );
   await refuses((await signedCall()).call, 401, /not among/);
   await refuses(call, 403, /"mails"/, stream.webhookHandler({ others: () => {} }));
   const foreign = await signedCall("other-basin");
   await refuses(foreign.call, 403, /"other-basin"/, foreign.store.open().webhookHandler({ mails: () => {} }));
   await refuses({ ...call, body: "x".repeat((8 << 20) + 1) }, 413, /8 MiB/);
   await refuses({ ...call, headers: { ...call.headers, "content-length": "9000000" } }, 413, /8 MiB/);
-  await refuses({ ...call, body: new ReadableStream({ pull: (endless) => endless.enqueue(new Uint8Array(1 << 20)) }) }, 413, /8 MiB/);
+  await refuses(
+    { ...call, body: new ReadableStream({ pull: (endless) => endless.enqueue(new Uint8Array(1 << 20)) }) },
+    413,
+    /8 MiB/,
+  );
   const now = Date.now();
   const clock = context.mock.method(Date, "now");
   for (const offsetMs of [-900_000, 302_000]) {
@@ -121,8 +131,17 @@ test("keys are loaded once, again for an unknown id at most every five seconds, 
     loads++;
     return publisher(url, init);
   };
-  const stream = new EventStream({ url: "http://leat.invalid", basin: "unit-tests", stream: "events", fetch: countingFetch });
-  const outcome = (call: Call) => stream.receive(call, MAILS).then(() => "accepted", ({ code }: LeatError) => code);
+  const stream = new EventStream({
+    url: "http://leat.invalid",
+    basin: "unit-tests",
+    stream: "events",
+    fetch: countingFetch,
+  });
+  const outcome = (call: Call) =>
+    stream.receive(call, MAILS).then(
+      () => "accepted",
+      ({ code }: LeatError) => code,
+    );
   assert.deepEqual(await Promise.all(range(3).map(() => outcome(first.call))), Array(3).fill("accepted"));
   for (let n = 0; n < 20; n++) assert.equal(await outcome(second.call), "bad_signature");
   assert.equal(loads, 1);
@@ -130,7 +149,10 @@ test("keys are loaded once, again for an unknown id at most every five seconds, 
   // A load that fails leaves the known keys.
   now += 5_001;
   publisher = refuse(404, "gateway");
-  assert.deepEqual([await outcome(second.call), await outcome(second.call), await outcome(first.call), loads], ["gateway", "gateway", "accepted", 2]);
+  assert.deepEqual(
+    [await outcome(second.call), await outcome(second.call), await outcome(first.call), loads],
+    ["gateway", "gateway", "accepted", 2],
+  );
   now += 5_001;
   publisher = second.store.fetch;
   assert.deepEqual([await outcome(second.call), await outcome(first.call), loads], ["accepted", "bad_signature", 3]);
@@ -145,10 +167,21 @@ test("keys are loaded once, again for an unknown id at most every five seconds, 
 test("a failed reaction gets 500, an outage of Leat 503, and a stranger no details", async (context) => {
   const { mock } = context.mock.method(console, "error", () => {});
   const { stream, call } = await signedCall();
-  const statusAfter = async (error: Error) => (await stream.webhookHandler({ mails: () => Promise.reject(error) })(call)).statusCode;
-  const errors = [new Error("bug"), new LeatError("event_erased", ""), new LeatError("bad_signature", ""), new LeatError("no_answer", "")];
+  const statusAfter = async (error: Error) =>
+    (await stream.webhookHandler({ mails: () => Promise.reject(error) })(call)).statusCode;
+  const errors = [
+    new Error("bug"),
+    new LeatError("event_erased", ""),
+    new LeatError("bad_signature", ""),
+    new LeatError("no_answer", ""),
+  ];
   assert.deepEqual(await Promise.all(errors.map(statusAfter)), [500, 500, 500, 503]);
-  const cut = new EventStream({ url: "http://internal.invalid", basin: "unit-tests", stream: "events", fetch: refuse(404, "gateway") });
+  const cut = new EventStream({
+    url: "http://internal.invalid",
+    basin: "unit-tests",
+    stream: "events",
+    fetch: refuse(404, "gateway"),
+  });
   const { statusCode, body } = await cut.webhookHandler({ mails: () => {} })(call);
   assert.deepEqual([statusCode, body.includes("internal"), mock.callCount()], [503, false, 5]);
 });
@@ -157,7 +190,8 @@ test("a body that was already parsed or read, and wrong options, are named", asy
   const { stream, call } = await signedCall();
   const read = post(call);
   await read.text();
-  for (const request of [{ ...call, body: JSON.parse(call.body) }, read]) await assert.rejects(stream.receive(request, MAILS), /body parser/);
+  for (const request of [{ ...call, body: JSON.parse(call.body) }, read])
+    await assert.rejects(stream.receive(request, MAILS), /body parser/);
   await assert.rejects(stream.receive({ body: call.body }, MAILS), /A request must be/);
   // @ts-expect-error A receiver names its subscriptions.
   await assert.rejects(stream.receive(call), /needs the option subscription/);
@@ -178,7 +212,8 @@ test("a message of SQS has one event in each form, also a large one, and fails w
   assert.match(bodies[1]!, /"reference":true/);
   const { events } = await stream.read();
   for (const [index, body] of bodies.entries()) {
-    for (const form of [body, { body }, { Body: body }]) assert.deepEqual((await stream.receiveSqs(form, MAILS)).events, [events[index]]);
+    for (const form of [body, { body }, { Body: body }])
+      assert.deepEqual((await stream.receiveSqs(form, MAILS)).events, [events[index]]);
   }
   const seen: number[] = [];
   await stream.sqsHandler({ mails: ({ data }) => seen.push(data) })({ Records: bodies.map((body) => ({ body })) });
@@ -212,13 +247,21 @@ test("a reaction learns that its event was parked, and is no repeat", async () =
   const handler = new MemoryStore().open().sqsHandler({ mails: (_event, delivery) => deliveries.push(delivery) });
   const events = [{ position: 0, timestamp: 1, type: "added", tags: [] }];
   await handler({ Records: [{ body: message(events) }, { body: message(events, { resent: true }) }] });
-  assert.deepEqual(deliveries, [false, true].map((isResent) => ({ subscription: "mails", isResent })));
+  assert.deepEqual(
+    deliveries,
+    [false, true].map((isResent) => ({ subscription: "mails", isResent })),
+  );
 });
 
 test("a reference whose event was lost since can be skipped", async () => {
   const placeholder = { position: 0, timestamp: 9, type: null, tags: [], lost: true };
   const repaired = async () => Response.json({ events: [placeholder], head: 0, oldest: 0 });
-  const stream = new EventStream({ url: "http://leat.invalid", basin: "unit-tests", stream: "events", fetch: repaired });
+  const stream = new EventStream({
+    url: "http://leat.invalid",
+    basin: "unit-tests",
+    stream: "events",
+    fetch: repaired,
+  });
   const body = message([{ position: 0, timestamp: 1, type: "added", tags: [], reference: true }]);
   await assert.rejects(stream.receiveSqs(body, MAILS), { code: "event_lost" });
   assert.deepEqual((await stream.receiveSqs(body, { ...MAILS, lost: "skip" })).events, []);
@@ -230,8 +273,13 @@ test("a message from elsewhere, in the other format, or with a reference to anot
   await assert.rejects(receive("hello"), { code: "bad_delivery" });
   await assert.rejects(receive(message([], { basin: "other-basin" })), { code: "other_subscription" });
   await assert.rejects(receive(message([], { subscription_id: "constructor" })), { code: "other_subscription" });
-  await assert.rejects(receive(message([{ position: 0, type: "record", body: "7" }])), { code: "bad_delivery", message: /format "events"/ });
-  await assert.rejects(receive(message([{ position: 0, timestamp: 1, type: null, tags: [], reference: true }])), { code: "other_history" });
+  await assert.rejects(receive(message([{ position: 0, type: "record", body: "7" }])), {
+    code: "bad_delivery",
+    message: /format "events"/,
+  });
+  await assert.rejects(receive(message([{ position: 0, timestamp: 1, type: null, tags: [], reference: true }])), {
+    code: "other_history",
+  });
   assert.equal((await receive(message([], { resent: true }))).isResent, true);
 });
 

@@ -121,14 +121,23 @@ async function play(scenario: Scenario): Promise<void> {
         const body = Buffer.alloc(8);
         body.writeBigUInt64BE(BigInt(step.before));
         await call("POST", "/records", { records: [{ headers: [["", "trim"]], body: body.toString() }] });
-        while (await client.read().then(() => true, () => false)) await sleep(200);
+        while (
+          await client.read().then(
+            () => true,
+            () => false,
+          )
+        )
+          await sleep(200);
         return;
       }
       case "dropStates":
         return client.dropStates();
       case "read": {
         const { events } = await client.read([{ tags: [step.tag] }]);
-        assert.deepEqual(events.filter((event) => "metadata" in event), []);
+        assert.deepEqual(
+          events.filter((event) => "metadata" in event),
+          [],
+        );
         return { data: events.map(({ data }) => data), tags: events.map(({ tags }) => tags) };
       }
       case "state": {
@@ -159,7 +168,10 @@ async function play(scenario: Scenario): Promise<void> {
         if (traffic.stop.signal.aborted) return { error: "aborted" };
         return { error: error instanceof TypeError ? "bad_model" : error.code };
       });
-      running.splice(running.findIndex((entry) => entry.traffic === traffic), 1);
+      running.splice(
+        running.findIndex((entry) => entry.traffic === traffic),
+        1,
+      );
       const seen = { ...result, requests: traffic.requests, received: traffic.received };
       const expected = EXPECTATIONS.filter((field) => field in step);
       const pick = (from: object) => Object.fromEntries(expected.map((field) => [field, Reflect.get(from, field)]));

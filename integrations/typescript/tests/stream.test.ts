@@ -9,7 +9,21 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { capacity, EventStream, LeatError, UnknownOutcomeError } from "leat-events";
 import type { NewEvent } from "leat-events";
-import { accessToken, added, lose, loseResponse, memory, MINE, numbers, range, refuse, setUp, TAG, testOfLeat, url } from "./support.js";
+import {
+  accessToken,
+  added,
+  lose,
+  loseResponse,
+  memory,
+  MINE,
+  numbers,
+  range,
+  refuse,
+  setUp,
+  TAG,
+  testOfLeat,
+  url,
+} from "./support.js";
 import type { Added, Fault } from "./support.js";
 
 test("a read has the matches of all pages, and continues after a stored cursor", async () => {
@@ -57,7 +71,10 @@ test("a condition fails only for a match after its cursor, and an own id makes a
   await stream.append(added(1), { failIfEventsMatch: MINE });
   const condition = { failIfEventsMatch: MINE, after: (await stream.read(MINE)).cursor };
   for (let n = 0; n < 2; n++) {
-    const result = await stream.append([{ type: "added", data: 2, id: "own" }, { type: "added", data: 3 }]);
+    const result = await stream.append([
+      { type: "added", data: 2, id: "own" },
+      { type: "added", data: 3 },
+    ]);
     assert.deepEqual(result, { first: 1, last: 2 });
     assert.equal(result.isRepeat, n > 0);
   }
@@ -68,7 +85,10 @@ test("a condition fails only for a match after its cursor, and an own id makes a
 test("other events with a used id are refused, also after an attempt without an answer", async () => {
   const { stream, faulty } = await setUp();
   await stream.append([{ type: "added", data: 1, id: "own" }]);
-  await assert.rejects(faulty([lose]).append([{ type: "added", data: 2, id: "own" }]), { name: "LeatError", code: "id_in_use" });
+  await assert.rejects(faulty([lose]).append([{ type: "added", data: 2, id: "own" }]), {
+    name: "LeatError",
+    code: "id_in_use",
+  });
 });
 
 test("only a query that is too long for a gateway goes into the body", async () => {
@@ -105,7 +125,9 @@ test("a follower gets old and new events once across a failure, and ends with it
 
 const FAULTS: Record<string, Fault[]> = {
   "its request is lost, and then a response": [lose, loseResponse],
-  "it is stored, and a gateway answers 502": [(forward) => forward().then(() => new Response("<html>", { status: 502 }))],
+  "it is stored, and a gateway answers 502": [
+    (forward) => forward().then(() => new Response("<html>", { status: 502 })),
+  ],
   "its response is cut off": [(forward) => forward().then(() => new Response('{"first"'))],
   "a gateway answers 200 with its own error": [async () => Response.json({ errorMessage: "timed out" })],
   "a proxy sends it twice": [(forward) => forward().then(forward)],
@@ -123,15 +145,23 @@ for (const [what, faults] of Object.entries(FAULTS)) {
 
 test("a request on a silent connection is given up and sent again", async () => {
   const { faulty } = await setUp();
-  assert.deepEqual(await faulty([(_, signal) => once(signal, "abort").then(lose)], 10).append(added(1)), { first: 0, last: 0 });
+  assert.deepEqual(await faulty([(_, signal) => once(signal, "abort").then(lose)], 10).append(added(1)), {
+    first: 0,
+    last: 0,
+  });
 });
 
 test("an outcome is unknown until a repeat settles it, and a refusal or conflict is not", async () => {
   const { stream, faulty, open } = await setUp();
   const denied = refuse(403, "permission_denied");
-  await assert.rejects(faulty([refuse(429, "rate_limited"), denied]).append(added(0)), { name: "LeatError", status: 403 });
+  await assert.rejects(faulty([refuse(429, "rate_limited"), denied]).append(added(0)), {
+    name: "LeatError",
+    status: 403,
+  });
   await assert.rejects(open({ fetch: lose, timeoutMs: 1 }).append(added(0)), UnknownOutcomeError);
-  const error = await faulty([loseResponse, denied, denied]).append(added(1)).catch((error: unknown) => error);
+  const error = await faulty([loseResponse, denied, denied])
+    .append(added(1))
+    .catch((error: unknown) => error);
   assert.ok(error instanceof UnknownOutcomeError);
   await assert.rejects(error.repeat(), UnknownOutcomeError);
   assert.deepEqual(await error.repeat(), { first: 0, last: 0 });
@@ -144,13 +174,19 @@ test("simultaneous decisions see each other, and one that refuses stores nothing
   await stream.append(added(0));
   await Promise.all(range(5).map(() => stream.decide(MINE, (events) => added(events.splice(0).length))));
   assert.equal(await stream.decide(MINE, () => []), undefined);
-  await assert.rejects(stream.decide(MINE, () => assert.fail("refused")), /refused/);
+  await assert.rejects(
+    stream.decide(MINE, () => assert.fail("refused")),
+    /refused/,
+  );
   assert.deepEqual(numbers(await stream.read()), range(6));
 });
 
 test("a decision that is always overtaken ends with the time limit", async () => {
   const { stream, faulty } = await setUp();
-  await assert.rejects(faulty([], 1).decide(MINE, () => stream.append(added(1)).then(() => added(2))), { code: "condition_failed" });
+  await assert.rejects(
+    faulty([], 1).decide(MINE, () => stream.append(added(1)).then(() => added(2))),
+    { code: "condition_failed" },
+  );
 });
 
 test("a command with an id appends once, also if its events do not match its query", async () => {
@@ -166,7 +202,10 @@ test("a command with an id appends once, also if its events do not match its que
 test("a repeated command decides on the events from before its first run", async () => {
   const { stream } = await setUp();
   await stream.append(added(0));
-  const command = () => stream.decide(MINE, (events) => (events.length > 1 ? assert.fail("full") : added(events.length)), { commandId: "c1" });
+  const command = () =>
+    stream.decide(MINE, (events) => (events.length > 1 ? assert.fail("full") : added(events.length)), {
+      commandId: "c1",
+    });
   await command();
   // A reaction copies the tags, and with them that of the command.
   await stream.append(added(2));
@@ -181,8 +220,15 @@ test("a used command id succeeds only for the same types, tags and data", async 
   const booked = { type: "booked", tags: ["a", "b"], data: { seat: 1, at: new Date(0), list: [1, 2] } };
   const rest = [{ type: "bytes", data_base64: "/w==" }, { type: "json", data_base64: btoa("[1]") }, { type: "empty" }];
   await command([{ ...booked, id: "one", metadata: { trace: "1" } }, ...rest]);
-  const reordered = { type: "booked", tags: ["b", "a"], data: { list: [1, 2], unset: undefined, at: new Date(0), seat: 1 } };
-  assert.deepEqual(await command([{ ...reordered, id: "two", metadata: { trace: "2" } }, ...rest]), { first: 0, last: 3 });
+  const reordered = {
+    type: "booked",
+    tags: ["b", "a"],
+    data: { list: [1, 2], unset: undefined, at: new Date(0), seat: 1 },
+  };
+  assert.deepEqual(await command([{ ...reordered, id: "two", metadata: { trace: "2" } }, ...rest]), {
+    first: 0,
+    last: 3,
+  });
   const others = [
     [{ ...booked, type: "paid" }, ...rest],
     [{ ...booked, tags: ["a"] }, ...rest],
@@ -193,15 +239,25 @@ test("a used command id succeeds only for the same types, tags and data", async 
     [booked],
     [],
   ];
-  for (const events of others) await assert.rejects(command(events), { name: "LeatError", code: "id_in_use", position: 0 });
+  for (const events of others)
+    await assert.rejects(command(events), { name: "LeatError", code: "id_in_use", position: 0 });
   const refusal = new Error("refused");
-  await assert.rejects(stream.decide([], () => Promise.reject(refusal), { commandId: "c1" }), { code: "id_in_use", cause: refusal });
+  await assert.rejects(
+    stream.decide([], () => Promise.reject(refusal), { commandId: "c1" }),
+    { code: "id_in_use", cause: refusal },
+  );
   assert.equal((await stream.read()).events.length, 4);
 });
 
 test("of simultaneous commands with one id, only the stored one succeeds", async () => {
   const { stream } = await setUp();
-  const command = (n: number) => stream.decide(MINE, () => added(n), { commandId: "c1" }).then(() => n, (error: LeatError) => error.code);
+  const command = (n: number) =>
+    stream
+      .decide(MINE, () => added(n), { commandId: "c1" })
+      .then(
+        () => n,
+        (error: LeatError) => error.code,
+      );
   const outcomes = await Promise.all(range(3).map(command));
   assert.deepEqual(outcomes.sort(), [...numbers(await stream.read()), "id_in_use", "id_in_use"]);
 });
@@ -213,7 +269,10 @@ test("an erased event is delivered on request, as a case of its own", async () =
   await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
   await delivering.decide(MINE, (events) => added(events.length));
   const { events } = await delivering.read();
-  assert.deepEqual(events.map((event) => (event.erased ? [event.type, ...event.tags] : event.data + 10)), [11, ["added", TAG, "person:7"], 12]);
+  assert.deepEqual(
+    events.map((event) => (event.erased ? [event.type, ...event.tags] : event.data + 10)),
+    [11, ["added", TAG, "person:7"], 12],
+  );
   assert.deepEqual((await delivering.follow().next()).value?.events, events);
   // @ts-expect-error An erased event has no data.
   assert.throws(() => events.map(({ data }) => data.toFixed()), TypeError);
@@ -227,7 +286,8 @@ test("an erased event is delivered on request, as a case of its own", async () =
 
 test("an erased event is an error, or is skipped on request, and its command stays done", async () => {
   const { stream, open, call } = await setUp();
-  const command = () => stream.decide(MINE, () => [{ type: "added", tags: [TAG, "person:7"], data: 2 }], { commandId: "c1" });
+  const command = () =>
+    stream.decide(MINE, () => [{ type: "added", tags: [TAG, "person:7"], data: 2 }], { commandId: "c1" });
   await stream.append(added(1));
   await command();
   await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
@@ -235,7 +295,10 @@ test("an erased event is an error, or is skipped on request, and its command sta
     await assert.rejects(read, { code: "event_erased", position: 1, message: /erased: "deliver"/ });
   }
   assert.deepEqual(await command(), { first: 1, last: 1 });
-  await assert.rejects(stream.decide(MINE, () => added(2), { commandId: "c1" }), { code: "id_in_use" });
+  await assert.rejects(
+    stream.decide(MINE, () => added(2), { commandId: "c1" }),
+    { code: "id_in_use" },
+  );
   await open({ erased: "skip" }).decide(MINE, (events) => added(10 + events.length));
   assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [1, 11]);
 });
@@ -276,11 +339,22 @@ testOfLeat("a read that would miss expired events names the cursor with which it
   const { cursor } = await stream.read();
   await stream.append(added(1, 2));
   await call("PATCH", "", { retention_policy: { age: 1 } });
-  while (await stream.read().then(() => true, ({ oldest }: LeatError) => oldest !== 3)) await sleep(200);
+  while (
+    await stream.read().then(
+      () => true,
+      ({ oldest }: LeatError) => oldest !== 3,
+    )
+  )
+    await sleep(200);
   const next = { ...cursor, position: 2 };
-  await assert.rejects(stream.read([], { after: cursor }), { code: "events_gone", oldest: 3, message: new RegExp(JSON.stringify(next)) });
+  await assert.rejects(stream.read([], { after: cursor }), {
+    code: "events_gone",
+    oldest: 3,
+    message: new RegExp(JSON.stringify(next)),
+  });
   assert.deepEqual(await stream.read([], { after: next }), { events: [], cursor: next });
-  for (const after of [undefined, cursor]) await assert.rejects(stream.last([], { after }), { code: "events_gone", oldest: 3 });
+  for (const after of [undefined, cursor])
+    await assert.rejects(stream.last([], { after }), { code: "events_gone", oldest: 3 });
   assert.deepEqual(await stream.last([], { after: next }), { event: undefined, cursor: next });
 });
 
@@ -288,7 +362,8 @@ testOfLeat("a retention causes one warning, unless the first event makes it infi
   const { mock } = context.mock.method(console, "warn", () => {});
   const basin = `test-${randomUUID().slice(0, 8)}`;
   const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json", "s2-basin": basin };
-  const create = (path: string, body: object) => fetch(`${url}/v1/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
+  const create = (path: string, body: object) =>
+    fetch(`${url}/v1/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
   await create("basins", { basin });
   await create("streams", { stream: "built-in" });
   await create("streams", { stream: "chosen", config: { retention_policy: { age: 604_800 } } });
@@ -307,19 +382,31 @@ testOfLeat("a retention causes one warning, unless the first event makes it infi
 
 test("wrong arguments are named, and store nothing", async () => {
   const { stream, open } = await setUp();
-  for (const [name, value] of Object.entries({ url: `${url}/v1`, stream: "..", basin: undefined, timeoutMs: 0, erased: true })) {
+  for (const [name, value] of Object.entries({
+    url: `${url}/v1`,
+    stream: "..",
+    basin: undefined,
+    timeoutMs: 0,
+    erased: true,
+  })) {
     assert.throws(() => open({ [name]: value }), new RegExp(name));
   }
   if (!memory) await assert.rejects(open({ accessToken: "wrong" }).append(added(1)), { status: 401 });
   await assert.rejects(open({ stream: "typo" }).read(), { code: "stream_not_found" });
   await assert.rejects(stream.append([{ type: "added", data: 1, metadata: { large: "x".repeat(9 << 20) } }]), /1 MiB/);
-  await assert.rejects(stream.decide(MINE, () => added(1), { commandId: "" }), /commandId/);
+  await assert.rejects(
+    stream.decide(MINE, () => added(1), { commandId: "" }),
+    /commandId/,
+  );
   // @ts-expect-error A position is no cursor.
   await assert.rejects(stream.read([], { after: 5 }), /cursor of a read/);
   // @ts-expect-error A condition needs its query.
   await assert.rejects(stream.append(added(1), { query: MINE }), /failIfEventsMatch/);
   // @ts-expect-error A decision returns a list.
-  await assert.rejects(stream.decide(MINE, () => added(1)[0]), /must be an array/);
+  await assert.rejects(
+    stream.decide(MINE, () => added(1)[0]),
+    /must be an array/,
+  );
   // @ts-expect-error The stream has no such type.
   assert.deepEqual(numbers(await stream.read([{ types: ["added", "removed"] }])), []);
 });
@@ -337,7 +424,9 @@ test("a backward read has the newest matches first, and its cursor fits a condit
   const { event, cursor } = await stream.last(MINE);
   assert.equal(event?.data, 1_001);
   await stream.append(added(7), { failIfEventsMatch: MINE, after: cursor });
-  await assert.rejects(stream.append(added(8), { failIfEventsMatch: MINE, after: cursor }), { code: "condition_failed" });
+  await assert.rejects(stream.append(added(8), { failIfEventsMatch: MINE, after: cursor }), {
+    code: "condition_failed",
+  });
   assert.deepEqual(numbers(await stream.readBackwards(MINE, { after: cursor })), [7]);
   await assert.rejects(stream.last(MINE, { after: { ...cursor, position: 5_000 } }), { code: "beyond_end" });
   await assert.rejects(stream.readBackwards(MINE, { limit: 0 }), /limit must be/);
@@ -384,7 +473,10 @@ test("an abort is an unknown outcome only after the append was sent", async () =
     const stop = new AbortController();
     // The reason of an abort says nothing about this append, even if it is a conflict.
     const reason = new LeatError("condition_failed", "Another command has failed.", { status: 412 });
-    const abortAfterSending: Fault = (forward) => forward().then(() => stop.abort(reason)).then(lose);
+    const abortAfterSending: Fault = (forward) =>
+      forward()
+        .then(() => stop.abort(reason))
+        .then(lose);
     const error = await call(abortAfterSending, stop.signal).catch((error: unknown) => error);
     assert.ok(error instanceof UnknownOutcomeError);
     assert.equal(error.cause, reason);
@@ -401,12 +493,25 @@ test("an append that has never had a connection is not unknown", async () => {
   await once(server.close(), "close");
   // Without the signal, no attempt can run into its time limit.
   const refused = () => fetch(closed);
-  await assert.rejects(open({ fetch: refused, timeoutMs: 1 }).append(added(1)), { name: "LeatError", code: "no_answer", message: /ECONNREFUSED/ });
+  await assert.rejects(open({ fetch: refused, timeoutMs: 1 }).append(added(1)), {
+    name: "LeatError",
+    code: "no_answer",
+    message: /ECONNREFUSED/,
+  });
   const failWith = (cause: unknown) => () => Promise.reject(new TypeError("fetch failed", { cause }));
-  for (const cause of [{ code: "ENOTFOUND" }, new AggregateError([{ code: "ECONNREFUSED" }, { code: "ENETUNREACH", syscall: "connect" }])]) {
-    await assert.rejects(open({ fetch: failWith(cause), timeoutMs: 1 }).append(added(1)), { name: "LeatError", code: "no_answer" });
+  for (const cause of [
+    { code: "ENOTFOUND" },
+    new AggregateError([{ code: "ECONNREFUSED" }, { code: "ENETUNREACH", syscall: "connect" }]),
+  ]) {
+    await assert.rejects(open({ fetch: failWith(cause), timeoutMs: 1 }).append(added(1)), {
+      name: "LeatError",
+      code: "no_answer",
+    });
   }
-  await assert.rejects(open({ fetch: failWith({ code: "ECONNRESET", syscall: "read" }), timeoutMs: 1 }).append(added(1)), UnknownOutcomeError);
+  await assert.rejects(
+    open({ fetch: failWith({ code: "ECONNRESET", syscall: "read" }), timeoutMs: 1 }).append(added(1)),
+    UnknownOutcomeError,
+  );
   await assert.rejects(faulty([loseResponse, ...Array(100).fill(refused)], 1).append(added(1)), UnknownOutcomeError);
 });
 

@@ -20,7 +20,9 @@ async function setUpReceiver(context: TestContext) {
   const failures: string[] = [];
   context.mock.method(console, "error", (_: string, error: Error) => failures.push(error.message));
   let current: WebhookHandler | undefined;
-  const server = createServer((request, response) => (current ? current(request, response) : response.writeHead(503).end()));
+  const server = createServer((request, response) =>
+    current ? current(request, response) : response.writeHead(503).end(),
+  );
   await once(server.listen(0, "127.0.0.1"), "listening");
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`;
   context.after(async () => {
@@ -38,7 +40,11 @@ async function setUpReceiver(context: TestContext) {
 
 function collector() {
   const events: StoredEvent<Added>[] = [];
-  return { events, react: (event: StoredEvent<Added>) => events.push(event), numbers: () => events.map(({ data }) => data) };
+  return {
+    events,
+    react: (event: StoredEvent<Added>) => events.push(event),
+    numbers: () => events.map(({ data }) => data),
+  };
 }
 
 test("a reaction gets its matches as a read does, from the end, the start or a position", async (context) => {
@@ -48,7 +54,10 @@ test("a reaction gets its matches as a read does, from the end, the start or a p
   await stream.subscribe("a", { url, query: MINE });
   await stream.subscribe("b", { url, from: "start", batchEvents: 2 });
   await stream.subscribe("c", { url, query: MINE, from: 1 });
-  await stream.append([{ type: "added", data: 2 }, { type: "added", tags: [TAG], data: 3, metadata: { trace: "ü" } }]);
+  await stream.append([
+    { type: "added", data: 2 },
+    { type: "added", tags: [TAG], data: 3, metadata: { trace: "ü" } },
+  ]);
   const handler = stream.webhookHandler({ a: a.react, b: b.react, c: c.react });
   await deliverUntil(handler, () => [a, b, c].every(({ numbers }) => numbers().includes(3)));
   assert.deepEqual([a.numbers(), c.numbers()], [[3], [1, 3]]);
@@ -101,15 +110,24 @@ test("subscribing again writes only what differs, also from several processes", 
   });
   const options = { url, query: [{ tags: ["x", "y"] }, { types: ["added" as const] }], delayMs: 5_000, parkAfter: 3 };
   await Promise.all([stream.subscribe("a", options), stream.subscribe("a", options)]);
-  await stream.subscribe("a", { url, query: [{ types: ["added"] }, { tags: ["y", "x"], types: [] }], delayMs: 5_000, from: "start" });
+  await stream.subscribe("a", {
+    url,
+    query: [{ types: ["added"] }, { tags: ["y", "x"], types: [] }],
+    delayMs: 5_000,
+    from: "start",
+  });
   assert.deepEqual(writes, []);
   await stream.subscribe("a", { ...options, url: `${url}new`, delayMs: 0 });
-  assert.deepEqual(writes.map((body) => JSON.parse(body)), [{ url: `${url}new`, delay_ms: null }]);
+  assert.deepEqual(
+    writes.map((body) => JSON.parse(body)),
+    [{ url: `${url}new`, delay_ms: null }],
+  );
 });
 
 test("subscribing again does not write a queue that Leat shows by its URL", async () => {
   const { faulty, options } = await setUp();
-  const shown = async () => Response.json({ stream: options.stream, format: "events", queue: "https://sqs.example/1/jobs", position: 0 });
+  const shown = async () =>
+    Response.json({ stream: options.stream, format: "events", queue: "https://sqs.example/1/jobs", position: 0 });
   const faults = [shown, refuse(403, "permission_denied")];
   await faulty(faults).subscribe("a", { queue: "jobs" });
   await assert.rejects(faulty([shown, ...faults]).subscribe("a", { queue: "obs" }), { code: "permission_denied" });
@@ -121,10 +139,17 @@ testOfLeat("subscribing warns about a paused subscription, and leaves it paused"
   await stream.subscribe("a", { url });
   await stream.subscribe("a", { url });
   const headers = { authorization: `Bearer ${options.accessToken}`, "content-type": "application/json" };
-  await fetch(`${options.url}/v1/basins/${options.basin}/subscriptions/a`, { method: "PATCH", headers, body: '{"paused":true}' });
+  await fetch(`${options.url}/v1/basins/${options.basin}/subscriptions/a`, {
+    method: "PATCH",
+    headers,
+    body: '{"paused":true}',
+  });
   await stream.subscribe("a", { url, delayMs: 5 });
   await stream.subscribe("a", { url, delayMs: 5 });
-  assert.deepEqual(mock.calls.map((call) => /"a" is paused/.test(call.arguments[0])), [true, true]);
+  assert.deepEqual(
+    mock.calls.map((call) => /"a" is paused/.test(call.arguments[0])),
+    [true, true],
+  );
 });
 
 test("another query is refused with the position, from which a new subscription misses nothing", async (context) => {
@@ -132,10 +157,20 @@ test("another query is refused with the position, from which a new subscription 
   await stream.append(added(0));
   await stream.subscribe("a", { url, query: MINE });
   await stream.append(added(1));
-  await assert.rejects(stream.subscribe("a", { url }), { code: "other_subscription", position: 1, message: /has the query .*from: 1/ });
-  await assert.rejects(stream.subscribe("a", { queue: "jobs", query: MINE }), { code: "other_subscription", message: /a url instead/ });
+  await assert.rejects(stream.subscribe("a", { url }), {
+    code: "other_subscription",
+    position: 1,
+    message: /has the query .*from: 1/,
+  });
+  await assert.rejects(stream.subscribe("a", { queue: "jobs", query: MINE }), {
+    code: "other_subscription",
+    message: /a url instead/,
+  });
   const other = open({ stream: "other" });
-  await assert.rejects(other.subscribe("a", { url, query: MINE }), { code: "other_subscription", message: /follows the stream/ });
+  await assert.rejects(other.subscribe("a", { url, query: MINE }), {
+    code: "other_subscription",
+    message: /follows the stream/,
+  });
   await assert.rejects(other.unsubscribe("a"), { code: "other_subscription" });
   await stream.unsubscribe("a");
   await stream.unsubscribe("a");
@@ -149,7 +184,10 @@ test("an event whose reaction fails comes again", async (context) => {
   const { stream, url, failures, deliverUntil } = await setUpReceiver(context);
   await stream.subscribe("a", { url });
   await stream.append(added(1));
-  await deliverUntil(stream.webhookHandler({ a: () => Promise.reject(new Error("no mail")) }), () => failures.length > 0);
+  await deliverUntil(
+    stream.webhookHandler({ a: () => Promise.reject(new Error("no mail")) }),
+    () => failures.length > 0,
+  );
   assert.equal(failures[0], "no mail");
   const a = collector();
   await deliverUntil(stream.webhookHandler({ a: a.react }), () => a.events.length > 0);
@@ -169,7 +207,10 @@ test("a bad event does not stop the others, and reactions get the history of rea
   });
   await deliverUntil(handler, () => seen.length >= 3);
   const { history } = (await stream.read()).cursor;
-  assert.deepEqual(seen, [0, 1, 2].map((data) => [data, history]));
+  assert.deepEqual(
+    seen,
+    [0, 1, 2].map((data) => [data, history]),
+  );
 });
 
 testOfLeat("a call that Leat has given up begins no reaction, and its repeat comes after it", async (context) => {
@@ -193,7 +234,12 @@ testOfLeat("a call that Leat has given up begins no reaction, and its repeat com
 
 test("an event that is too large for a call is read from the stream", async (context) => {
   const { stream, open, url, deliverUntil } = await setUpReceiver(context);
-  const large = (data: number) => ({ type: "added" as const, tags: [TAG], data, metadata: { scan: "x".repeat(5_000) } });
+  const large = (data: number) => ({
+    type: "added" as const,
+    tags: [TAG],
+    data,
+    metadata: { scan: "x".repeat(5_000) },
+  });
   await stream.subscribe("a", { url, batchBytes: 4_096 });
   await stream.append([large(0), ...added(1), large(2)]);
   const reads: (string | null)[] = [];
@@ -221,7 +267,10 @@ test("an erased event fails with the way out, and is skipped or delivered on req
 
   const delivering = new EventStream<Added, "deliver">({ ...options, erased: "deliver" });
   const seen: unknown[] = [];
-  const handler = delivering.webhookHandler({ a: () => {}, b: (event) => seen.push(event.erased ? event.tags : event.data + 10) });
+  const handler = delivering.webhookHandler({
+    a: () => {},
+    b: (event) => seen.push(event.erased ? event.tags : event.data + 10),
+  });
   await stream.subscribe("b", { url, from: "start" });
   await deliverUntil(handler, () => seen.length === 2);
   assert.deepEqual(seen, [["person:7"], 11]);
@@ -241,7 +290,10 @@ testOfLeat("lost and trimmed events stop a receiver until it accepts that", asyn
   const onExpired = (gap: object) => gaps.add(JSON.stringify(gap));
   const hasFailed = (cause: RegExp) => () => failures.some((message) => cause.test(message));
   await deliverUntil(stream.webhookHandler({ a: a.react }), hasFailed(/2 events up to position 1 .*onExpired/));
-  await deliverUntil(stream.webhookHandler({ a: a.react }, { onExpired }), hasFailed(/position 2 was lost.*lost: "skip"/));
+  await deliverUntil(
+    stream.webhookHandler({ a: a.react }, { onExpired }),
+    hasFailed(/position 2 was lost.*lost: "skip"/),
+  );
   await deliverUntil(stream.webhookHandler({ a: a.react }, { onExpired, lost: "skip" }), () => a.events.length > 0);
   assert.deepEqual([a.numbers(), [...gaps]], [[3], ['{"subscription":"a","position":1,"count":2}']]);
 });
@@ -256,14 +308,28 @@ test("wrong options and an earlier release are named", async (context) => {
     [{ url, from: "beginning" }, /from must be/],
     [{ url, query: { types: ["added"] } }, /query must be an array/],
   ];
-  for (const [options, message] of wrong) await assert.rejects(stream.subscribe("a", options as { url: string }), { name: "TypeError", message });
+  for (const [options, message] of wrong)
+    await assert.rejects(stream.subscribe("a", options as { url: string }), { name: "TypeError", message });
   for (const name of ["", "..", "a/b"]) await assert.rejects(stream.unsubscribe(name), /name of a subscription/);
-  const refused: object[] = [{ from: 1 }, { batchEvents: 0 }, { url: "mailer" }, { delayMs: 1e13 }, { groupByTag: "a" }, { headers: { Host: "a" } }];
+  const refused: object[] = [
+    { from: 1 },
+    { batchEvents: 0 },
+    { url: "mailer" },
+    { delayMs: 1e13 },
+    { groupByTag: "a" },
+    { headers: { Host: "a" } },
+  ];
   for (const options of refused) {
     await assert.rejects(stream.subscribe("a", { url, ...options }), { code: "invalid", status: 422 });
   }
-  const unknownField = async () => Response.json({ code: "bad_json", message: "`format`: unknown field `format`" }, { status: 400 });
-  await assert.rejects(faulty([refuse(404, "subscription_not_found"), unknownField]).subscribe("a", { url }), { code: "not_supported" });
+  const unknownField = async () =>
+    Response.json({ code: "bad_json", message: "`format`: unknown field `format`" }, { status: 400 });
+  await assert.rejects(faulty([refuse(404, "subscription_not_found"), unknownField]).subscribe("a", { url }), {
+    code: "not_supported",
+  });
   const ofRecords = async () => Response.json({ stream: "a/ü ?", url, position: 7 });
-  await assert.rejects(faulty([ofRecords]).subscribe("a", { url }), { code: "other_subscription", message: /"records".*from: 7/ });
+  await assert.rejects(faulty([ofRecords]).subscribe("a", { url }), {
+    code: "other_subscription",
+    message: /"records".*from: 7/,
+  });
 });

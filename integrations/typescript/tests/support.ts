@@ -18,7 +18,8 @@ export const accessToken = process.env.LEAT_TOKEN;
 export const memory = process.env.LEAT_TEST_STORE === "memory" ? new MemoryStore() : undefined;
 if (memory) {
   const network = fetch;
-  globalThis.fetch = (target, init) => (String(target).startsWith(`${url}/`) ? memory.fetch(String(target), init) : network(target, init));
+  globalThis.fetch = (target, init) =>
+    String(target).startsWith(`${url}/`) ? memory.fetch(String(target), init) : network(target, init);
 }
 /** A test that needs what the store in memory lacks: tokens, retention, deletion, or the placeholders of a repair. */
 export const testOfLeat = memory ? test.skip : test;
@@ -39,7 +40,10 @@ export async function setUp() {
   await open().setUp();
   /** A client that takes a fault from the list for each request, while there is one. */
   const faulty = (faults: Fault[], timeoutMs?: number) =>
-    open({ timeoutMs, fetch: (url, { signal, ...init }) => faults.shift()?.(() => fetch(url, init), signal!) ?? fetch(url, init) });
+    open({
+      timeoutMs,
+      fetch: (url, { signal, ...init }) => faults.shift()?.(() => fetch(url, init), signal!) ?? fetch(url, init),
+    });
   const call = async (method: string, route: string, body?: object) => {
     const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
     const target = `${url}/v1/streams/${encodeURIComponent(options.stream)}${route}?basin=${options.basin}`;

@@ -45,7 +45,11 @@ testOfLeat("a tenant's token runs commands, saves states, signs links and erases
       return response;
     };
     assert.equal(await new EventStream<Added>({ ...limited, fetch: watched }).state(count), 12);
-    assert.deepEqual(pages.map(({ events }) => events), [[]], "a new client begins with the saved state");
+    assert.deepEqual(
+      pages.map(({ events }) => events),
+      [[]],
+      "a new client begins with the saved state",
+    );
 
     const browser = new EventStream<Added>(await tenant.link(own));
     assert.equal(numbers(await browser.read()).length, 12);
@@ -71,7 +75,10 @@ testOfLeat("a tenant's commands store events with their own ids once", async () 
     const seats = capacity({ types: ["added"], tags: [tag] }, 5);
     const sell = (id: string) => tenant.decide(seats, () => [{ type: "added", tags: [tag], data: 1, id }]);
     const sales = [await sell("a"), await sell("b"), await sell("a")];
-    assert.deepEqual(sales.map((sale) => sale?.isRepeat), [false, false, true]);
+    assert.deepEqual(
+      sales.map((sale) => sale?.isRepeat),
+      [false, false, true],
+    );
   }
   assert.equal(numbers(await stream.read()).length, 4);
 });

@@ -49,6 +49,8 @@ export class HeaderColumn {
       if (name === this.element.value) values.push(decoder.decode(value.subarray(0, VALUE_BYTES_MAX)))
     }
     const text = values.join(", ")
-    return this.element.value === "" ? null : h("span", { class: "column", "data-name": this.element.value, title: text }, text)
+    return this.element.value === ""
+      ? null
+      : h("span", { class: "column", "data-name": this.element.value, title: text }, text)
   }
 }

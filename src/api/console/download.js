@@ -39,7 +39,10 @@ const ENCODERS = {
  */
 function line({ seqNum, timestamp, headers, data }, stream, content_type) {
   const [headers_encoding, body_encoding] = [encodingOf(headers.flat()), encodingOf([data])]
-  const content = { headers: headers.map((pair) => pair.map(ENCODERS[headers_encoding])), body: ENCODERS[body_encoding](data) }
+  const content = {
+    headers: headers.map((pair) => pair.map(ENCODERS[headers_encoding])),
+    body: ENCODERS[body_encoding](data),
+  }
   const rest = JSON.stringify({ ...content, headers_encoding, body_encoding, content_type })
   // The timestamp may be a BigInt, which `JSON.stringify` refuses.
   return `{"stream":${JSON.stringify(stream)},"seq_num":${seqNum},"timestamp":${timestamp},${rest.slice(1)}\n`
@@ -55,7 +58,9 @@ function line({ seqNum, timestamp, headers, data }, stream, content_type) {
 async function* recordLines(source, { from, last }, text) {
   const { stream, signal } = source
   const end = Math.min(last + 1, await endOf(source))
-  const contentType = isDurable(stream) ? (await call("GET", details(stream), { signal })).durable.content_type : undefined
+  const contentType = isDurable(stream)
+    ? (await call("GET", details(stream), { signal })).durable.content_type
+    : undefined
   const matches = containing(text)
   let next
   for await (const record of scan(source, from, end)) {
@@ -64,7 +69,8 @@ async function* recordLines(source, { from, last }, text) {
     if (text !== "" && !matches(record)) continue
     yield { position: record.seqNum, text: line(record, stream.name, contentType) }
   }
-  if (next !== undefined && next < end) throw new Error(`Record ${next} was removed during the download. Nothing was saved.`)
+  if (next !== undefined && next < end)
+    throw new Error(`Record ${next} was removed during the download. Nothing was saved.`)
 }
 
 /**
@@ -80,7 +86,7 @@ async function* eventLines(source, { from, last }, query) {
   if (head === null || from > head) return
   const before = Math.min(last, head) + 1
   let after = from > oldest ? from - 1 : undefined
-  for (let hasMore = from < before; hasMore; ) {
+  for (let hasMore = from < before; hasMore;) {
     const page = await readEvents(source, query, { after, before, history })
     for (const event of page.events) {
       // Data can have line breaks between its values.
@@ -113,7 +119,10 @@ function save(stream, { noun, about, extra }, lines) {
     let size = 0
     for await (const { position, text } of lines(range, running.signal, data)) {
       size += text.length
-      if (size > FILE_BYTES_MAX) throw new Error(`This is more than ${bytes(FILE_BYTES_MAX)}. End before number ${position}, or use “leat export”.`)
+      if (size > FILE_BYTES_MAX)
+        throw new Error(
+          `This is more than ${bytes(FILE_BYTES_MAX)}. End before number ${position}, or use “leat export”.`,
+        )
       all.push(text)
       if (all.length % 100 === 0) progress.textContent = `${plural(all.length, noun)} read`
     }
@@ -123,7 +132,9 @@ function save(stream, { noun, about, extra }, lines) {
     setTimeout(() => URL.revokeObjectURL(href), 60_000)
     toast(`Downloaded ${plural(all.length, noun)}`)
   }
-  dialog("Download as JSON Lines", content, { label: "Download", submit }).addEventListener("close", () => running.abort())
+  dialog("Download as JSON Lines", content, { label: "Download", submit }).addEventListener("close", () =>
+    running.abort(),
+  )
 }
 
 /**
@@ -133,8 +144,11 @@ function save(stream, { noun, about, extra }, lines) {
  */
 export function download(stream, { key, text }) {
   const about = `The file has the format of “leat export”.${key ? " It is not encrypted." : ""}`
-  const extra = text === "" ? undefined : check(`Only records that contain “${text}”`, { name: "matching", checked: true })
-  save(stream, { noun: "record", about, extra }, (range, signal, data) => recordLines({ stream, key, signal }, range, data.has("matching") ? text : ""))
+  const extra =
+    text === "" ? undefined : check(`Only records that contain “${text}”`, { name: "matching", checked: true })
+  save(stream, { noun: "record", about, extra }, (range, signal, data) =>
+    recordLines({ stream, key, signal }, range, data.has("matching") ? text : ""),
+  )
 }
 
 /**
@@ -144,5 +158,7 @@ export function download(stream, { key, text }) {
  */
 export function downloadEvents(source, text) {
   const about = "The file has all events that match the query, the oldest first, as the route “/events” gives them."
-  save(source.stream, { noun: "event", about }, (range, signal) => eventLines({ ...source, signal }, range, parseQuery(text)))
+  save(source.stream, { noun: "event", about }, (range, signal) =>
+    eventLines({ ...source, signal }, range, parseQuery(text)),
+  )
 }

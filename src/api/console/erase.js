@@ -7,7 +7,8 @@ import { QUERY_HINT, parseQuery, queryInput } from "./query.js"
 /** @import { Stream } from "./scan.js" */
 
 /** @param {{ records: number, copies: number }} erased */
-const amount = ({ records, copies }) => `${plural(records, "record")} and ${count(copies)} ${copies === 1 ? "copy" : "copies"}`
+const amount = ({ records, copies }) =>
+  `${plural(records, "record")} and ${count(copies)} ${copies === 1 ? "copy" : "copies"}`
 
 /**
  * Asks which records of a stream are to be erased.
@@ -18,11 +19,21 @@ const amount = ({ records, copies }) => `${plural(records, "record")} and ${coun
 export function eraseRecords(stream, done, query) {
   const fields = {
     query: field("Query", queryInput({ value: query, required: true, placeholder: "customer:7" }), QUERY_HINT),
-    positions: field("Numbers", h("input", { name: "positions", required: true, autocomplete: "off" }), "For example “3, 41, 42”"),
+    positions: field(
+      "Numbers",
+      h("input", { name: "positions", required: true, autocomplete: "off" }),
+      "For example “3, 41, 42”",
+    ),
   }
   const place = h("div", {}, fields.query)
   const onchange = () => place.replaceChildren(fields[kind.value])
-  const kind = select([["query", "by tag and type"], ["positions", "by sequence numbers"]], { onchange })
+  const kind = select(
+    [
+      ["query", "by tag and type"],
+      ["positions", "by sequence numbers"],
+    ],
+    { onchange },
+  )
   const content = [field("Select records", kind), place]
   /** @param {FormData} data */
   const submit = (data) => {
@@ -44,10 +55,20 @@ export function eraseRecords(stream, done, query) {
 function tally(title, counts, notes) {
   const entries = Object.entries(counts ?? {}).sort(([, one], [, other]) => other - one)
   if (entries.length === 0 && notes.length === 0) return []
-  const items = entries.map(([name, number]) => h("li", {}, h("code", {}, visible(name)), " ", h("span", { class: "number" }, count(number))))
+  const items = entries.map(([name, number]) =>
+    h("li", {}, h("code", {}, visible(name)), " ", h("span", { class: "number" }, count(number))),
+  )
   // A long list scrolls, which a keyboard must be able to do too.
   const list = h("ul", { "aria-label": title, tabindex: 0 }, items)
-  return [h("div", { class: "tally" }, h("h3", {}, title), entries.length > 0 && list, notes.length > 0 && h("small", {}, notes.join(" ")))]
+  return [
+    h(
+      "div",
+      { class: "tally" },
+      h("h3", {}, title),
+      entries.length > 0 && list,
+      notes.length > 0 && h("small", {}, notes.join(" ")),
+    ),
+  ]
 }
 
 /**
@@ -58,7 +79,9 @@ function consequences(found) {
   const typeNotes = found.has_more_types ? ["There are more types than these."] : []
   const tagNotes = found.has_more_tags ? ["There are more tags than these."] : []
   if (found.has_more_tags || Object.keys(found.other_tags ?? {}).length > 0) {
-    tagNotes.push("The entities with these tags lose the data of the events, too. To spare them, erase only the types with personal data.")
+    tagNotes.push(
+      "The entities with these tags lose the data of the events, too. To spare them, erase only the types with personal data.",
+    )
   }
   return [...tally("Types", found.types, typeNotes), ...tally("Other tags of these events", found.other_tags, tagNotes)]
 }
@@ -70,9 +93,11 @@ function consequences(found) {
  * @param {() => void} done
  */
 async function previewErasure(stream, selection, done) {
-  const send = (/** @type {boolean} */ isDryRun) => call("POST", `${own(stream)}/erase`, { json: { ...selection, dry_run: isDryRun }, headers: inBasin(stream) })
+  const send = (/** @type {boolean} */ isDryRun) =>
+    call("POST", `${own(stream)}/erase`, { json: { ...selection, dry_run: isDryRun }, headers: inBasin(stream) })
   const found = await send(true)
-  if (found.is_complete && found.records + found.copies === 0) throw new Error("There is nothing to erase: no such record has content.")
+  if (found.is_complete && found.records + found.copies === 0)
+    throw new Error("There is nothing to erase: no such record has content.")
   const progress = h("span", { role: "status" })
   const warning = [
     h("strong", {}, `This erases ${found.is_complete ? "" : "at least "}${amount(found)} for good.`),

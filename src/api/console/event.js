@@ -27,7 +27,8 @@ export const isEvent = ({ headers }) => headers.length !== 1 || decoder.decode(h
  * Whether a repair has put this in the place of a damaged event.
  * @param {Decoded} event
  */
-const isPlaceholder = ({ headers, text }) => headers.length === 1 || (headers.length === 0 && text === '{"leat-lost":true}')
+const isPlaceholder = ({ headers, text }) =>
+  headers.length === 1 || (headers.length === 0 && text === '{"leat-lost":true}')
 
 /**
  * An event in a basin. Its headers count by their places, because those of the record may have the same names.
@@ -36,7 +37,15 @@ const isPlaceholder = ({ headers, text }) => headers.length === 1 || (headers.le
  */
 function fromHeaders({ headers, data }) {
   const [type, stream, , at, timestamp, next] = headers.slice(0, 6).map(([, value]) => decoder.decode(value))
-  return { type, stream, at: Number(at), next: Number(next), timestamp: BigInt(timestamp), headers: headers.slice(5), data }
+  return {
+    type,
+    stream,
+    at: Number(at),
+    next: Number(next),
+    timestamp: BigInt(timestamp),
+    headers: headers.slice(5),
+    data,
+  }
 }
 
 /**
@@ -46,9 +55,18 @@ function fromHeaders({ headers, data }) {
  */
 function fromMessage({ text }) {
   const message = JSON.parse(text)
-  const data = "data" in message ? encoder.encode(text.slice(text.indexOf(DATA) + DATA.length, -1)) : decode(message.data_base64)
+  const data =
+    "data" in message ? encoder.encode(text.slice(text.indexOf(DATA) + DATA.length, -1)) : decode(message.data_base64)
   const { type, stream, timestamp } = message
-  return { type, stream, timestamp, at: parseInt(message.offset, 16), next: parseInt(message.next_offset, 16), headers: [], data }
+  return {
+    type,
+    stream,
+    timestamp,
+    at: parseInt(message.offset, 16),
+    next: parseInt(message.next_offset, 16),
+    headers: [],
+    data,
+  }
 }
 
 /**
@@ -71,7 +89,11 @@ function summary({ type, at, next, data }) {
  */
 export function eventRow(record, feed, options) {
   if (isPlaceholder(record)) {
-    const lost = { ...record, headers: [], command: { name: "lost", text: "This event was damaged, and a repair could not save it" } }
+    const lost = {
+      ...record,
+      headers: [],
+      command: { name: "lost", text: "This event was damaged, and a repair could not save it" },
+    }
     return row(lost, { format: "auto", column: options.column.add(lost) })
   }
   const event = record.headers.length > 0 ? fromHeaders(record) : fromMessage(record)

@@ -105,7 +105,9 @@ export class EventList {
   update() {
     const { state, why } = this.connection
     const held = `${this.isPaused ? "Paused" : "Paused while an event is open"}${this.arrived > 0 ? `, ${count(this.arrived)} new` : ""}`
-    const text = this.isLoading ? "Loading…" : { "": "", live: this.isHeld() ? held : "Live", reconnecting: `Reconnecting… ${why}` }[state]
+    const text = this.isLoading
+      ? "Loading…"
+      : { "": "", live: this.isHeld() ? held : "Live", reconnecting: `Reconnecting… ${why}` }[state]
     if (this.status.textContent !== text) this.status.textContent = text
     this.status.dataset.state = this.isHeld() ? "paused" : state
     this.pause.textContent = this.isPaused ? "Resume" : "Pause"

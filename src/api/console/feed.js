@@ -43,8 +43,13 @@ export async function feedPage(kind, container, query) {
   const feed = { ...assumed, name: settings?.name ?? assumed.name }
   const isActive = settings?.state === "active"
   const isKnown = isActive && settings.retention_policy !== undefined
-  const { element, stop } = isActive ? watch(feed, query) : { element: h("div", { class: "card" }, inactive(feed, settings)), stop: undefined }
-  const actions = isKnown && [button("Change retention", () => configure(feed, settings)), button("Remove the feed", () => remove(feed), "danger quiet")]
+  const { element, stop } = isActive
+    ? watch(feed, query)
+    : { element: h("div", { class: "card" }, inactive(feed, settings)), stop: undefined }
+  const actions = isKnown && [
+    button("Change retention", () => configure(feed, settings)),
+    button("Remove the feed", () => remove(feed), "danger quiet"),
+  ]
   return {
     title: `Feed of ${container}`,
     stop,
@@ -67,7 +72,13 @@ const keptFor = (policy) => (policy && "infinite" in policy ? "for ever" : `for 
  */
 function describe(feed, { bodies, retention_policy }) {
   const rest = `. They are kept ${keptFor(retention_policy)}, ${bodies ? "with" : "without"} copies of the records.`
-  return h("p", { class: "soft" }, "Clients read these events as the stream ", h("a", { href: linkTo(feed) }, visible(feed.name)), rest)
+  return h(
+    "p",
+    { class: "soft" },
+    "Clients read these events as the stream ",
+    h("a", { href: linkTo(feed) }, visible(feed.name)),
+    rest,
+  )
 }
 
 /**
@@ -77,10 +88,18 @@ function describe(feed, { bodies, retention_policy }) {
 function inactive(feed, settings) {
   if (!settings) {
     const about = "A feed has the changes of all streams here in one order, for projections and subscriptions."
-    return empty("No feed yet", about, button("Enable the feed", () => enable(feed), "main"))
+    return empty(
+      "No feed yet",
+      about,
+      button("Enable the feed", () => enable(feed), "main"),
+    )
   }
   const title = `The feed is being ${settings.state === "enabling" ? "enabled" : "removed"}`
-  return empty(title, "Leat visits every stream for this. If that was interrupted, a sweep finishes it.", button("Check again", reload))
+  return empty(
+    title,
+    "Leat visits every stream for this. If that was interrupted, a sweep finishes it.",
+    button("Check again", reload),
+  )
 }
 
 /**
@@ -91,7 +110,14 @@ function inactive(feed, settings) {
 function watch(feed, query) {
   let running = new AbortController()
   const label = "Prefix of the streams"
-  const prefix = h("input", { type: "search", placeholder: label, "aria-label": label, value: query.get("prefix"), "data-search": true, oninput: () => prefix.value || apply() })
+  const prefix = h("input", {
+    type: "search",
+    placeholder: label,
+    "aria-label": label,
+    value: query.get("prefix"),
+    "data-search": true,
+    oninput: () => prefix.value || apply(),
+  })
   const chosen = query.get("types") ?? ""
   const choices = [...new Set(["", ...TYPES, chosen])].map((type) => [type, type || "All changes"])
   const types = select(choices, { value: chosen, "aria-label": "Kind of change", onchange: apply })
@@ -125,14 +151,23 @@ function watch(feed, query) {
     const text = wanted.value.trim()
     const events = new EventList(text ? new Matches(source, text, view) : new Changes(source, view))
     controls.replaceChildren(events.pause, events.status)
-    actions.replaceChildren(button("Download…", () => downloadEvents(source, text)), button("Copy as…", () => showQuery(source, text, PAGE_SIZE)))
+    actions.replaceChildren(
+      button("Download…", () => downloadEvents(source, text)),
+      button("Copy as…", () => showQuery(source, text, PAGE_SIZE)),
+    )
     actions.hidden = text === ""
     place.replaceChildren(events.element)
   }
 
   show()
   const fields = [feed.kind === "basins" && wanted, prefix, types, h("button", {}, "Filter")]
-  const finder = h("form", { class: "bar finder", role: "search", onsubmit: apply }, fields, h("span", { class: "grow" }), actions)
+  const finder = h(
+    "form",
+    { class: "bar finder", role: "search", onsubmit: apply },
+    fields,
+    h("span", { class: "grow" }),
+    actions,
+  )
   const bar = h("div", { class: "bar tools" }, controls, h("span", { class: "grow" }), column.element)
   const problems = watchProblems(feed)
   const stop = () => {
@@ -152,8 +187,11 @@ function watchProblems(feed) {
     // A token for a prefix may not see the details, and the list of events reports all other errors.
     const found = await call("GET", details(feed)).catch(() => null)
     /** @type {string[]} */
-    const problems = (found?.feed_problems ?? []).map((/** @type {string} */ text) => `${text[0].toUpperCase()}${text.slice(1)}.`)
-    if (problems.join("") !== element.textContent) element.replaceChildren(...problems.map((text) => h("p", { class: "notice" }, text)))
+    const problems = (found?.feed_problems ?? []).map(
+      (/** @type {string} */ text) => `${text[0].toUpperCase()}${text.slice(1)}.`,
+    )
+    if (problems.join("") !== element.textContent)
+      element.replaceChildren(...problems.map((text) => h("p", { class: "notice" }, text)))
   }
   load()
   const timer = setInterval(() => document.hidden || load(), PROBLEMS_EVERY_MS)
@@ -162,17 +200,32 @@ function watchProblems(feed) {
 
 /** @param {Stream} feed */
 async function enable(feed) {
-  const inherited = feed.kind === "basins" ? await defaultRetention(feed.container).then(keptFor, () => "as set for the basin") : "for ever"
+  const inherited =
+    feed.kind === "basins"
+      ? await defaultRetention(feed.container).then(keptFor, () => "as set for the basin")
+      : "for ever"
   const content = [
-    field("Name", h("input", { name: "name", value: feed.name, required: true, autocomplete: "off" }), "Clients read the feed like a stream with this name."),
+    field(
+      "Name",
+      h("input", { name: "name", value: feed.name, required: true, autocomplete: "off" }),
+      "Clients read the feed like a stream with this name.",
+    ),
     check("Begin with the records that exist already", { name: "history" }),
-    check("Copy the records into the feed. The copies stay when their stream is deleted.", { name: "bodies", checked: true }),
+    check("Copy the records into the feed. The copies stay when their stream is deleted.", {
+      name: "bodies",
+      checked: true,
+    }),
     retentionFields(undefined, inherited, "for ever"),
     h("p", { class: "soft" }, "A feed causes more requests to the store. Only its retention can change later."),
   ]
   /** @param {FormData} data */
   const submit = (data) => {
-    const json = { name: data.get("name"), history: data.has("history"), bodies: data.has("bodies"), retention_policy: retentionPolicy(data) }
+    const json = {
+      name: data.get("name"),
+      history: data.has("history"),
+      bodies: data.has("bodies"),
+      retention_policy: retentionPolicy(data),
+    }
     return call("PUT", path(feed), { json }).then(reload)
   }
   dialog("Enable the feed", content, { label: "Enable", submit })
@@ -189,6 +242,7 @@ const configure = (feed, settings) =>
 
 /** @param {Stream} feed */
 function remove(feed) {
-  const warning = "Its events and subscriptions are deleted, and the positions that readers have stored lose their meaning. The streams stay."
+  const warning =
+    "Its events and subscriptions are deleted, and the positions that readers have stored lose their meaning. The streams stay."
   confirmName("Remove the feed", warning, feed.container, () => call("DELETE", path(feed)).then(reload), "Remove")
 }

@@ -68,7 +68,12 @@ export class Matches {
   /** @param {number} limit */
   async readEarlier(limit) {
     try {
-      return await readEvents(this.source, this.query, { backwards: true, limit, before: this.before, history: this.start.history })
+      return await readEvents(this.source, this.query, {
+        backwards: true,
+        limit,
+        before: this.before,
+        history: this.start.history,
+      })
     } catch (error) {
       throw explained(error)
     }
@@ -100,16 +105,36 @@ export class Matches {
       const record = toRecord(fields, metadata)
       return row(record, { ...this.view, column: this.view.column.add(record) })
     }
-    const { "leat-type": type, "leat-seq-num": at, "leat-next-seq-num": next, "leat-timestamp": timestamp, ...rest } = metadata
+    const {
+      "leat-type": type,
+      "leat-seq-num": at,
+      "leat-next-seq-num": next,
+      "leat-timestamp": timestamp,
+      ...rest
+    } = metadata
     delete rest["leat-incarnation"]
     const record = toRecord(fields, rest)
-    const change = { ...record, type, stream: JSON.parse(fields.get("stream")), at: Number(at), next: Number(next), timestamp: BigInt(timestamp) }
+    const change = {
+      ...record,
+      type,
+      stream: JSON.parse(fields.get("stream")),
+      at: Number(at),
+      next: Number(next),
+      timestamp: BigInt(timestamp),
+    }
     return changeRow(record, change, this.source.stream, this.view)
   }
 
   nothing() {
-    if (this.hasEarlier) return empty("No events so far", `None matches from position ${count(this.before)} on. Without an index, a stream is searched part by part.`)
-    const box = empty("No events", `No event ${this.query.map(describe).join(", and none ") || "exists"}. New ones appear here as they arrive.`)
+    if (this.hasEarlier)
+      return empty(
+        "No events so far",
+        `None matches from position ${count(this.before)} on. Without an index, a stream is searched part by part.`,
+      )
+    const box = empty(
+      "No events",
+      `No event ${this.query.map(describe).join(", and none ") || "exists"}. New ones appear here as they arrive.`,
+    )
     box.querySelector("p").after(h("small", {}, QUERY_HINT))
     return box
   }
@@ -137,7 +162,9 @@ function toRecord(fields, metadata) {
   const valueOf = (/** @type {string} */ name) => JSON.parse(fields.get(name) ?? "null")
   const tags = valueOf("tags").map((/** @type {string} */ tag) => ["tag", tag])
   const pairs = [["type", valueOf("type")], ...tags, ["id", valueOf("id")], ...Object.entries(metadata)]
-  const texts = pairs.filter(([, value]) => value !== null).map((pair) => pair.map((/** @type {string} */ text) => encoder.encode(text)))
+  const texts = pairs
+    .filter(([, value]) => value !== null)
+    .map((pair) => pair.map((/** @type {string} */ text) => encoder.encode(text)))
   const others = (valueOf("metadata_base64") ?? []).map((/** @type {string[]} */ pair) => pair.map(decode))
   const data = fields.has("data") ? encoder.encode(fields.get("data")) : decode(valueOf("data_base64"))
   const command = valueOf("lost") ? { name: "lost", text: "This stands for lost events, which may have matched" } : null

@@ -4,7 +4,8 @@ import { h, visible } from "./dom.js"
 
 /** @typedef {{ types?: string[], tags?: string[], stream?: string }} Item */
 
-export const QUERY_HINT = "Write a query like “order:42 type=paid”, with “or” between alternatives. A name with spaces or commas needs double quotes."
+export const QUERY_HINT =
+  "Write a query like “order:42 type=paid”, with “or” between alternatives. A name with spaces or commas needs double quotes."
 
 const KEY = /^(tag|type|stream)=/
 /** A name at the start of a text, which is a string of JSON or a word. */
@@ -22,7 +23,9 @@ function firstName(text) {
   const written = NAME.exec(text)?.[0]
   if (written === undefined) {
     const place = text === "" ? "at the end" : `at “${text.slice(0, 40)}”`
-    throw new Error(`A name is missing ${place}, or its quotes do not match. Write a name with spaces, commas or quotes like "a \\"b\\", c".`)
+    throw new Error(
+      `A name is missing ${place}, or its quotes do not match. Write a name with spaces, commas or quotes like "a \\"b\\", c".`,
+    )
   }
   const name = written.startsWith('"') ? parseJson(written, `The name ${written}`) : written
   const separator = SEPARATORS.exec(text.slice(written.length))[0]
@@ -83,7 +86,8 @@ export function parseQuery(text) {
     rest = first.rest
   }
   // An item without names would match all events.
-  if (items.some((item) => Object.keys(item).length === 0)) throw new Error("A query needs a tag or a type, also on each side of “or”.")
+  if (items.some((item) => Object.keys(item).length === 0))
+    throw new Error("A query needs a tag or a type, also on each side of “or”.")
   return items
 }
 
@@ -107,7 +111,9 @@ function quoted(name) {
   const isWord = /^[^\s,"[{][^\s,"]*$/.test(name) && visible(name) === name
   if (isWord && !KEY.test(name) && !CONJUNCTIONS.includes(name.toLowerCase())) return name
   const escaped = (/** @type {string} */ unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`
-  return JSON.stringify(name).replace(/(?! )[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}]/gu, (found) => found.split("").map(escaped).join(""))
+  return JSON.stringify(name).replace(/(?! )[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}]/gu, (found) =>
+    found.split("").map(escaped).join(""),
+  )
 }
 
 /**
@@ -142,7 +148,14 @@ export function queryIn(address) {
  * @returns {HTMLInputElement}
  */
 export const queryInput = (properties) =>
-  h("input", { name: "query", placeholder: "order:42 type=paid", autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...properties })
+  h("input", {
+    name: "query",
+    placeholder: "order:42 type=paid",
+    autocomplete: "off",
+    autocapitalize: "off",
+    spellcheck: "false",
+    ...properties,
+  })
 
 /**
  * The field with which a page searches for events. `onclear` hears when it has become empty.
@@ -151,7 +164,14 @@ export const queryInput = (properties) =>
  */
 export function querySearch(value, onclear) {
   const placeholder = "Tag or type: order:42 type=paid"
-  const input = queryInput({ type: "search", class: "query", "aria-label": "Query by tag and type", title: QUERY_HINT, placeholder, value })
+  const input = queryInput({
+    type: "search",
+    class: "query",
+    "aria-label": "Query by tag and type",
+    title: QUERY_HINT,
+    placeholder,
+    value,
+  })
   input.addEventListener("input", () => input.value || onclear())
   return input
 }

@@ -2,7 +2,23 @@
 
 import { call } from "./api.js"
 import { KINDS, crumbs, link, refused, reload, views } from "./containers.js"
-import { badge, button, check, confirmName, count, dialog, duration, empty, field, h, plural, select, since, time, toast } from "./dom.js"
+import {
+  badge,
+  button,
+  check,
+  confirmName,
+  count,
+  dialog,
+  duration,
+  empty,
+  field,
+  h,
+  plural,
+  select,
+  since,
+  time,
+  toast,
+} from "./dom.js"
 import { seconds, span } from "./forms.js"
 
 /**
@@ -55,13 +71,28 @@ export function subscriptionsPage(kind, container, query) {
   function show({ subscriptions, has_more }) {
     const isSame = subscriptions.length === cards.size && subscriptions.every(({ name }) => cards.has(name))
     if (!isSame) {
-      cards = new Map(subscriptions.map(({ name }) => [name, new Card(`${path}/${encodeURIComponent(name)}`, name, container)]))
+      cards = new Map(
+        subscriptions.map(({ name }) => [name, new Card(`${path}/${encodeURIComponent(name)}`, name, container)]),
+      )
       list.replaceChildren(...[...cards.values()].map(({ element }) => element))
     }
     for (const one of subscriptions) cards.get(one.name).show(one)
     note.replaceChildren()
-    if (subscriptions.length === 0) note.append(empty("No subscriptions", `A subscription calls your code when a stream changes.${kind === "buckets" ? " Create one with the API." : ""}`))
-    if (has_more) note.append(h("a", { href: `${link(kind, container, "subscriptions")}?after=${encodeURIComponent(subscriptions.at(-1).name)}` }, "Next page"))
+    if (subscriptions.length === 0)
+      note.append(
+        empty(
+          "No subscriptions",
+          `A subscription calls your code when a stream changes.${kind === "buckets" ? " Create one with the API." : ""}`,
+        ),
+      )
+    if (has_more)
+      note.append(
+        h(
+          "a",
+          { href: `${link(kind, container, "subscriptions")}?after=${encodeURIComponent(subscriptions.at(-1).name)}` },
+          "Next page",
+        ),
+      )
   }
 
   async function refresh() {
@@ -79,11 +110,20 @@ export function subscriptionsPage(kind, container, query) {
   }
 
   refresh()
-  const actions = [h("span", { class: "grow" }), kind === "basins" && button("New subscription", () => create(path), "main")]
+  const actions = [
+    h("span", { class: "grow" }),
+    kind === "basins" && button("New subscription", () => create(path), "main"),
+  ]
   return {
     title: `Subscriptions of ${container}`,
     stop: () => running.abort(),
-    content: [crumbs([KINDS[kind].many, "#/"]), h("header", { class: "bar" }, h("h1", { class: "name" }, container), actions), views(kind, container, "subscriptions"), list, note],
+    content: [
+      crumbs([KINDS[kind].many, "#/"]),
+      h("header", { class: "bar" }, h("h1", { class: "name" }, container), actions),
+      views(kind, container, "subscriptions"),
+      list,
+      note,
+    ],
   }
 }
 
@@ -96,20 +136,62 @@ function create(path) {
   const input = (name, more) => h("input", { name, autocomplete: "off", spellcheck: "false", ...more })
   const fields = [
     field("Name", input("name", { required: true })),
-    field("Send to", select([["url", "A URL"], ["queue", "A queue of Amazon SQS"]], { name: "kind" })),
-    field("Receiver", input("receiver", { required: true }), "The URL, or the name of a queue that the operator has allowed."),
+    field(
+      "Send to",
+      select(
+        [
+          ["url", "A URL"],
+          ["queue", "A queue of Amazon SQS"],
+        ],
+        { name: "kind" },
+      ),
+    ),
+    field(
+      "Receiver",
+      input("receiver", { required: true }),
+      "The URL, or the name of a queue that the operator has allowed.",
+    ),
     field("Stream", input("stream", { placeholder: "All streams, through the feed" })),
     field("Types of events", input("types", { placeholder: "All, or a list such as paid, shipped" })),
-    field("Format", select([["", "Records, with headers and a body"], ["events", "Events, with a type, tags and data"]], { name: "format" }), "It cannot be changed later."),
-    span("delay", undefined, "Delay", "Optional, and only for one stream. Each event is sent this long after its arrival.", "60"),
-    field("Authorization header", input("authorization", { type: "password", autocomplete: "new-password" }), "Optional. It is never shown again."),
-    field("Park an event after", input("park_after", { type: "number", min: 1 }), "Failed attempts. Without it, a bad event blocks the later ones."),
+    field(
+      "Format",
+      select(
+        [
+          ["", "Records, with headers and a body"],
+          ["events", "Events, with a type, tags and data"],
+        ],
+        { name: "format" },
+      ),
+      "It cannot be changed later.",
+    ),
+    span(
+      "delay",
+      undefined,
+      "Delay",
+      "Optional, and only for one stream. Each event is sent this long after its arrival.",
+      "60",
+    ),
+    field(
+      "Authorization header",
+      input("authorization", { type: "password", autocomplete: "new-password" }),
+      "Optional. It is never shown again.",
+    ),
+    field(
+      "Park an event after",
+      input("park_after", { type: "number", min: 1 }),
+      "Failed attempts. Without it, a bad event blocks the later ones.",
+    ),
     check("Begin with the oldest event", { name: "oldest" }),
   ]
   /** @param {FormData} data */
   async function submit(data) {
-    const { name, kind, receiver, stream, types, format, authorization, park_after, oldest } = Object.fromEntries([...data].map(([key, value]) => [key, String(value)]))
-    const wanted = types.split(",").map((type) => type.trim()).filter(Boolean)
+    const { name, kind, receiver, stream, types, format, authorization, park_after, oldest } = Object.fromEntries(
+      [...data].map(([key, value]) => [key, String(value)]),
+    )
+    const wanted = types
+      .split(",")
+      .map((type) => type.trim())
+      .filter(Boolean)
     const delay = seconds(data, "delay")
     const json = {
       [kind]: receiver.trim(),
@@ -167,20 +249,44 @@ class Card {
     this.details = h("div")
     this.pause = button("Pause", () => this.change({ paused: this.shown.status !== "paused" }).catch(report))
     this.retry = button("Retry now", () => this.change({}).catch(report))
-    this.ofEvent = [button("Show event", () => this.showEvent().catch(report)), button("Park…", () => this.pass("park"))]
+    this.ofEvent = [
+      button("Show event", () => this.showEvent().catch(report)),
+      button("Park…", () => this.pass("park")),
+    ]
     this.skip = button("Skip…", () => this.pass("skip"))
     this.parked = button("Parked events", () => this.showParked().catch(report))
     this.remedies = h("footer", { class: "bar" }, this.retry, this.ofEvent, this.skip, this.parked)
-    const remove = () => confirmName("Delete the subscription", "Its receiver gets no more calls, and its position is lost.", name, () => call("DELETE", path).then(reload))
+    const remove = () =>
+      confirmName("Delete the subscription", "Its receiver gets no more calls, and its position is lost.", name, () =>
+        call("DELETE", path).then(reload),
+      )
     const actions = [this.pause, button("Move…", () => this.move()), button("Delete", remove, "danger quiet")]
-    const head = h("header", { class: "bar" }, h("h2", { class: "name" }, name, this.state), h("span", { class: "grow" }), actions)
-    this.element = h("section", { class: "card pad subscription", "aria-label": name }, head, this.details, this.remedies)
+    const head = h(
+      "header",
+      { class: "bar" },
+      h("h2", { class: "name" }, name, this.state),
+      h("span", { class: "grow" }),
+      actions,
+    )
+    this.element = h(
+      "section",
+      { class: "card pad subscription", "aria-label": name },
+      head,
+      this.details,
+      this.remedies,
+    )
   }
 
   /** @param {Subscription} shown */
   show(shown) {
     this.shown = shown
-    const { status, last_error: error, next_attempt_at: next, failed_batch: batch, failing_position: failing = null } = shown
+    const {
+      status,
+      last_error: error,
+      next_attempt_at: next,
+      failed_batch: batch,
+      failing_position: failing = null,
+    } = shown
     this.retry.hidden = !next
     for (const action of this.ofEvent) action.hidden = batch?.events !== 1
     // Otherwise the receiver may just be down.
@@ -189,15 +295,30 @@ class Card {
     this.remedies.hidden = !next && batch?.events !== 1 && !shown.parked_events
     this.state.replaceChildren(badge(status, { active: "accent", paused: "warn", failed: "bad" }[status]))
     this.pause.textContent = status === "paused" ? "Resume" : "Pause"
-    const filter = [shown.stream && `stream ${shown.stream}`, shown.prefix && `prefix ${shown.prefix}`, shown.pattern, shown.types?.join(", "), shown.query && JSON.stringify(shown.query)].filter(Boolean).join("; ")
+    const filter = [
+      shown.stream && `stream ${shown.stream}`,
+      shown.prefix && `prefix ${shown.prefix}`,
+      shown.pattern,
+      shown.types?.join(", "),
+      shown.query && JSON.stringify(shown.query),
+    ]
+      .filter(Boolean)
+      .join("; ")
     const facts = [
       ["Position", count(shown.position)],
       [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
-      shown.delay_ms > 0 && ["Delay", shown.delay_ms % 1_000 === 0 ? duration(shown.delay_ms / 1_000) : `${count(shown.delay_ms)} ms`],
+      shown.delay_ms > 0 && [
+        "Delay",
+        shown.delay_ms % 1_000 === 0 ? duration(shown.delay_ms / 1_000) : `${count(shown.delay_ms)} ms`,
+      ],
       shown.format && ["Format", shown.format],
       failing !== null && ["Failing event", count(failing)],
-      batch && failing === null && ["Failed batch", batch.events === 1 ? count(batch.first) : `${count(batch.first)} to ${count(batch.last)}`],
+      batch &&
+        failing === null && [
+          "Failed batch",
+          batch.events === 1 ? count(batch.first) : `${count(batch.first)} to ${count(batch.last)}`,
+        ],
       shown.parked_events > 0 && ["Parked", count(shown.parked_events)],
       shown.failures > 0 && ["Failed attempts", count(shown.failures)],
       next && status === "failed" && ["Next attempt", time(next).split(" ")[1]],
@@ -207,8 +328,21 @@ class Card {
     const receiver = shown.url || shown.queue || shown.wake_stream
     this.details.replaceChildren(
       h("p", { class: "soft", hidden: !receiver }, `${shown.type}${filter && ` (${filter})`} to ${receiver}`),
-      h("dl", { class: "facts", hidden: !receiver }, facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)))),
-      error ? h("p", { class: shown.failures > 0 ? "problem" : "soft" }, "Last error, ", since(error.at), ": ", error.message) : "",
+      h(
+        "dl",
+        { class: "facts", hidden: !receiver },
+        facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+      ),
+      error
+        ? h(
+            "p",
+            { class: shown.failures > 0 ? "problem" : "soft" },
+            "Last error, ",
+            since(error.at),
+            ": ",
+            error.message,
+          )
+        : "",
       batch?.answer ? h("p", { class: "soft" }, "The answer began with: ", h("code", {}, batch.answer)) : "",
     )
   }
@@ -219,43 +353,92 @@ class Card {
   }
 
   async showEvent() {
-    const { stream, failed_batch: { first: position } } = this.shown
+    const {
+      stream,
+      failed_batch: { first: position },
+    } = this.shown
     const name = stream ?? (await call("GET", `v1/basins/${encodeURIComponent(this.container)}/feed`)).name
     const options = { query: { seq_num: position, count: 1 }, headers: { "s2-basin": this.container } }
     const [record] = (await call("GET", `v1/streams/${encodeURIComponent(name)}/records`, options)).records
-    dialog(`Event ${position}`, record?.seq_num === position ? content(record) : h("p", {}, "It has expired."), { close: "Close" })
+    dialog(`Event ${position}`, record?.seq_num === position ? content(record) : h("p", {}, "It has expired."), {
+      close: "Close",
+    })
   }
 
   /** @param {"skip" | "park"} action */
   pass(action) {
     const position = this.shown.failed_batch.first
-    const [label, kind, effect] = action === "skip" ? ["Skip", "danger", "The receiver will not get this event."] : ["Park", "main", "A copy is kept, which you can send again."]
-    dialog(`${label} event ${position}`, h("p", {}, `${effect} Delivery continues with the next one.`), { label, kind, submit: () => this.change({ [action]: position }) })
+    const [label, kind, effect] =
+      action === "skip"
+        ? ["Skip", "danger", "The receiver will not get this event."]
+        : ["Park", "main", "A copy is kept, which you can send again."]
+    dialog(`${label} event ${position}`, h("p", {}, `${effect} Delivery continues with the next one.`), {
+      label,
+      kind,
+      submit: () => this.change({ [action]: position }),
+    })
   }
 
   /** @param {number} [after] */
   async showParked(after) {
     /** @type {{ parked: { event: { position: number, type: string | null, stream?: string, body?: string }, parked_at: string, reason: string | null }[], has_more: boolean }} */
-    const { parked, has_more } = await call("GET", `${this.path}/parked`, { query: { start_after: after, limit: PAGE_SIZE } })
+    const { parked, has_more } = await call("GET", `${this.path}/parked`, {
+      query: { start_after: after, limit: PAGE_SIZE },
+    })
     /** @param {object} json */
     const change = (json) => this.change(json).then(() => box.close())
     const items = parked.flatMap(({ event, parked_at, reason }) => {
       const { position, stream } = event
       const type = event.type ?? "No type"
-      const discard = () => dialog(`Discard event ${position}`, h("p", {}, "The receiver will not get this event."), { label: "Discard", kind: "danger", submit: () => change({ discard: [position] }) })
-      const actions = [button("Resend", () => change({ resend: [position] }).catch(report)), button("Discard…", discard, "danger quiet")]
-      const about = h("p", { class: "soft" }, stream ? `${type} of ${stream}` : type, ", ", since(parked_at), reason && `: ${reason}`)
-      return [h("div", { class: "bar" }, h("h3", {}, `Event ${position}`), h("span", { class: "grow" }), actions), about, content(event)]
+      const discard = () =>
+        dialog(`Discard event ${position}`, h("p", {}, "The receiver will not get this event."), {
+          label: "Discard",
+          kind: "danger",
+          submit: () => change({ discard: [position] }),
+        })
+      const actions = [
+        button("Resend", () => change({ resend: [position] }).catch(report)),
+        button("Discard…", discard, "danger quiet"),
+      ]
+      const about = h(
+        "p",
+        { class: "soft" },
+        stream ? `${type} of ${stream}` : type,
+        ", ",
+        since(parked_at),
+        reason && `: ${reason}`,
+      )
+      return [
+        h("div", { class: "bar" }, h("h3", {}, `Event ${position}`), h("span", { class: "grow" }), actions),
+        about,
+        content(event),
+      ]
     })
-    const extra = has_more && button("Next page", () => this.showParked(parked.at(-1).event.position).then(() => box.close(), report))
-    const box = dialog(plural(this.shown.parked_events, "parked event"), items, { label: "Resend all", close: "Close", extra, submit: () => this.change({ resend: "all" }) })
+    const extra =
+      has_more &&
+      button("Next page", () => this.showParked(parked.at(-1).event.position).then(() => box.close(), report))
+    const box = dialog(plural(this.shown.parked_events, "parked event"), items, {
+      label: "Resend all",
+      close: "Close",
+      extra,
+      submit: () => this.change({ resend: "all" }),
+    })
   }
 
   move() {
     const { name, type, position, tail } = this.shown
     const input = h("input", { type: "number", min: 0, required: true })
     const hint = `It is at ${position}, and the events end at ${tail}. A lower position delivers events again. A higher one skips events.`
-    const warning = type !== "events" && h("p", { class: "notice" }, "Every move acknowledges all messages before the new position, also those that still wait for a worker.")
-    dialog(`Move ${name}`, [warning, field("Next position", input, hint)], { label: "Move", submit: () => this.change({ position: Number(input.value) }) })
+    const warning =
+      type !== "events" &&
+      h(
+        "p",
+        { class: "notice" },
+        "Every move acknowledges all messages before the new position, also those that still wait for a worker.",
+      )
+    dialog(`Move ${name}`, [warning, field("Next position", input, hint)], {
+      label: "Move",
+      submit: () => this.change({ position: Number(input.value) }),
+    })
   }
 }

@@ -12,7 +12,8 @@ const BASIN = { basin: "shop-orders", config: { create_stream_on_append: true } 
 const IN_BASIN = { "s2-basin": "shop-orders" }
 const FEED = "/v1/basins/shop-orders/feed"
 const ODD = "order <b>?&/2"
-const append = (stream, records, send = ask) => send("POST", `/v1/streams/${encodeURIComponent(stream)}/records`, { records }, IN_BASIN)
+const append = (stream, records, send = ask) =>
+  send("POST", `/v1/streams/${encodeURIComponent(stream)}/records`, { records }, IN_BASIN)
 
 async function filter(prefix) {
   await page.getByLabel("Prefix of the streams").fill(prefix)
@@ -33,7 +34,16 @@ await step("a feed can be enabled with the existing records", async () => {
 })
 
 await step("events arrive live, whatever the headers of a record say", async () => {
-  await append(ODD, [{ body: "placed", headers: [["leat-stream", "other"], ["leat-type", "progress"]] }, { body: "paid" }])
+  await append(ODD, [
+    {
+      body: "placed",
+      headers: [
+        ["leat-stream", "other"],
+        ["leat-type", "progress"],
+      ],
+    },
+    { body: "paid" },
+  ])
   await ask("DELETE", "/v1/streams/user-1", undefined, IN_BASIN)
   await shows(".body", ["deleted", "paid", "placed", "created", "joined", "created"])
   await shows(".events a", ["user-1", ODD, ODD, ODD, "user-1", "user-1"])
@@ -63,7 +73,10 @@ await step("more events than the list holds leave no gap", async () => {
   await shows(".body", ["shipped", "paid", "placed"])
   await press("Pause")
   const bodies = Array.from({ length: 250 }, (_, index) => `item ${index}`)
-  await append(ODD, bodies.map((body) => ({ body })))
+  await append(
+    ODD,
+    bodies.map((body) => ({ body })),
+  )
   await seen("Paused, 250 new")
   await press("Resume")
   await press("Load earlier events")
@@ -99,7 +112,10 @@ await step("the feed of a bucket shows messages as they were written", async () 
 })
 
 await step("the placeholders of a repair are shown", async () => {
-  const records = [{ seq_num: 0, timestamp: 1, headers: [[btoa("leat-lost"), btoa("true")]] }, { seq_num: 1, timestamp: 1, body: btoa('{"leat-lost":true}') }]
+  const records = [
+    { seq_num: 0, timestamp: 1, headers: [[btoa("leat-lost"), btoa("true")]] },
+    { seq_num: 1, timestamp: 1, body: btoa('{"leat-lost":true}') },
+  ]
   await page.route(/changes\/records.*seq_num=0&/, (route) => route.fulfill({ json: { records } }))
   await filter("notes")
   await shows(".body .badge", ["created", "lost", "lost"])
@@ -112,7 +128,8 @@ await step("a blocked feed shows its stored events, and names the stream that it
   const inBasin = { "s2-basin": "blocked-basin" }
   await ask("POST", "/v1/streams/order/records", { records: [{ body: "stored" }] }, inBasin)
   await ask("GET", "/v1/streams/$all/records/tail", undefined, inBasin)
-  const manifests = () => readdir(`${folder}/manifest`, { recursive: true }).then((names) => names.filter((name) => name.includes("/")))
+  const manifests = () =>
+    readdir(`${folder}/manifest`, { recursive: true }).then((names) => names.filter((name) => name.includes("/")))
   const before = new Set(await manifests())
   await ask("POST", "/v1/streams/clicks/records", { records: [{ body: "waits" }] }, inBasin)
   // A link to itself cannot be opened, not even by root.
@@ -120,7 +137,10 @@ await step("a blocked feed shows its stored events, and names the stream that it
   await rename(path, `${folder}/aside`)
   await symlink(path, path)
   await go("#/basins/blocked-basin/feed")
-  await page.getByRole("alert").getByText(/no new events.*stream `clicks`/).waitFor()
+  await page
+    .getByRole("alert")
+    .getByText(/no new events.*stream `clicks`/)
+    .waitFor()
   await shows(".body", ["stored", "created"])
   await checkLayout()
   await rename(`${folder}/aside`, path)

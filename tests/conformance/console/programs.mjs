@@ -18,7 +18,11 @@ export async function runPrograms(page, python, folder = ".") {
   // Node 20 does not remove types; the programs have none.
   const script = join(folder, "program.mjs")
   await writeFile(script, texts.TypeScript)
-  const calls = [["bash", "-c", texts.curl], ["node", script], [python, "-B", "-c", texts.Python]]
+  const calls = [
+    ["bash", "-c", texts.curl],
+    ["node", script],
+    [python, "-B", "-c", texts.Python],
+  ]
   const printed = []
   for (const [program, ...given] of calls) printed.push((await run(program, given)).stdout)
   await page.keyboard.press("Escape")

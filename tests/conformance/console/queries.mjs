@@ -19,13 +19,18 @@ const READS = /\/events\/query/
 const queryField = page.getByLabel("Query by tag and type")
 
 const append = (stream, events, send = ask) => send("POST", `/v1/streams/${stream}/events`, { events }, IN_BASIN)
-const appendRecords = (stream, records, headers = {}) => ask("POST", `/v1/streams/${stream}/records`, { records }, { ...IN_BASIN, ...headers })
+const appendRecords = (stream, records, headers = {}) =>
+  ask("POST", `/v1/streams/${stream}/records`, { records }, { ...IN_BASIN, ...headers })
 const times = (count, make) => Array.from({ length: count }, (_, index) => make(index))
 const follow = (name) => page.getByRole("link", { name, exact: true }).first().click()
 
 /** Sends a text and yields that of the answer, in which no number is rounded. */
 async function exactly(method, path, body) {
-  const response = await fetch(url + path, { method, body, headers: { ...IN_BASIN, "content-type": "application/json" } })
+  const response = await fetch(url + path, {
+    method,
+    body,
+    headers: { ...IN_BASIN, "content-type": "application/json" },
+  })
   assert.ok(response.ok)
   return response.text()
 }
@@ -46,10 +51,14 @@ async function downloaded(from = "", last = "") {
 await step("one tag among 50,000 events takes one read, and no other event is downloaded", async () => {
   await ask("POST", "/v1/basins", BASIN)
   for (let first = 0; first < 50_000; first += 1_000) {
-    await append("large", times(1_000, (index) => ({ type: "booked", tags: [`order:${(first + index) % 20_000}`] })))
+    await append(
+      "large",
+      times(1_000, (index) => ({ type: "booked", tags: [`order:${(first + index) % 20_000}`] })),
+    )
   }
   const requests = []
-  const note = (request) => /\/(events|records)/.test(request.url()) && request.url().includes("/v1/") && requests.push(request)
+  const note = (request) =>
+    /\/(events|records)/.test(request.url()) && request.url().includes("/v1/") && requests.push(request)
   page.on("request", note)
   await go(`${STREAMS}/large?tag=order:42`)
   await shows(".seq", [40_042, 20_042, 42])
@@ -57,7 +66,11 @@ await step("one tag among 50,000 events takes one read, and no other event is do
   page.off("request", note)
   const [search, ...others] = requests
   assert.equal((await (await search.response()).json()).events.length, 3)
-  assert.deepEqual(others.filter((request) => !request.url().includes("after=49999")), [], "all others wait for new events")
+  assert.deepEqual(
+    others.filter((request) => !request.url().includes("after=49999")),
+    [],
+    "all others wait for new events",
+  )
   assert.equal(await queryField.inputValue(), "order:42")
   await checkLayout()
 })
@@ -115,10 +128,16 @@ await step("a click finds any tag or type, and so does the text that it leaves i
   await append("odd", [{ type: "a", tags: ["a", "b", "ab"] }, ...names.map((name) => ({ type: name, tags: [name] }))])
   for (const position of times(names.length, (index) => index + 1)) {
     await go(`${STREAMS}/odd`)
-    await shows(".seq", times(names.length + 1, (index) => names.length - index))
+    await shows(
+      ".seq",
+      times(names.length + 1, (index) => names.length - index),
+    )
     for (const term of [".tag", ".type"]) {
       await page.locator(`li[data-seq="${position}"] ${term}`).click()
-      await page.waitForFunction((isType) => document.querySelector(".query").value.startsWith("type=") === isType, term === ".type")
+      await page.waitForFunction(
+        (isType) => document.querySelector(".query").value.startsWith("type=") === isType,
+        term === ".type",
+      )
       await shows(".seq", [position])
     }
     await queryField.press("Enter")
@@ -132,22 +151,37 @@ await step("new matches arrive, also after a broken connection, and the list has
   const booking = (index) => ({ type: "booked", tags: [`room:${index % 2}`] })
   await append("rooms", times(260, booking))
   await go(`${STREAMS}/rooms?tag=room:0`)
-  await shows(".seq", times(100, (index) => 258 - 2 * index))
+  await shows(
+    ".seq",
+    times(100, (index) => 258 - 2 * index),
+  )
   await page.route(READS, (route) => route.abort())
   await append("rooms", times(2, booking))
   await seen("Reconnecting…")
   await append("rooms", times(2, booking))
   await page.unroute(READS)
-  await shows(".seq", times(102, (index) => 262 - 2 * index))
+  await shows(
+    ".seq",
+    times(102, (index) => 262 - 2 * index),
+  )
   await page.keyboard.press("p")
   await append("rooms", times(420, booking))
   await seen("Paused, 210 new")
   await press("Resume")
-  await shows(".seq", times(200, (index) => 682 - 2 * index))
+  await shows(
+    ".seq",
+    times(200, (index) => 682 - 2 * index),
+  )
   await press("Load earlier events")
-  await shows(".seq", times(300, (index) => 682 - 2 * index))
+  await shows(
+    ".seq",
+    times(300, (index) => 682 - 2 * index),
+  )
   await press("Load earlier events")
-  await shows(".seq", times(342, (index) => 682 - 2 * index))
+  await shows(
+    ".seq",
+    times(342, (index) => 682 - 2 * index),
+  )
   await page.getByRole("button", { name: "Load earlier events" }).waitFor({ state: "hidden" })
 })
 
@@ -162,7 +196,10 @@ await step("a list does not continue in a stream that was created again", async 
 })
 
 await step("a stream without an index is searched, also through empty pages", async () => {
-  await appendRecords("plain", times(30, (index) => ({ headers: [["type", index === 0 ? "first" : "other"]] })))
+  await appendRecords(
+    "plain",
+    times(30, (index) => ({ headers: [["type", index === 0 ? "first" : "other"]] })),
+  )
   // Each page covers one position, as if the scan of a long stream had run out of time.
   const slowly = async (route) => {
     const address = new URL(route.request().url())
@@ -184,11 +221,31 @@ const EXACT = '{"b":12345678901234567890,\n"1":1.50,"s":"]},\\":\\\\"}'
 
 await step("events are shown and downloaded as they are: exact, binary, erased or lost", async () => {
   await exactly("POST", "/v1/streams/kinds/events", `{"events":[{"type":"exact","tags":["k"],"data":${EXACT}}]}`)
-  await append("kinds", [{ type: "binary", tags: ["k"], data_base64: "/wA=" }, { type: "secret", tags: ["k"], data: 1 }, { type: "other" }])
+  await append("kinds", [
+    { type: "binary", tags: ["k"], data_base64: "/wA=" },
+    { type: "secret", tags: ["k"], data: 1 },
+    { type: "other" },
+  ])
   await ask("POST", "/v1/streams/kinds/erase", { positions: [2] }, IN_BASIN)
-  await appendRecords("kinds", [{ headers: [["leat-lost", "true"]] }, { headers: [["tag", "k"], ["via", "a"], ["via", "b"]], body: "no type" }])
+  await appendRecords("kinds", [
+    { headers: [["leat-lost", "true"]] },
+    {
+      headers: [
+        ["tag", "k"],
+        ["via", "a"],
+        ["via", "b"],
+      ],
+      body: "no type",
+    },
+  ])
   await go(`${STREAMS}/kinds?tag=k`)
-  await shows(".body", ["no type", "lostThis stands for lost events, which may have matched", "erased", "ff 00", EXACT.replace("\n", " ")])
+  await shows(".body", [
+    "no type",
+    "lostThis stands for lost events, which may have matched",
+    "erased",
+    "ff 00",
+    EXACT.replace("\n", " "),
+  ])
   await page.getByText("no type").click()
   await shows(".headers td", ["k", "a", "b"])
   await shows(".live", ["Paused while an event is open"])
@@ -203,7 +260,10 @@ await step("events are shown and downloaded as they are: exact, binary, erased o
 await step("a download has all pages of a query", async () => {
   await go(`${STREAMS}/large?type=booked`)
   const lines = await downloaded("47500")
-  assert.deepEqual(lines.map((line) => JSON.parse(line).position), times(2_500, (index) => 47_500 + index))
+  assert.deepEqual(
+    lines.map((line) => JSON.parse(line).position),
+    times(2_500, (index) => 47_500 + index),
+  )
 })
 
 await step("a query may be too long for a URL", async () => {
@@ -231,7 +291,10 @@ await step("an event is appended once, also if its answer is lost", async () => 
   await dialog.getByText("It is unknown whether this was stored.").waitFor()
   await checkLayout()
   // A function that ends early answers with the status 200.
-  for (const [body, cause] of [['{"first":', "The answer is incomplete."], ['{"errorType":"Sandbox.Timedout"}', "The answer names no position."]]) {
+  for (const [body, cause] of [
+    ['{"first":', "The answer is incomplete."],
+    ['{"errorType":"Sandbox.Timedout"}', "The answer names no position."],
+  ]) {
     await page.route(/shop\/events$/, (route) => route.fulfill({ body }), { times: 1 })
     await press("Append", dialog)
     await dialog.getByText("It is unknown whether this was stored.").filter({ hasText: cause }).waitFor()
@@ -240,7 +303,10 @@ await step("an event is appended once, also if its answer is lost", async () => 
   await press("Append", dialog)
   await seen("This was already stored as event 5")
   const stored = await exactly("GET", "/v1/streams/shop/events?after=4")
-  assert.ok(stored.includes(`"type":"refunded","tags":["order:2","user:Bob, Jr."],"data":${EXACT},"id":"${id}"}],"head":5,`), stored)
+  assert.ok(
+    stored.includes(`"type":"refunded","tags":["order:2","user:Bob, Jr."],"data":${EXACT},"id":"${id}"}],"head":5,`),
+    stored,
+  )
   await press("Append")
   await dialog.getByLabel(/^Type/).fill("closed")
   await press("Append", dialog)
@@ -258,7 +324,13 @@ await step("an event is appended once, also if its answer is lost", async () => 
 await step("a feed has queries, too", async () => {
   await ask("POST", "/v1/basins", { ...BASIN, basin: "with-feed" })
   await ask("PUT", "/v1/basins/with-feed/feed", {})
-  const appendTo = (stream) => ask("POST", `/v1/streams/${stream}/events`, { events: [{ type: "paid", tags: ["user:ann"], data: 1 }] }, { "s2-basin": "with-feed" })
+  const appendTo = (stream) =>
+    ask(
+      "POST",
+      `/v1/streams/${stream}/events`,
+      { events: [{ type: "paid", tags: ["user:ann"], data: 1 }] },
+      { "s2-basin": "with-feed" },
+    )
   for (const stream of ["fees", "orders"]) await appendTo(stream)
   await go("#/basins/with-feed/streams/%24all?type=paid")
   await shows(".events li > a", ["orders", "fees"])
@@ -275,7 +347,10 @@ await step("a feed has queries, too", async () => {
   await page.reload()
   await shows(".body", ["1", "erased"])
   await checkLayout()
-  assert.deepEqual((await downloaded()).map((line) => JSON.parse(line).stream), ["fees", "fees"])
+  assert.deepEqual(
+    (await downloaded()).map((line) => JSON.parse(line).stream),
+    ["fees", "fees"],
+  )
 })
 
 await step("the programs for curl and the clients for events work, with a token", async () => {
@@ -290,7 +365,11 @@ await step("the programs for curl and the clients for events work, with a token"
   const send = client(closed, root)
   const tag = `it's "$HOME" \\ größer`
   await send("POST", "/v1/basins", BASIN)
-  await append("shop", [{ type: "older", tags: [tag], data: 1 }, { type: "other" }, { type: "newer", tags: [tag] }], send)
+  await append(
+    "shop",
+    [{ type: "older", tags: [tag], data: 1 }, { type: "other" }, { type: "newer", tags: [tag] }],
+    send,
+  )
   await send("POST", "/v1/streams/shop/erase", { positions: [0] }, IN_BASIN)
   await go(`${STREAMS}/shop?${new URLSearchParams({ tag })}`, closed)
   await page.getByLabel("Token").fill(root)
@@ -307,14 +386,25 @@ await step("the programs for curl and the clients for events work, with a token"
     await dialog.getByLabel(/^Data/).fill(data)
     await press("Copy as…", dialog)
     const first = position + 3
-    assert.deepEqual(await runPrograms(page, python, folder), [`{"first":${first},"last":${first}}`, `${first}\n`, `${first}\n`])
+    assert.deepEqual(await runPrograms(page, python, folder), [
+      `{"first":${first},"last":${first}}`,
+      `${first}\n`,
+      `${first}\n`,
+    ])
     await press("Cancel", dialog.first())
   }
   await shows(".seq", [7, 6, 5, 4, 3, 2, 0])
 })
 
 await step("a token and a link can be limited to a query", async () => {
-  await append("orders", [{ type: "placed", tags: ["order:1"] }, { type: "placed", tags: ["order:2"] }], client(closed, root))
+  await append(
+    "orders",
+    [
+      { type: "placed", tags: ["order:1"] },
+      { type: "placed", tags: ["order:2"] },
+    ],
+    client(closed, root),
+  )
   await go("#/access", closed)
   const form = page.locator("form.inline")
   await form.getByRole("textbox", { name: "Name" }).fill("ticket-shop")
@@ -322,7 +412,10 @@ await step("a token and a link can be limited to a query", async () => {
   await form.getByLabel("Only these events").fill("order:2")
   await press("Sign a link")
   const { events } = await (await fetch(await dialog.locator("pre").textContent())).json()
-  assert.deepEqual(events.map(({ position }) => position), [1])
+  assert.deepEqual(
+    events.map(({ position }) => position),
+    [1],
+  )
   await press("Done", dialog)
 
   await press("Issue a token")
@@ -355,7 +448,10 @@ await step("encrypted streams and Durable Streams offer neither queries nor even
   await ask("POST", "/v1/basins", { basin: "secret-basin", config: { stream_cipher: "aes-256-gcm" } })
   await ask("POST", "/v1/streams", { stream: "s" }, { "s2-basin": "secret-basin" })
   await go("#/basins/secret-basin/streams/s?tag=a")
-  await page.locator(".empty").getByText(/encrypted/).waitFor()
+  await page
+    .locator(".empty")
+    .getByText(/encrypted/)
+    .waitFor()
   await queryField.fill("")
   await seen("This stream is encrypted")
   await queryField.waitFor({ state: "hidden" })

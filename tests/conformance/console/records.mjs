@@ -9,8 +9,10 @@ import { checkLayout, dialog, go, leave, page, press, seen, shows } from "./visi
 
 const { LEAT_URL: url, LEAT_PROGRAM: program, LEAT_FOLDER: folder } = process.env
 const ask = client(url)
-const leat = (words, input) => execFileSync(program, [...words, "--store", `file://${folder}`], { input, encoding: "utf8", stdio: "pipe" })
-const store = (stream, lines) => leat(["import", "shop-orders", stream], lines.map((line) => JSON.stringify(line)).join("\n"))
+const leat = (words, input) =>
+  execFileSync(program, [...words, "--store", `file://${folder}`], { input, encoding: "utf8", stdio: "pipe" })
+const store = (stream, lines) =>
+  leat(["import", "shop-orders", stream], lines.map((line) => JSON.stringify(line)).join("\n"))
 const searchField = page.getByLabel("Search bodies and headers")
 
 async function find(text) {
@@ -28,13 +30,22 @@ async function downloaded(from = "", last = "") {
 
 // The stream begins where a trim would have left it.
 const FIRST = 900_000
-store("long", Array.from({ length: 2_100 }, (_, index) => ({
-  seq_num: FIRST + index,
-  headers: [["type", index % 14 ? "Paid" : "Refunded"]],
-  body: { city: index % 1_000 ? "Oslo" : "Århus?" },
-})))
+store(
+  "long",
+  Array.from({ length: 2_100 }, (_, index) => ({
+    seq_num: FIRST + index,
+    headers: [["type", index % 14 ? "Paid" : "Refunded"]],
+    body: { city: index % 1_000 ? "Oslo" : "Århus?" },
+  })),
+)
 store("odd", [
-  { body: "\ufeffmark\n\u001b\"", headers: [["type", "<b>bold</b>"], ["type", "twice"]] },
+  {
+    body: '\ufeffmark\n\u001b"',
+    headers: [
+      ["type", "<b>bold</b>"],
+      ["type", "twice"],
+    ],
+  },
   { body: "zero\0" },
   { body: "/w==", body_encoding: "base64", headers: [["/w==", "YQ=="]], headers_encoding: "base64" },
   { body: "", timestamp: "1767225600000000001" },
@@ -51,14 +62,21 @@ await step("a search covers the whole stream, and has an address", async () => {
 await step("a search with many results continues without a gap, and ends with its text", async () => {
   await find("type: refunded")
   await press("Search earlier records")
-  await shows(".seq", Array.from({ length: 150 }, (_, index) => FIRST + 14 * (149 - index)))
+  await shows(
+    ".seq",
+    Array.from({ length: 150 }, (_, index) => FIRST + 14 * (149 - index)),
+  )
   await searchField.fill("")
   await shows(".records li:first-child .seq", [FIRST + 2_099])
   await shows(".live", ["Live"])
 })
 
 await step("a failed search says so, and can continue", async () => {
-  await page.route(/seq_num=900100/, (route) => route.fulfill({ status: 503, json: { message: "the store is away" } }), { times: 1 })
+  await page.route(
+    /seq_num=900100/,
+    (route) => route.fulfill({ status: 503, json: { message: "the store is away" } }),
+    { times: 1 },
+  )
   await find("Århus")
   await seen("The store is away")
   await seen("1 record found from number 901,100 on")
@@ -68,7 +86,10 @@ await step("a failed search says so, and can continue", async () => {
 
 await step("a download can be limited to a range and to the results", async () => {
   const lines = (await downloaded("900001", "902000")).trim().split("\n")
-  assert.deepEqual(lines.map((line) => JSON.parse(line).seq_num), [FIRST + 1_000, FIRST + 2_000])
+  assert.deepEqual(
+    lines.map((line) => JSON.parse(line).seq_num),
+    [FIRST + 1_000, FIRST + 2_000],
+  )
 })
 
 await step("a header is a column in all streams of the basin", async () => {
@@ -81,7 +102,11 @@ await step("a header is a column in all streams of the basin", async () => {
 
 await step("a download has the same bytes as an export", async () => {
   await ask("PUT", "/v1/stream/chats/lobby", [{ text: "hi" }, { text: "ho" }])
-  for (const [kind, container, name] of [["basins", "shop-orders", "odd"], ["basins", "shop-orders", "long"], ["buckets", "chats", "lobby"]]) {
+  for (const [kind, container, name] of [
+    ["basins", "shop-orders", "odd"],
+    ["basins", "shop-orders", "long"],
+    ["buckets", "chats", "lobby"],
+  ]) {
     await go(`#/${kind}/${container}/streams/${name}`)
     await shows("h1", [name])
     assert.equal(await downloaded(), leat(["export", ...(kind === "buckets" ? ["--bucket"] : []), container, name]))
@@ -94,7 +119,8 @@ const follow = (name) => page.getByRole("link", { name, exact: true }).first().c
 await step("rows show types and tags, and a tag leads to the history of its entity", async () => {
   await ask("POST", "/v1/basins", { basin: "my-school", config: { create_stream_on_append: true } })
   await ask("PUT", "/v1/basins/my-school/feed", {})
-  const append = (stream, events) => ask("POST", `/v1/streams/${stream}/events`, { events }, { "s2-basin": "my-school" })
+  const append = (stream, events) =>
+    ask("POST", `/v1/streams/${stream}/events`, { events }, { "s2-basin": "my-school" })
   await append("courses", [
     { type: "<i>registered</i>", tags: [STUDENT], data: {} },
     { type: "planned", tags: ["course:c1"], data: {} },
@@ -136,8 +162,19 @@ await step("records are erased by type, tag and number, after a preview", async 
   await shows(".tally li", ["<i>registered</i> 1", "subscribed 1", "course:c1 1"])
   await press("Cancel", dialog)
 
-  const tags = Object.fromEntries(Array.from({ length: 100 }, (_, index) => [`account:${"x".repeat(200)}${index}`, index + 1]))
-  const answer = { records: 5_050, copies: 0, searched: 9_000, is_complete: false, types: { paid: 9 }, has_more_types: true, other_tags: tags, has_more_tags: true }
+  const tags = Object.fromEntries(
+    Array.from({ length: 100 }, (_, index) => [`account:${"x".repeat(200)}${index}`, index + 1]),
+  )
+  const answer = {
+    records: 5_050,
+    copies: 0,
+    searched: 9_000,
+    is_complete: false,
+    types: { paid: 9 },
+    has_more_types: true,
+    other_tags: tags,
+    has_more_tags: true,
+  }
   await page.route(/\/erase$/, (route) => route.fulfill({ json: answer }), { times: 1 })
   await press("Erase…")
   await press("Preview", dialog)
@@ -171,7 +208,11 @@ await step("records are erased by type, tag and number, after a preview", async 
 
 await step("only a sweeper that is on time is green", async () => {
   await go("#/store")
-  for (const [lag, colour, text] of [[3_600, "warn", "1 hour late"], [86_400, "bad", "1 day late"], [300, "good", "on time"]]) {
+  for (const [lag, colour, text] of [
+    [3_600, "warn", "1 hour late"],
+    [86_400, "bad", "1 day late"],
+    [300, "good", "on time"],
+  ]) {
     await page.route(`${url}/metrics`, (route) => route.fulfill({ body: `leat_sweep_lag_seconds ${lag}\n` }))
     await page.reload()
     await shows(`.tile:has-text("Sweeper") .${colour}`, [text])

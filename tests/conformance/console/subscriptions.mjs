@@ -34,7 +34,12 @@ await step("a basin without a feed has no subscriptions", async () => {
 await step("a failing subscription shows its position, lag and error", async () => {
   const url = `http://127.0.0.1:${receiver.address().port}/`
   await ask("PUT", "/v1/basins/shop-orders/feed", {})
-  await ask("POST", "/v1/streams/order-1/records", { records: [{ body: "refused" }, { body: "paid" }] }, { "s2-basin": "shop-orders" })
+  await ask(
+    "POST",
+    "/v1/streams/order-1/records",
+    { records: [{ body: "refused" }, { body: "paid" }] },
+    { "s2-basin": "shop-orders" },
+  )
   await ask("PUT", MAILER, { url, prefix: "order-", types: ["record"], position: 1 })
   await shows(".badge", ["failed"])
   await seen(`events (prefix order-; record) to ${url}`)
@@ -73,7 +78,12 @@ async function showWhen(isReached) {
 }
 
 await step("a new subscription names its failing event, and the page of the store leads there", async () => {
-  await ask("POST", "/v1/streams/order-2/records", { records: ["good", "first bad", "second bad"].map((body) => ({ body })) }, { "s2-basin": "shop-orders" })
+  await ask(
+    "POST",
+    "/v1/streams/order-2/records",
+    { records: ["good", "first bad", "second bad"].map((body) => ({ body })) },
+    { "s2-basin": "shop-orders" },
+  )
   await press("New subscription")
   await dialog.getByLabel(/^Name/).fill("mailer")
   await dialog.getByLabel(/^Receiver/).fill(`http://127.0.0.1:${receiver.address().port}/`)
@@ -96,7 +106,10 @@ await step("a new subscription names its failing event, and the page of the stor
 })
 
 await step("a failing event can be retried, parked or skipped", async () => {
-  const [answer] = await Promise.all([page.waitForResponse((response) => response.request().method() === "PATCH"), press("Retry now")])
+  const [answer] = await Promise.all([
+    page.waitForResponse((response) => response.request().method() === "PATCH"),
+    press("Retry now"),
+  ])
   assert.ok(answer.ok())
   await press("Park…")
   await press("Park", dialog)
@@ -119,8 +132,13 @@ await step("a parked event is listed with its reason, and can be sent again", as
 await step("a subscription can send events, and have a delay", async () => {
   await ask("DELETE", MAILER)
   refused.add("refused")
-  const body = '{"events":[{"type":"placed","tags":["order:3"],"data":{"text":"refused","cents":12345678901234567890}}]}'
-  await fetch(`${process.env.LEAT_URL}/v1/streams/order-3/events`, { method: "POST", body, headers: { "s2-basin": "shop-orders", "content-type": "application/json" } })
+  const body =
+    '{"events":[{"type":"placed","tags":["order:3"],"data":{"text":"refused","cents":12345678901234567890}}]}'
+  await fetch(`${process.env.LEAT_URL}/v1/streams/order-3/events`, {
+    method: "POST",
+    body,
+    headers: { "s2-basin": "shop-orders", "content-type": "application/json" },
+  })
   await press("New subscription")
   await dialog.getByLabel(/^Name/).fill("mailer")
   await dialog.getByLabel(/^Receiver/).fill(`http://127.0.0.1:${receiver.address().port}/`)
@@ -141,7 +159,12 @@ await step("a subscription can send events, and have a delay", async () => {
 
 await step("the subscriptions of a bucket have pages", async () => {
   await ask("PUT", "/v1/stream/wake/pool")
-  for (let id = 10; id <= 30; id++) await ask("PUT", `/v1/stream/__ds/subscriptions/agent-${id}`, { type: "pull-wake", pattern: "chats/*", wake_stream: "wake/pool" })
+  for (let id = 10; id <= 30; id++)
+    await ask("PUT", `/v1/stream/__ds/subscriptions/agent-${id}`, {
+      type: "pull-wake",
+      pattern: "chats/*",
+      wake_stream: "wake/pool",
+    })
   await go("#/buckets/chats/subscriptions")
   await seen("pull-wake (chats/*) to wake/pool")
   await page.getByRole("link", { name: "Next page" }).click()

@@ -28,7 +28,9 @@ export const seen = (text) => page.getByText(text).first().waitFor()
 export async function shows(selector, expected) {
   const texts = () => page.locator(selector).allTextContents()
   const wanted = expected.map(String)
-  await until(selector, async () => isDeepStrictEqual(await texts(), wanted), WAIT_MS).catch(async () => assert.deepEqual(await texts(), wanted))
+  await until(selector, async () => isDeepStrictEqual(await texts(), wanted), WAIT_MS).catch(async () =>
+    assert.deepEqual(await texts(), wanted),
+  )
 }
 
 /** What is on screen fits a phone, and has no known obstacle for assistive technology. */
@@ -37,7 +39,10 @@ export async function checkLayout() {
   assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= 360)
   await page.evaluate(axe)
   const { violations } = await page.evaluate(() => window.axe.run())
-  assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`), [])
+  assert.deepEqual(
+    violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`),
+    [],
+  )
   await page.setViewportSize(DESKTOP)
 }
 

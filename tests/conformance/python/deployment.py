@@ -72,7 +72,9 @@ class Leat(Stack):
         self.url = running.enter_context(self.serve())
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        return send(method, f"{self.url}/v1{path}", body, {"authorization": f"Bearer {self.token()}", "s2-basin": "test-basin"})
+        return send(
+            method, f"{self.url}/v1{path}", body, {"authorization": f"Bearer {self.token()}", "s2-basin": "test-basin"}
+        )
 
     def append(self, body: str = LARGE) -> str:
         """Appends to a new stream, and returns its name."""
@@ -132,7 +134,11 @@ def is_queue_empty() -> bool:
 def deliver() -> None:
     for stream in ("wake", "1"):
         leat.call("PUT", f"/stream/chats/{stream}", [])
-    leat.call("PUT", "/stream/__ds/subscriptions/agents", {"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wake"})
+    leat.call(
+        "PUT",
+        "/stream/__ds/subscriptions/agents",
+        {"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wake"},
+    )
     # Otherwise, the message about the new subscription could cause the wake.
     wait_for("an empty queue", is_queue_empty)
     assert leat.call("GET", "/stream/chats/wake") == []
@@ -145,7 +151,9 @@ def receive(queue: str, count: int) -> list[Any]:
     sqs, events = aws.client("sqs"), []
 
     def has_all() -> bool:
-        for message in sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, AttributeNames=["All"]).get("Messages", []):
+        for message in sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, AttributeNames=["All"]).get(
+            "Messages", []
+        ):
             [event] = json.loads(message["Body"])["events"]
             events.append(event | message["Attributes"])
             sqs.delete_message(QueueUrl=queue, ReceiptHandle=message["ReceiptHandle"])
@@ -170,9 +178,20 @@ def queues() -> None:
     leat.call("POST", f"/streams/{stream}/events", {"events": paid + others})
     assert sorted(event["position"] for event in receive(plain, 12)) == list(range(1, 13))
     events = {event["position"]: event for event in receive(fifo, 14)}
-    assert [position for position, event in events.items() if event["MessageGroupId"] == "customer:0"] == [1, 3, 5, 7, 9, 11]
+    assert [position for position, event in events.items() if event["MessageGroupId"] == "customer:0"] == [
+        1,
+        3,
+        5,
+        7,
+        9,
+        11,
+    ]
     assert all(event["MessageDeduplicationId"].endswith(f"-{position}") for position, event in events.items())
-    assert [events[13][field] for field in ("type", "headers", "MessageGroupId")] == ["reference", [["type", "scanned"]], stream]
+    assert [events[13][field] for field in ("type", "headers", "MessageGroupId")] == [
+        "reference",
+        [["type", "scanned"]],
+        stream,
+    ]
     assert re.fullmatch("[!-~]+", events[14]["MessageGroupId"]) and json.loads(events[1]["body"]) == "\uffff"
     # These are no duplicates for the queue.
     leat.call("PATCH", f"{path}/fifo", {"position": 14})
@@ -189,9 +208,18 @@ def delay() -> None:
     leat.call("PUT", path, {"stream": stream, "queue": "deadlines", "format": "events", "delay_ms": DELAY_MS})
     wait_for("an empty queue", is_queue_empty)
     sweeps_before = sweeps()
-    leat.call("POST", f"/streams/{stream}/events", {"events": [{"type": "ordered", "tags": ["order:1"], "data": {"cents": 900}}]})
+    leat.call(
+        "POST",
+        f"/streams/{stream}/events",
+        {"events": [{"type": "ordered", "tags": ["order:1"], "data": {"cents": 900}}]},
+    )
     [event] = receive(queue, 1)
-    assert [event[field] for field in ("position", "type", "tags", "data")] == [1, "ordered", ["order:1"], {"cents": 900}], event
+    assert [event[field] for field in ("position", "type", "tags", "data")] == [
+        1,
+        "ordered",
+        ["order:1"],
+        {"cents": 900},
+    ], event
     # Both times are from the clock of this machine, and a slow machine only adds to their distance.
     assert int(event["SentTimestamp"]) >= event["timestamp"] + DELAY_MS, event
     assert sweeps() == sweeps_before
@@ -206,7 +234,9 @@ def deploy_reactions_of_shop() -> None:
     package = io.BytesIO()
     with zipfile.ZipFile(package, "w") as archive:
         archive.writestr("index.js", bundle)
-    trust = {"Statement": [{"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}]}
+    trust = {
+        "Statement": [{"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}]
+    }
     role = aws.client("iam").create_role(RoleName="shop", AssumeRolePolicyDocument=json.dumps(trust))["Role"]["Arn"]
     aws.client("sqs").create_queue(QueueName="shop")
     aws.client("lambda").create_function(
@@ -250,7 +280,13 @@ def events() -> None:
     assert leat.call("POST", path, again)["first"] == 601
     assert "condition_failed" in failure_of(leat.call, "POST", path, again)
 
-    state = {"name": "sold-1", "query": [{"tags": ["seat:7"]}], "position": page["head"], "edition": page["edition"], "data": 1}
+    state = {
+        "name": "sold-1",
+        "query": [{"tags": ["seat:7"]}],
+        "position": page["head"],
+        "edition": page["edition"],
+        "data": 1,
+    }
     leat.call("PUT", path.replace("/events", "/state"), state)
     later = leat.call("GET", f"{path}?tag=seat:7&state=sold-1")
     assert later["state"] == {"position": page["head"], "data": 1}, later
@@ -268,7 +304,9 @@ def erase() -> None:
     moved = [{"type": "moved", "tags": [f"customer:{number}"], "data": LARGE} for number in (7, 8)]
     leat.call("POST", f"{path}/events", {"events": moved})
     before = set(leat.keys("BucketName", "leat/data/"))
-    wait_for("the erasure", lambda: leat.call("POST", f"{path}/erase", {"query": [{"tags": ["customer:7"]}]})["is_complete"])
+    wait_for(
+        "the erasure", lambda: leat.call("POST", f"{path}/erase", {"query": [{"tags": ["customer:7"]}]})["is_complete"]
+    )
     erased, kept = leat.call("GET", f"{path}/events?type=moved")["events"]
     assert erased["erased"] and not erased.get("data") and kept["data"] == LARGE, erased
     assert before - set(leat.keys("BucketName", "leat/data/")), "the old chunk is left"
@@ -323,12 +361,17 @@ def cost_alarm() -> None:
     expressions = json.dumps([query.get("Expression") for query in queries])
     assert all(re.search(rf"\b{query['Id']}\b", expressions) for query in queries[1:]), "a metric is not used"
     metrics = {query["Id"]: query["MetricStat"]["Metric"] for query in queries if "MetricStat" in query}
-    durations = {it["Dimensions"][0]["Value"]["Ref"]: name for name, it in metrics.items() if it["MetricName"] == "Duration"}
+    durations = {
+        it["Dimensions"][0]["Value"]["Ref"]: name for name, it in metrics.items() if it["MetricName"] == "Duration"
+    }
     for name, resource in resources.items():
         if resource["Type"] == "AWS::Serverless::Function":
             memory = resource["Properties"]["MemorySize"]
             assert f"{durations[name]} * {memory if isinstance(memory, int) else '${MemorySize}'}" in expressions, name
-            assert resource["Properties"]["LoggingConfig"]["LogGroup"] == resources["StoreCost"]["Properties"]["LogGroupName"]
+            assert (
+                resource["Properties"]["LoggingConfig"]["LogGroup"]
+                == resources["StoreCost"]["Properties"]["LogGroupName"]
+            )
     # MiniStack does not apply metric filters.
     [made] = resources["StoreCost"]["Properties"]["MetricTransformations"]
     assert metrics["store"] == {"Namespace": made["MetricNamespace"], "MetricName": made["MetricName"]}

@@ -16,7 +16,9 @@ LEAT = os.environ["LEAT_BINARY"]
 
 def block(page: str, language: str, word: str) -> str:
     """The only block of code on a page that has this language and contains this word."""
-    blocks: list[str] = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.DOTALL | re.MULTILINE)
+    blocks: list[str] = re.findall(
+        rf"^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.DOTALL | re.MULTILINE
+    )
     [found] = [text for text in blocks if word in text]
     return found
 

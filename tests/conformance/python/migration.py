@@ -66,7 +66,9 @@ class FromPostgres(InEmptyFolder):
 
     def serve(self) -> str:
         command = [LEAT, "serve", "--listen", "127.0.0.1:0"]
-        server = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
+        server = self.enterContext(
+            subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        )
         self.addCleanup(server.kill)
         addresses = (re.search(r"http://127\.0\.0\.1:\d+", line) for line in server.stdout or [])
         return next(address[0] for address in addresses if address)
@@ -119,8 +121,14 @@ class FromPostgres(InEmptyFolder):
         self.dump("bank_events")
         self.import_dump("python-bank")
 
-        self.enterContext(patch.object(sys, "path", [*sys.path, str(ROOT / "integrations/python"), str(ROOT / "integrations/eventsourcing")]))
-        with Bank({"PERSISTENCE_MODULE": "leat_eventsourcing.events", "LEAT_URL": self.serve(), "LEAT_BASIN": "python-bank"}) as new:
+        self.enterContext(
+            patch.object(
+                sys, "path", [*sys.path, str(ROOT / "integrations/python"), str(ROOT / "integrations/eventsourcing")]
+            )
+        )
+        with Bank(
+            {"PERSISTENCE_MODULE": "leat_eventsourcing.events", "LEAT_URL": self.serve(), "LEAT_BASIN": "python-bank"}
+        ) as new:
             self.assertEqual((len(notifications), new.recorder.select_notifications(1, 100)), (6, notifications))
             self.assertEqual([new.repository.get(account.id) for account in accounts], accounts)
             outdated: Account = new.repository.get(accounts[0].id, version=2)
@@ -173,7 +181,9 @@ class FromKurrent(InEmptyFolder):
     def test_deleted_and_truncated_events_do_not_come_back(self) -> None:
         modules = {
             "kurrentdbclient": SimpleNamespace(KurrentDBClient=Kurrent),
-            "kurrentdbclient.exceptions": SimpleNamespace(NotFoundError=NotFoundError, StreamIsDeletedError=StreamIsDeletedError),
+            "kurrentdbclient.exceptions": SimpleNamespace(
+                NotFoundError=NotFoundError, StreamIsDeletedError=StreamIsDeletedError
+            ),
         }
         Path("program.py").write_text(block("migrate.md", "python", "KurrentDBClient"))
         with patch.dict(sys.modules, modules):

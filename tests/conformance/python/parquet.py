@@ -21,8 +21,16 @@ class Parquet(InEmptyFolder):
     def test_rare_fields_and_all_shapes_of_data_arrive(self) -> None:
         usual = {"type": "paid", "tags": ["shop:1"], "data": {"total": 2}}
         rare = [
-            {"type": "other", "id": "2026-03-01", "metadata": {"k": "1", "K": "2"}, "data": {"total": "none", "Total": [1]}},
-            *({"type": "shape", "data": data} for data in ["text", "", "1", 7, 0.1, 2**80, True, [1, "a"], {}, {"é": "\0"}]),
+            {
+                "type": "other",
+                "id": "2026-03-01",
+                "metadata": {"k": "1", "K": "2"},
+                "data": {"total": "none", "Total": [1]},
+            },
+            *(
+                {"type": "shape", "data": data}
+                for data in ["text", "", "1", 7, 0.1, 2**80, True, [1, "a"], {}, {"é": "\0"}]
+            ),
             {"type": "binary", "data_base64": "/wA=", "metadata_base64": [["/w==", "AA=="]]},
             {"type": "private", "tags": ["shop:1"], "erased": True},
             {"lost": True},
@@ -33,7 +41,10 @@ class Parquet(InEmptyFolder):
         convert()
 
         table = duckdb.sql("FROM 'events.parquet' ORDER BY position")
-        rows = [{name: value for name, value in zip(table.columns, row, strict=True) if value is not None} for row in table.fetchall()]
+        rows = [
+            {name: value for name, value in zip(table.columns, row, strict=True) if value is not None}
+            for row in table.fetchall()
+        ]
         events = [json.loads(line) for line in Path("events.jsonl").read_text().splitlines()]
         self.assertEqual(len(events), len(lines))
         for row, event in zip(rows, events, strict=True):

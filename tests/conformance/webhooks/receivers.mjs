@@ -14,7 +14,11 @@ const [python, ...verifier] = process.argv.slice(2)
 
 async function ask(method, path, json) {
   const headers = { "content-type": "application/json", "s2-basin": "test-basin" }
-  const response = await fetch(`${process.env.LEAT_URL}/v1/${path}`, { method, headers, body: json && JSON.stringify(json) })
+  const response = await fetch(`${process.env.LEAT_URL}/v1/${path}`, {
+    method,
+    headers,
+    body: json && JSON.stringify(json),
+  })
   assert.ok(response.ok, `${path}: ${response.status}`)
   return response.json()
 }
@@ -22,7 +26,9 @@ async function ask(method, path, json) {
 /** Subscribes a receiver. Yields its calls and the subscription, once that has reached a state. */
 async function deliver(settings, answer, isReached = ({ position }) => position === 1) {
   const calls = []
-  const receiver = createServer(async (request, response) => answer(response, calls.push({ headers: request.headers, body: await text(request) })))
+  const receiver = createServer(async (request, response) =>
+    answer(response, calls.push({ headers: request.headers, body: await text(request) })),
+  )
   await once(receiver.listen(0, "127.0.0.1"), "listening")
   const { port } = receiver.address()
   const path = `basins/test-basin/subscriptions/${port}`
@@ -36,15 +42,21 @@ await ask("POST", "streams/orders/records", { records: [{ body: "café ☕" }] }
 
 await step("both libraries accept a call, whose id stays in a retry but not after a move", async () => {
   const [secret, other] = [32, 24].map((bytes) => `whsec_${randomBytes(bytes).toString("base64")}`)
-  const { calls, shown } = await deliver({ secret, headers: { Authorization: "Bearer abc" } }, (response, count) => response.writeHead(count === 1 ? 500 : 204).end())
+  const { calls, shown } = await deliver({ secret, headers: { Authorization: "Bearer abc" } }, (response, count) =>
+    response.writeHead(count === 1 ? 500 : 204).end(),
+  )
   const [first, { headers, body }] = calls
   const inJavaScript = (secret) => new Webhook(secret).verify(body, headers)
-  const inPython = (secret) => JSON.parse(execFileSync(python, verifier, { input: JSON.stringify({ secret, headers, body }), stdio: "pipe" }))
+  const inPython = (secret) =>
+    JSON.parse(execFileSync(python, verifier, { input: JSON.stringify({ secret, headers, body }), stdio: "pipe" }))
   for (const verify of [inJavaScript, inPython]) {
     assert.equal(verify(secret).events[0].body, "café ☕")
     assert.throws(() => verify(other), /No matching signature/)
   }
-  assert.deepEqual([headers["webhook-id"], headers.authorization, shown.signature], [first.headers["webhook-id"], "Bearer abc", "standard-webhooks"])
+  assert.deepEqual(
+    [headers["webhook-id"], headers.authorization, shown.signature],
+    [first.headers["webhook-id"], "Bearer abc", "standard-webhooks"],
+  )
   await ask("PATCH", `basins/test-basin/subscriptions/${shown.name}`, { position: 0 })
   await until("the replay", () => calls.length === 3)
   assert.notEqual(calls[2].headers["webhook-id"], headers["webhook-id"])
@@ -60,7 +72,11 @@ await step("status 200 is a success, even if its body is cut or never ends", asy
 
 await step("retry-after can have seconds or a date", async () => {
   for (const value of ["1800", new Date(Date.now() + 1_800_000).toUTCString()]) {
-    const { shown } = await deliver({}, (response) => response.writeHead(429, { "retry-after": value }).end(), ({ failures }) => failures > 0)
+    const { shown } = await deliver(
+      {},
+      (response) => response.writeHead(429, { "retry-after": value }).end(),
+      ({ failures }) => failures > 0,
+    )
     assert.equal(Math.round((Date.parse(shown.next_attempt_at) - Date.parse(shown.last_error.at)) / 600_000), 3)
   }
 })

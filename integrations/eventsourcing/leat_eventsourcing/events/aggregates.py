@@ -34,8 +34,15 @@ def version_tag(originator_id: UUID | str, version: int) -> str:
 
 
 def encode(event: StoredEvent, *other_tags: str) -> Event:
-    tags = [aggregate_tag(event.originator_id), version_tag(event.originator_id, event.originator_version), NOTIFICATION, *other_tags]
-    return Event(event.topic, tags, bytes(event.state), {"id-type": "uuid" if isinstance(event.originator_id, UUID) else "text"})
+    tags = [
+        aggregate_tag(event.originator_id),
+        version_tag(event.originator_id, event.originator_version),
+        NOTIFICATION,
+        *other_tags,
+    ]
+    return Event(
+        event.topic, tags, bytes(event.state), {"id-type": "uuid" if isinstance(event.originator_id, UUID) else "text"}
+    )
 
 
 def decode(event: Event) -> StoredEvent:
@@ -83,9 +90,13 @@ class LeatAggregateRecorder(AggregateRecorder):
             return (gt is None or version_of(event) > gt) and (lte is None or version_of(event) <= lte)
 
         after, until = self._find(originator_id, gt) or 0, self._find(originator_id, lte)
-        reader = Reader(self._stream, Selection(self._with_tag(aggregate_tag(originator_id)), after, until, desc, limit))
+        reader = Reader(
+            self._stream, Selection(self._with_tag(aggregate_tag(originator_id)), after, until, desc, limit)
+        )
         return [
-            self._stream.erasure.stand_in(originator_id, version_of(event), event.type, event.tags) if event.is_erased else decode(event)
+            self._stream.erasure.stand_in(originator_id, version_of(event), event.type, event.tags)
+            if event.is_erased
+            else decode(event)
             for event in islice(filter(is_selected, reader), limit)
         ]
 

@@ -45,7 +45,9 @@ def append(stream: EventStream, events: Sequence[Event], condition: Condition | 
             after = error.answer["position"]
         # The match may be a placeholder, or one of the wider query only.
         after = search_conflict(stream, condition.query, after)
-    raise OperationalError(f"Other writers of {stream.name!r} were faster until the timeout. Nothing was stored: save less at once")
+    raise OperationalError(
+        f"Other writers of {stream.name!r} were faster until the timeout. Nothing was stored: save less at once"
+    )
 
 
 def search_conflict(stream: EventStream, query: Query, after: int) -> int:
@@ -54,7 +56,9 @@ def search_conflict(stream: EventStream, query: Query, after: int) -> int:
     for part in split(query):
         reader = Reader(stream, Selection(part, after, expected=1))
         if found := next(reader, None):
-            raise IntegrityError(f"The save conflicts with position {found.number - 1} of {stream.name!r}: {found.type} {found.tags}")
+            raise IntegrityError(
+                f"The save conflicts with position {found.number - 1} of {stream.name!r}: {found.type} {found.tags}"
+            )
         heads.append(reader.head)
     return max(after, min(heads))
 

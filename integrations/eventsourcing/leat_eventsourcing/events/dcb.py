@@ -36,8 +36,12 @@ class LeatDCBRecorder(DCBRecorder):
     def __init__(self, stream: EventStream) -> None:
         self._stream = stream
 
-    def read(self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None) -> DCBReadResponse:
-        return LeatDCBReadResponse(ContentReader(self._stream, Selection(encode(query), after or 0, expected=limit)), limit)
+    def read(
+        self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None
+    ) -> DCBReadResponse:
+        return LeatDCBReadResponse(
+            ContentReader(self._stream, Selection(encode(query), after or 0, expected=limit)), limit
+        )
 
     def append(self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None) -> int:
         if not events:
@@ -69,7 +73,9 @@ class LeatDCBReadResponse(DCBReadResponse):
 
 
 class LeatDCBSubscription(DCBSubscription[TDCBRecorder_co]):
-    def __init__(self, recorder: TDCBRecorder_co, stream: EventStream, query: DCBQuery | None, after: int | None) -> None:
+    def __init__(
+        self, recorder: TDCBRecorder_co, stream: EventStream, query: DCBQuery | None, after: int | None
+    ) -> None:
         super().__init__(recorder, query, after)
         self._follower = Follower(stream, Selection(encode(query), after or 0))
 

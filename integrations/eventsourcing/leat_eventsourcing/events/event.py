@@ -35,7 +35,9 @@ class Event:
         for tag in self.tags:
             if found := re.fullmatch(f"{kind}:(.*):(-?[0-9]+)", tag, re.DOTALL):
                 return found[1], int(found[2])
-        raise DataError(f"This module has not written the event at position {self.number - 1}: it has no tag {kind}:NAME:NUMBER")
+        raise DataError(
+            f"This module has not written the event at position {self.number - 1}: it has no tag {kind}:NAME:NUMBER"
+        )
 
     def to_client(self, event_id: str | None = None) -> leat_events.Event:
         # Earlier releases of Leat return data that is JSON without the white space around it.

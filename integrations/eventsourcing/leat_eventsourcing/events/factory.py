@@ -22,7 +22,11 @@ T = TypeVar("T")
 
 class Factory(settings.BaseFactory, DCBInfrastructureFactory[TrackingRecorder]):
     def aggregate_recorder(self, purpose: str = "events") -> LeatAggregateRecorder:
-        return LeatAggregateRecorder(self._events) if purpose == "events" else LeatSnapshotRecorder(self._open(purpose), self._events)
+        return (
+            LeatAggregateRecorder(self._events)
+            if purpose == "events"
+            else LeatSnapshotRecorder(self._open(purpose), self._events)
+        )
 
     def application_recorder(self) -> LeatApplicationRecorder:
         return self._choose(LeatApplicationRecorder, self.APPLICATION_RECORDER_TOPIC)(self._events)
@@ -50,7 +54,9 @@ class Factory(settings.BaseFactory, DCBInfrastructureFactory[TrackingRecorder]):
         chosen: type = given or (resolve_topic(topic) if topic else base)
         if not issubclass(chosen, base):
             variable = self.env.create_keys(self.PERSISTENCE_MODULE)[0]
-            raise InfrastructureFactoryError(f"{chosen.__name__} is no {base.__name__}. Set {variable} to the module of its database")
+            raise InfrastructureFactoryError(
+                f"{chosen.__name__} is no {base.__name__}. Set {variable} to the module of its database"
+            )
         return chosen
 
     def _open(self, purpose: str) -> EventStream:

@@ -68,7 +68,9 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
 
 
 class LeatSubscription(Subscription[LeatApplicationRecorder]):
-    def __init__(self, recorder: LeatApplicationRecorder, stream: EventStream, gt: int | None, topics: Sequence[str]) -> None:
+    def __init__(
+        self, recorder: LeatApplicationRecorder, stream: EventStream, gt: int | None, topics: Sequence[str]
+    ) -> None:
         super().__init__(recorder, gt, topics)
         self._follower = Follower(stream, Selection(with_topics(topics), gt or 0), topics)
         self._erasure = stream.erasure

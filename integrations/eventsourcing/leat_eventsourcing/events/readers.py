@@ -55,7 +55,9 @@ class Reader(Iterator[Event]):
         """A reader that continues after an event has got it from the stream, so that cannot be shorter."""
         after, until = self._selection.after, self._selection.until
         if self.head < after and (until is None or self.head < until):
-            raise DataError(f"Id {after} is beyond the end of {self._stream.name!r}. If the stream was restored, rebuild the view")
+            raise DataError(
+                f"Id {after} is beyond the end of {self._stream.name!r}. If the stream was restored, rebuild the view"
+            )
 
     def _accepts(self, event: Event) -> bool:
         return self._stream.accepts(event)
@@ -80,7 +82,9 @@ class ContentReader(Reader):
             return False
         # A follower would silently drop a notification whose topic it has not named.
         if self._topics and get_topic(ErasedEvent) not in self._topics:
-            raise ErasedEventError(f"{what} was erased. Add {get_topic(ErasedEvent)!r} to the topics, and handle that class")
+            raise ErasedEventError(
+                f"{what} was erased. Add {get_topic(ErasedEvent)!r} to the topics, and handle that class"
+            )
         return True
 
 

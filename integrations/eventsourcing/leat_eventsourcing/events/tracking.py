@@ -45,7 +45,9 @@ class LeatTrackingRecorder(TrackingRecorder):
             events = [encode(event) for event in stored_events] or [Event("tracking", [])]
             events[-1].tags.extend([f"upstream:{name}", f"tracked:{name}:{notification_id}", successor])
             try:
-                return list(append(self._stream, events, versions_are_new(stored_events, successor))[: len(stored_events)])
+                return list(
+                    append(self._stream, events, versions_are_new(stored_events, successor))[: len(stored_events)]
+                )
             except IntegrityError:
                 before, last = last, self.max_tracking_id(name)
                 if last == before:

@@ -48,7 +48,9 @@ const KINDS = {
 };
 type Kind = keyof typeof KINDS;
 type Parsed<Shape extends Record<string, Kind>> = {
-  [Field in keyof Shape]?: (typeof KINDS)[Shape[Field]] extends (value: unknown) => value is infer Value ? Value : never;
+  [Field in keyof Shape]?: (typeof KINDS)[Shape[Field]] extends (value: unknown) => value is infer Value
+    ? Value
+    : never;
 };
 
 /** Checks an object against a shape. A field that is `null` counts as missing, unless it may have any value. */
@@ -71,7 +73,8 @@ export function required<Value>(value: Value | undefined, name: string): Value {
 }
 
 export function checkRange(what: string, value: number | undefined, lowest: number, highest: number): void {
-  if (value !== undefined && (value < lowest || value > highest)) throw invalid(`${what} must be ${lowest} to ${highest}, got ${value}`);
+  if (value !== undefined && (value < lowest || value > highest))
+    throw invalid(`${what} must be ${lowest} to ${highest}, got ${value}`);
 }
 
 export function checkName(what: string, name: string): void {
@@ -81,7 +84,8 @@ export function checkName(what: string, name: string): void {
 /** A query that selects events. */
 export function parseQuery(given: unknown[] | undefined): ConditionItem[] {
   const items = parseCondition(given);
-  if (items.some(({ tolerate }) => tolerate !== undefined)) throw invalid("only the condition of an append can `tolerate` events");
+  if (items.some(({ tolerate }) => tolerate !== undefined))
+    throw invalid("only the condition of an append can `tolerate` events");
   return items;
 }
 
@@ -105,7 +109,12 @@ export function parseEvents(given: unknown[]): Event[] {
 
 /** The size that counts for limits: a record has 8 extra bytes, and each header 2. */
 export function bytesOf({ type, tags, id, metadata = {}, data, data_base64 = "" }: Event): number {
-  const headers = [["type", type], ...tags.map((tag) => ["tag", tag]), ...(id ? [["id", id]] : []), ...Object.entries(metadata)];
+  const headers = [
+    ["type", type],
+    ...tags.map((tag) => ["tag", tag]),
+    ...(id ? [["id", id]] : []),
+    ...Object.entries(metadata),
+  ];
   const body = data === undefined ? fromBase64(data_base64) : utf8(JSON.stringify(data));
   return 8 + 2 * headers.length + utf8(headers.flat().join("")).length + body.length;
 }
@@ -115,7 +124,14 @@ export function sum(numbers: readonly number[]): number {
 }
 
 function parseEvent(given: unknown): Event {
-  const fields = fieldsOf(given, { type: "text", tags: "texts", id: "text", metadata: "map", data: "any", data_base64: "text" });
+  const fields = fieldsOf(given, {
+    type: "text",
+    tags: "texts",
+    id: "text",
+    metadata: "map",
+    data: "any",
+    data_base64: "text",
+  });
   const { tags = [], id, metadata = {} } = fields;
   const type = required(fields.type, "type");
   checkRange("the tags of an event", tags.length, 0, TAGS_MAX);
@@ -123,7 +139,13 @@ function parseEvent(given: unknown): Event {
   const reserved = Object.keys(metadata).find((name) => /^(type|tag|id|leat-.*|)$/s.test(name));
   if (reserved !== undefined) throw invalid(`\`metadata\` cannot have the name ${JSON.stringify(reserved)}`);
   const hasMetadata = Object.keys(metadata).length > 0;
-  return { type, tags, ...parseData(fields.data, fields.data_base64), id, metadata: hasMetadata ? metadata : undefined };
+  return {
+    type,
+    tags,
+    ...parseData(fields.data, fields.data_base64),
+    id,
+    metadata: hasMetadata ? metadata : undefined,
+  };
 }
 
 /** Leat stores bytes, and returns them as `data` if they are JSON without white space around it. */

@@ -24,7 +24,10 @@ export class MemoryStore {
   readonly fetch = async (url: string, { method = "GET", body, signal }: RequestInit = {}): Promise<Response> => {
     signal?.throwIfAborted();
     const { pathname, searchParams: parameters } = new URL(url);
-    const path = pathname.slice(pathname.indexOf("/v1/") + "/v1/".length).split("/").map(decodeURIComponent);
+    const path = pathname
+      .slice(pathname.indexOf("/v1/") + "/v1/".length)
+      .split("/")
+      .map(decodeURIComponent);
     if (path.join("/") === "stream/__ds/jwks.json") return Response.json({ keys: [await this.#publicKey()] });
     try {
       const json: unknown = body == null ? null : attempt(() => JSON.parse(String(body)));
@@ -37,7 +40,9 @@ export class MemoryStore {
   };
 
   /** Returns a client of a stream in this store, and creates the stream if it is missing. */
-  open<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never>(options: Partial<Options<OnErased>> = {}): EventStream<E, OnErased> {
+  open<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never>(
+    options: Partial<Options<OnErased>> = {},
+  ): EventStream<E, OnErased> {
     const { url = "http://memory.invalid", basin = "unit-tests", stream = "events" } = options;
     const client = new EventStream<E, OnErased>({ ...options, url, basin, stream, fetch: this.fetch });
     this.#routes.ensureStream(basin, stream);
@@ -46,7 +51,8 @@ export class MemoryStore {
 
   /** Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise. */
   advance(durationMs: number): void {
-    if (!Number.isSafeInteger(durationMs) || durationMs < 0) throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
+    if (!Number.isSafeInteger(durationMs) || durationMs < 0)
+      throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
     this.#nowMs += durationMs;
     this.#routes.wakeFollowers();
   }
@@ -112,7 +118,9 @@ export class MemoryStore {
       if (!subscription || !call) return;
       subscription.position = await send(subscription, call);
     }
-    throw new Error(`Events are still due after ${CALLS_MAX} calls. A reaction may append an event that causes it again.`);
+    throw new Error(
+      `Events are still due after ${CALLS_MAX} calls. A reaction may append an event that causes it again.`,
+    );
   }
 
   /** The receiver compares the time of a signature with the real clock. */

@@ -15,9 +15,18 @@ export class Links {
 
   /** A link has the claims of a real one. The store remembers it, so it needs no signature. */
   issue(body: unknown, nowMs: number): object {
-    const { basin, stream, query, expires_in } = fieldsOf(body, { basin: "text", stream: "text", query: "list", expires_in: "number" });
+    const { basin, stream, query, expires_in } = fieldsOf(body, {
+      basin: "text",
+      stream: "text",
+      query: "list",
+      expires_in: "number",
+    });
     checkRange("`expires_in`", expires_in, 1, LIFETIME_SECS_MAX);
-    const events = { basin: required(basin, "basin"), stream: required(stream, "stream"), query: parseQuery(required(query, "query")) };
+    const events = {
+      basin: required(basin, "basin"),
+      stream: required(stream, "stream"),
+      query: parseQuery(required(query, "query")),
+    };
     const claims = { events, exp: Math.floor(nowMs / 1_000) + (expires_in ?? LIFETIME_SECS) };
     const link = `memory.${toBase64Url(utf8(JSON.stringify(claims)))}.${randomId()}`;
     this.#issued.set(link, claims);
@@ -27,11 +36,16 @@ export class Links {
   /** The query with which a link reads, if it asks for these events. */
   permit(link: string, asked: Claims["events"], nowMs: number): Query {
     const claims = this.#issued.get(link);
-    if (!claims || nowMs >= 1_000 * claims.exp) throw new Refusal(401, "authn", "the link is not valid, or has expired");
+    if (!claims || nowMs >= 1_000 * claims.exp)
+      throw new Refusal(401, "authn", "the link is not valid, or has expired");
     const { basin, stream, query } = claims.events;
     const isPermitted = asked.query.every((item) => query.some((permitted) => liesWithin(item, permitted)));
     if (basin !== asked.basin || stream !== asked.stream || !isPermitted) {
-      throw new Refusal(403, "permission_denied", `the link permits only the query ${JSON.stringify(query)} in the stream \`${stream}\``);
+      throw new Refusal(
+        403,
+        "permission_denied",
+        `the link permits only the query ${JSON.stringify(query)} in the stream \`${stream}\``,
+      );
     }
     return asked.query.length > 0 ? asked.query : query;
   }
@@ -39,6 +53,7 @@ export class Links {
 
 function liesWithin({ types = [], tags = [] }: QueryItem, permitted: QueryItem): boolean {
   const hasTags = (permitted.tags ?? []).every((tag) => tags.includes(tag));
-  const hasTypes = !permitted.types?.length || (types.length > 0 && types.every((type) => permitted.types?.includes(type)));
+  const hasTypes =
+    !permitted.types?.length || (types.length > 0 && types.every((type) => permitted.types?.includes(type)));
   return hasTags && hasTypes;
 }

@@ -49,16 +49,23 @@ export class Log {
 
   /** The entries that match, from a position up to another, which is excluded. */
   matching(query: Query, from: number, to = this.tail): Entry[] {
-    return this.#entries.slice(from, to).filter(({ event }) => query.length === 0 || query.some((item) => matches(item, event)));
+    return this.#entries
+      .slice(from, to)
+      .filter(({ event }) => query.length === 0 || query.some((item) => matches(item, event)));
   }
 
   append(body: unknown, nowMs: number): { first: number; last: number; isRepeat: boolean } {
     const given = fieldsOf(body, { events: "list", condition: "any" });
-    const condition = fieldsOf(given.condition ?? {}, { fail_if_events_match: "list", after: "number", history: "text" });
+    const condition = fieldsOf(given.condition ?? {}, {
+      fail_if_events_match: "list",
+      after: "number",
+      history: "text",
+    });
     const events = parseEvents(required(given.events, "events"));
     const items = parseCondition(condition.fail_if_events_match);
     const id = events[0]?.id;
-    if (id === undefined && items.some(({ tolerate }) => tolerate)) throw invalid("with `tolerate`, the first event needs an `id`");
+    if (id === undefined && items.some(({ tolerate }) => tolerate))
+      throw invalid("with `tolerate`, the first event needs an `id`");
     this.checkCursor(condition.after, condition.history);
     const from = (condition.after ?? -1) + 1;
 
@@ -69,7 +76,12 @@ export class Log {
     const first = this.tail;
     // The clock stands still, but clients tell appends apart by their timestamps.
     const timestamp = Math.max(nowMs, (this.#entries.at(-1)?.event.timestamp ?? 0) + 1);
-    for (const event of events) this.#entries.push({ event: { position: this.tail, timestamp, ...event }, bytes: bytesOf(event), arrivalMs: nowMs });
+    for (const event of events)
+      this.#entries.push({
+        event: { position: this.tail, timestamp, ...event },
+        bytes: bytesOf(event),
+        arrivalMs: nowMs,
+      });
     this.#edition ??= randomId();
     this.wakeFollowers();
     return { first, last: this.tail - 1, isRepeat: false };
@@ -126,7 +138,13 @@ export class Log {
       return { ...numbers, types: countsOf(entries.map(({ event }) => event.type)), other_tags: countsOf(otherTags) };
     }
     for (const entry of entries) {
-      entry.event = { ...entry.event, data: undefined, data_base64: undefined, metadata: { "leat-erased": "true" }, erased: true };
+      entry.event = {
+        ...entry.event,
+        data: undefined,
+        data_base64: undefined,
+        metadata: { "leat-erased": "true" },
+        erased: true,
+      };
       entry.bytes = bytesOf(entry.event);
     }
     if (entries.length > 0) this.#beginEdition(entries.map(({ event }) => event.position));
@@ -163,7 +181,12 @@ export class Log {
       return { ...common, head: positionOrNull(end - 1), next, has_more: next > from };
     }
     const head = last ?? end - 1;
-    return { ...common, head: positionOrNull(head), next: positionOrNull(Math.max(head, from - 1)), has_more: head < end - 1 };
+    return {
+      ...common,
+      head: positionOrNull(head),
+      next: positionOrNull(Math.max(head, from - 1)),
+      has_more: head < end - 1,
+    };
   }
 
   checkCursor(after: number | undefined, history: string | undefined): void {
@@ -171,7 +194,10 @@ export class Log {
       throw new Refusal(409, "other_history", "the stream has another `history`: read the events again");
     }
     if (after !== undefined && after >= this.tail) {
-      throw new Refusal(409, "beyond_end", `\`after\` is ${after}, but the stream has only ${this.tail} positions`, { after, events: this.tail });
+      throw new Refusal(409, "beyond_end", `\`after\` is ${after}, but the stream has only ${this.tail} positions`, {
+        after,
+        events: this.tail,
+      });
     }
   }
 
@@ -189,7 +215,12 @@ export class Log {
       return stored?.timestamp === timestamp && stored.id === event.id && isSameEvent(event, stored);
     };
     if (events.every(isStored)) return { first: position, last: position + events.length - 1, isRepeat: true };
-    throw new Refusal(409, "id_in_use", `the event at position ${position} has the \`id\` of the first event, but its append had other events`, { position });
+    throw new Refusal(
+      409,
+      "id_in_use",
+      `the event at position ${position} has the \`id\` of the first event, but its append had other events`,
+      { position },
+    );
   }
 
   #nextChange(waitMs: number, signal: AbortSignal | undefined): Promise<void> {

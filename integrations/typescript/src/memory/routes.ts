@@ -14,7 +14,13 @@ const READ_PARAMETERS = ["basin", "link", "query", ...RANGE_PARAMETERS, "wait", 
 type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
 
 /** `path` has the decoded segments after `/v1/`. */
-export type Call = { method: string; path: string[]; parameters: URLSearchParams; body: unknown; signal: AbortSignal | undefined };
+export type Call = {
+  method: string;
+  path: string[];
+  parameters: URLSearchParams;
+  body: unknown;
+  signal: AbortSignal | undefined;
+};
 
 export class Routes {
   readonly #basins = new Map<string, Basin>();
@@ -48,9 +54,11 @@ export class Routes {
     const [collection, name = "", ...rest] = path;
     const route = `${method} ${[collection, ...(path.length > 1 ? ["*"] : []), ...rest].join("/")}`;
     const basin = parameters.get("basin") ?? "";
-    if (route === "GET streams/*/events" || route === "POST streams/*/events/query") return this.#read(basin, name, call);
+    if (route === "GET streams/*/events" || route === "POST streams/*/events/query")
+      return this.#read(basin, name, call);
     if (parameters.has("link")) throw new Refusal(403, "permission_denied", "a link permits only to read events");
-    if (collection === "basins" && rest[0] === "subscriptions" && rest[1]) return this.#subscription(name, rest[1], call);
+    if (collection === "basins" && rest[0] === "subscriptions" && rest[1])
+      return this.#subscription(name, rest[1], call);
     switch (route) {
       case "POST basins":
         this.#createBasin(required(fieldsOf(body, { basin: "text", config: "any" }).basin, "basin"));
@@ -81,7 +89,8 @@ export class Routes {
   }
 
   async #read(basin: string, stream: string, { method, parameters, body, signal }: Call): Promise<Response> {
-    const query = method === "POST" ? parseQuery(required(fieldsOf(body, { query: "list" }).query, "query")) : queryIn(parameters);
+    const query =
+      method === "POST" ? parseQuery(required(fieldsOf(body, { query: "list" }).query, "query")) : queryIn(parameters);
     const read = parseRead(parameters, query);
     const link = parameters.get("link");
     if (link !== null) {
@@ -114,7 +123,9 @@ export class Routes {
 
   #createBasin(name: string): void {
     if (!/^[a-z\d][a-z\d-]{6,46}[a-z\d]$/.test(name)) {
-      throw malformed(`a basin name must have 8 to 48 characters of a-z, 0-9 and "-", without "-" at its ends, got ${JSON.stringify(name)}`);
+      throw malformed(
+        `a basin name must have 8 to 48 characters of a-z, 0-9 and "-", without "-" at its ends, got ${JSON.stringify(name)}`,
+      );
     }
     if (this.#basins.has(name)) throw taken(`basin \`${name}\``);
     this.#basins.set(name, { streams: new Map(), subscriptions: new Map() });
@@ -145,7 +156,9 @@ function queryIn(parameters: URLSearchParams): Query {
   try {
     return parseQuery(fieldsOf({ query: attempt(() => JSON.parse(json)) ?? json }, { query: "list" }).query);
   } catch (error) {
-    throw error instanceof Refusal && error.status === 400 ? badParameter(`query parameter \`query\`: ${error.message}`) : error;
+    throw error instanceof Refusal && error.status === 400
+      ? badParameter(`query parameter \`query\`: ${error.message}`)
+      : error;
   }
 }
 
@@ -153,7 +166,9 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
   for (const name of parameters.keys()) {
     if (!READ_PARAMETERS.includes(name)) throw badParameter(`a store in memory lacks the query parameter \`${name}\``);
   }
-  const [after, before, limit, waitSecs] = ["after", "before", "limit", "wait"].map((name) => numberIn(parameters, name));
+  const [after, before, limit, waitSecs] = ["after", "before", "limit", "wait"].map((name) =>
+    numberIn(parameters, name),
+  );
   const isBackwards = parameters.get("backwards") === "true";
   const state = parameters.get("state") ?? undefined;
   if (limit === 0) throw invalid("query parameter `limit` must be at least 1, got 0");
@@ -183,5 +198,9 @@ function taken(what: string): Refusal {
 }
 
 function lacking({ method, path }: Call): Refusal {
-  return new Refusal(404, "not_supported", `a store in memory has only the routes that the client uses, and lacks ${method} /v1/${path.join("/")}`);
+  return new Refusal(
+    404,
+    "not_supported",
+    `a store in memory has only the routes that the client uses, and lacks ${method} /v1/${path.join("/")}`,
+  );
 }

@@ -68,18 +68,32 @@ export class Subscription {
     if (isNewUrl && Object.keys(this.settings.headers ?? {}).length > 0 && !changes.headers) {
       throw invalid("a new `url` needs the `headers` again, or `{}` to remove them");
     }
-    const removals = Object.entries(body as object).flatMap(([field, value]) => (value === null ? [[field, undefined]] : []));
-    this.settings = checked({ ...this.settings, ...changes, ...Object.fromEntries(removals) }, this.#fixed.group_by_tag);
+    const removals = Object.entries(body as object).flatMap(([field, value]) =>
+      value === null ? [[field, undefined]] : [],
+    );
+    this.settings = checked(
+      { ...this.settings, ...changes, ...Object.fromEntries(removals) },
+      this.#fixed.group_by_tag,
+    );
   }
 
   describe(): object {
-    return { name: this.name, ...this.#fixed, ...this.settings, headers: undefined, position: this.position, tail: this.#log.tail };
+    return {
+      name: this.name,
+      ...this.#fixed,
+      ...this.settings,
+      headers: undefined,
+      position: this.position,
+      tail: this.#log.tail,
+    };
   }
 
   /** The next call, if an event is due. */
   nextCall(nowMs: number): Call | undefined {
     const { queue, delay_ms = 0, batch_events = BATCH_EVENTS_MAX, batch_bytes = Infinity } = this.settings;
-    const due = this.#log.matching(this.#fixed.query, this.position).filter(({ arrivalMs }) => arrivalMs + delay_ms <= nowMs);
+    const due = this.#log
+      .matching(this.#fixed.query, this.position)
+      .filter(({ arrivalMs }) => arrivalMs + delay_ms <= nowMs);
     const room = Math.min(batch_bytes, queue ? MESSAGE_BYTES_MAX : Infinity) - ENVELOPE_BYTES;
     const events: Stored[] = [];
     let bytes = 0;
@@ -102,11 +116,14 @@ export class Subscription {
 function checked(settings: Settings, groupByTag: string | undefined): Settings {
   const { url, queue, headers = {} } = settings;
   if (url !== undefined && queue !== undefined) throw invalid("give either `url` or `queue`");
-  if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url))) throw invalid("`url` must be an address with http or https");
-  if (groupByTag !== undefined && !queue?.endsWith(".fifo")) throw invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`");
+  if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url)))
+    throw invalid("`url` must be an address with http or https");
+  if (groupByTag !== undefined && !queue?.endsWith(".fifo"))
+    throw invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`");
   for (const name of Object.keys(headers)) {
     if (queue !== undefined) throw invalid("only a subscription with a `url` has `headers`");
-    if (OWN_HEADER.test(name)) throw invalid(`\`headers\`: ${JSON.stringify(name)} is reserved for Leat and the connection`);
+    if (OWN_HEADER.test(name))
+      throw invalid(`\`headers\`: ${JSON.stringify(name)} is reserved for Leat and the connection`);
   }
   checkRange("`delay_ms`", settings.delay_ms, 0, DELAY_MS_MAX);
   checkRange("`batch_events`", settings.batch_events, 1, BATCH_EVENTS_MAX);

@@ -66,7 +66,10 @@ for (const name of Object.keys(FRAMEWORKS)) {
       await once(signal, "abort");
       reason = signal.reason;
     });
-    await assert.rejects(store.deliver((request) => fetch(request, { signal: sender.signal })), { name: "AbortError" });
+    await assert.rejects(
+      store.deliver((request) => fetch(request, { signal: sender.signal })),
+      { name: "AbortError" },
+    );
     await store.deliver(fetch);
     assert.deepEqual(tried, [0, 0, 1, 2]);
     assert.match(reason.message, /has closed/);

@@ -55,7 +55,10 @@ test("simultaneous requests of a Worker run their commands on one client", async
   assert.deepEqual(await Promise.all(Array.from({ length: 6 }, command)), Array(6).fill("counted"));
   assert.equal(await command(), "counted");
   const { events } = await stream.read();
-  assert.deepEqual(events.map(({ data }) => data), [0, 1, 2, 3, 4, 5, 6]);
+  assert.deepEqual(
+    events.map(({ data }) => data),
+    [0, 1, 2, 3, 4, 5, 6],
+  );
 });
 
 test("a Worker reacts to simultaneous calls of Leat, and fails none", async (context) => {
