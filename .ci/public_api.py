@@ -300,9 +300,8 @@ class Listing(Syntax):
         has_private = None in ids or (isinstance(inner, dict) and inner["has_stripped_fields"])
         if not has_private and "non_exhaustive" not in item["attrs"]:
             names = ", ".join(sorted(field["name"] for field in fields))
-            yield f"exhaustive {name} " + (
-                "unit" if inner is None else f"({names})" if shape == "tuple" else f"{{{names}}}"
-            )
+            body = f"({names})" if shape == "tuple" else f"{{{names}}}"
+            yield f"exhaustive {name} {'unit' if inner is None else body}"
 
     def variants(self, name: str, item: Json) -> Iterator[str]:
         variants = [self.crate.items[variant] for variant in item["inner"]["enum"]["variants"]]
@@ -430,7 +429,8 @@ def check_additions(crate: Crate, listings: Path) -> bool:
         print(f"+ {line}")
     if refused:
         print(
-            "Make a hidden item `pub(crate)`, or export it where it is documented. Mark an exhaustive type `#[non_exhaustive]`."
+            "Make a hidden item `pub(crate)`, or export it where it is documented. "
+            "Mark an exhaustive type `#[non_exhaustive]`."
         )
         print(f"If that is not possible, copy its line to {listings / 'additions'}, below a comment with the reason.")
     for line in sorted(accepted - found):
@@ -459,7 +459,9 @@ def check_releases(crate: Crate, listings: Path) -> bool:
 
 
 def run_rustdoc() -> Path:
-    """Documents the library with the arguments of the step `documentation` in .ci/run, so no dependency is checked again."""
+    """Documents the library with the arguments of the step `documentation` in .ci/run, so no dependency is checked
+    again.
+    """
     output = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "doc/leat.json"
     output.unlink(missing_ok=True)
     # Cargo does not know this output. New flags make it run rustdoc in any case.

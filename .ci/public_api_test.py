@@ -62,19 +62,20 @@ class Rules(unittest.TestCase):
         )
 
     def test_private_items_documented_methods_and_types_that_can_grow_pass(self) -> None:
-        root = "#[non_exhaustive] pub enum Kind { One } #[non_exhaustive] pub struct Page { pub next: u64 } pub struct Id(u8);"
-        internal = "pub(crate) fn helper() {} impl Shown { pub fn more(&self) {} }"
-        self.assert_prints(
-            extended(root=root, internal=internal).replace("private: u8", "private: u8, pub(crate) more: u8")
+        root = (
+            "#[non_exhaustive] pub enum Kind { One } "
+            "#[non_exhaustive] pub struct Page { pub next: u64 } pub struct Id(u8);"
         )
+        internal = "pub(crate) fn helper() {} impl Shown { pub fn more(&self) {} }"
+        source = extended(root=root, internal=internal)
+        self.assert_prints(source.replace("private: u8", "private: u8, pub(crate) more: u8"))
 
     def test_a_new_item_in_a_hidden_module_is_refused(self) -> None:
         self.assert_prints(extended(internal="pub fn helper() {}"), "+ hidden internal::helper")
 
     def test_a_new_member_of_a_hidden_type_is_refused(self) -> None:
-        source = extended(internal="impl<A, B> Pair<A, B> { pub fn more(&self) {} }").replace(
-            "pub old: u8", "pub old: u8, pub more: u8"
-        )
+        source = extended(internal="impl<A, B> Pair<A, B> { pub fn more(&self) {} }")
+        source = source.replace("pub old: u8", "pub old: u8, pub more: u8")
         self.assert_prints(source, "+ hidden internal::Open.more", "+ hidden internal::Pair::more")
 
     def test_a_new_item_with_doc_hidden_is_refused(self) -> None:

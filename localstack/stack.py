@@ -88,7 +88,9 @@ def name_batch_action(template: Template, _: dict[str, str]) -> None:
 EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
     "There is no CostAlarm, because MiniStack has no metric math.": remove_cost_alarm,
     "Policies get the ARN of RootToken with GetAtt, because Ref yields its name.": name_secret_by_arn,
-    "RootToken lists the characters that it excludes, because MiniStack ignores ExcludePunctuation.": write_out_punctuation,
+    "RootToken lists the characters that it excludes, because MiniStack ignores ExcludePunctuation.": (
+        write_out_punctuation
+    ),
     "MaximumConcurrency is a literal, because MiniStack passes parameters as text.": write_out_concurrency,
     "DeliveryRole also names sqs:SendMessageBatch, which AWS includes in sqs:SendMessage.": name_batch_action,
 }
@@ -130,7 +132,10 @@ class Emulator:
         return self._session.client(service, region, endpoint_url=f"http://127.0.0.1:{self.port}", config=config)
 
     def upload(self, region: str) -> str:
-        """Uploads a package, and returns its address. It only starts the binary, which is too large to pass through MiniStack."""
+        """Uploads a package, and returns its address.
+
+        It only starts the binary, which is too large to pass through MiniStack.
+        """
         package, entry = io.BytesIO(), zipfile.ZipInfo("bootstrap")
         entry.external_attr = 0o755 << 16
         with zipfile.ZipFile(package, "w") as archive:
@@ -242,7 +247,10 @@ class Stack:
 
     @contextmanager
     def serve(self, port: int = 0) -> Iterator[str]:
-        """Passes requests on to the endpoint, because SDKs and the console need an address without a path. Yields that."""
+        """Passes requests on to the endpoint, because SDKs and the console need an address without a path.
+
+        Yields that.
+        """
         stack = self
 
         class Forwarder(BaseHTTPRequestHandler):

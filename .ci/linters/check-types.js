@@ -1,4 +1,5 @@
-// Checks the types of the given files. Unlike `tsc`, it reports nothing about the files that they import, which may be exempt.
+// Checks the types of the given files. Unlike `tsc`, it reports nothing about the files that they import, which may be
+// exempt.
 import ts from "typescript";
 
 const client = `${import.meta.dirname}/../../integrations/typescript/src`;

@@ -35,7 +35,9 @@ class Store(Protocol):
         """Reads the number of events with a tag, without a state."""
 
     def command(self, tag: str, name: str) -> int:
-        """Counts the events of a tag from the state with this name, if there is one, and appends one unless the count has changed."""
+        """Counts the events of a tag from the state with this name, if there is one, and appends one unless the count
+        has changed.
+        """
 
     def buy(self, tag: str, seats: int) -> bool: ...
 
@@ -120,7 +122,10 @@ class UmaDb(event_stores.UmaDb):
 
 
 class Postgres(event_stores.Postgres):
-    """A state is a row that changes in the transaction of each event. Commands wait for its lock, and never have to repeat."""
+    """A state is a row that changes in the transaction of each event.
+
+    Commands wait for its lock, and never have to repeat.
+    """
 
     def __init__(self, arguments: argparse.Namespace, cleanup: ExitStack) -> None:
         super().__init__(arguments, cleanup)

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures commands on long and busy entities, and prints tables. Needs Linux, and `leat_events` with `httpx2`.
 
-The load `peers` runs on a folder, beside UmaDB and PostgreSQL. It needs their servers, and the Python packages `umadb`, `psycopg`
-and `psycopg_pool`. All other loads run on the simulated S3. A load fails if a command fails, decides on a wrong state, or sells
-a seat too many.
+The load `peers` runs on a folder, beside UmaDB and PostgreSQL. It needs their servers, and the Python packages `umadb`,
+`psycopg` and `psycopg_pool`. All other loads run on the simulated S3. A load fails if a command fails, decides on a
+wrong state, or sells a seat too many.
 """
 
 import argparse

@@ -68,7 +68,10 @@ def entity_tag(events: int) -> str:
 
 
 def scattered_tags(size: Size) -> list[list[str]]:
-    """The tag of each event of a stream, in batches. Short orders fill the space between the events of the long entities."""
+    """The tag of each event of a stream, in batches.
+
+    Short orders fill the space between the events of the long entities.
+    """
     tags = [entity_tag(events) for events in size.entities for _ in range(events)]
     tags += [f"order:{number // EVENTS_OF_TAG}" for number in range(size.events - len(tags))]
     random.Random(1).shuffle(tags)
@@ -96,7 +99,10 @@ async def complete_index(server: Server) -> None:
 
 
 def count_and_append(client: EventStream, tag: str, name: str = "count") -> int:
-    """Runs a command that conflicts with every event of its entity. Returns the number of events on which it has decided."""
+    """Runs a command that conflicts with every event of its entity.
+
+    Returns the number of events on which it has decided.
+    """
     counts: list[int] = []
 
     def decide(count: int) -> list[Event]:

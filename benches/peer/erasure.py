@@ -33,11 +33,9 @@ async def erasure(deployment: Deployment, events: int) -> Figures:
     server = await deployment.add_server("--memory-mib=256", *LIKE_A_FUNCTION)
     await deployment.set_latency(1)
     await deployment.dollars()
-    request, requests, start = (
-        {"query": [{"tags": [scattered_tag(tag)]} for tag in range(tags)]},
-        Latencies(),
-        time.monotonic(),
-    )
+    request = {"query": [{"tags": [scattered_tag(tag)]} for tag in range(tags)]}
+    requests = Latencies()
+    start = time.monotonic()
     while not (erased := json.loads(await requests.measure(server.request(f"{STREAM}/erase", request))))["is_complete"]:
         pass
     seconds, dollars = time.monotonic() - start, await deployment.dollars()

@@ -1,9 +1,12 @@
 #!/usr/bin/env python3
-"""Runs the same loads on Leat, UmaDB and the PostgreSQL store of `eventsourcing`, and prints a table. Needs Linux and wrk.
+"""Runs the same loads on Leat, UmaDB and the PostgreSQL store of `eventsourcing`, and prints a table.
 
-Each store begins with 20,000 events, five for each tag. A read gets the events of a random tag. An append stores one event, on
-condition that no event has its tag. Events have 300 bytes of data and no id, because the store for PostgreSQL has none. All
-stores have their default settings, with which they flush before they answer. They are in TMPDIR, which should be on a disk.
+Needs Linux and wrk.
+
+Each store begins with 20,000 events, five for each tag. A read gets the events of a random tag. An append stores one
+event, on condition that no event has its tag. Events have 300 bytes of data and no id, because the store for PostgreSQL
+has none. All stores have their default settings, with which they flush before they answer. They are in TMPDIR, which
+should be on a disk.
 
 PostgreSQL needs the Python package `eventsourcing[postgres]`.
 """
@@ -326,10 +329,8 @@ def main() -> None:
         for load in arguments.loads:
             for name, store in stores.items():
                 try:
-                    print(
-                        f"| `{load}` | {name} | {' | '.join(map(number, measure(store, load, arguments.seconds)))} |",
-                        flush=True,
-                    )
+                    cells = " | ".join(map(number, measure(store, load, arguments.seconds)))
+                    print(f"| `{load}` | {name} | {cells} |", flush=True)
                 except STORE_FAILURES as error:
                     has_failed = True
                     print(f"{load} has failed on {name}: {error!r:.1000}", file=sys.stderr)

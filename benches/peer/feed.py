@@ -125,7 +125,10 @@ async def backlog(deployment: Deployment, streams: int) -> Figures:
 async def bulk(
     deployment: Deployment, megabytes: int, bodies: bool, size: int = 1000, follower: Follower = follow
 ) -> Figures:
-    """One stream gets so many megabytes a second, under a memory limit. A follower waits for the records of another one."""
+    """One stream gets so many megabytes a second, under a memory limit.
+
+    A follower waits for the records of another one.
+    """
     events = Events()
     server = await deployment.start(f"--memory-mib={BULK_MEMORY_MIB}")
     await server.request(f"/v1/basins/{BASIN}/feed", {"bodies": bodies}, "PUT")

@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
-"""Measures the price of appends with one subscription on functions. S3, Lambda and SQS are simulated, and all three are billed.
+"""Measures the price of appends with one subscription on functions.
 
-The functions are real processes. A function never calls a receiver on its own machine, so the subscriptions send to a queue,
-which is part of the bill. Each message to the delivery function is an invocation of its own, which is the most expensive case.
+S3, Lambda and SQS are simulated, and all three are billed.
+
+The functions are real processes. A function never calls a receiver on its own machine, so the subscriptions send to a
+queue, which is part of the bill. Each message to the delivery function is an invocation of its own, which is the most
+expensive case.
 """
 
 import argparse
@@ -250,12 +253,8 @@ def main() -> None:
     print("|", " | ".join(columns), "|\n" + "|---" * len(columns) + "|")
     for load in LOADS:
         if arguments.only in load.name:
-            print(
-                "|",
-                " | ".join(asyncio.run(measure(arguments.leat.resolve(), load, arguments.seconds))),
-                "|",
-                flush=True,
-            )
+            cells = asyncio.run(measure(arguments.leat.resolve(), load, arguments.seconds))
+            print("|", " | ".join(cells), "|", flush=True)
 
 
 if __name__ == "__main__":

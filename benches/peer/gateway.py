@@ -30,7 +30,10 @@ class Traced:
 
 
 class Gateway(Cloud):
-    """An HTTP request waits until a function is idle. The functions get their token from a secret, as in the template."""
+    """An HTTP request waits until a function is idle.
+
+    The functions get their token from a secret, as in the template.
+    """
 
     def __init__(self, cleanup: ExitStack) -> None:
         super().__init__(cleanup)
@@ -98,7 +101,9 @@ class Gateway(Cloud):
         return sum(self.requests[name] for name in OPERATIONS)
 
     async def wait_until_quiet(self) -> None:
-        """Waits for half a second without requests, but at most for five seconds, because a busy server keeps polling."""
+        """Waits for half a second without requests, but at most for five seconds, because a busy server keeps
+        polling.
+        """
         deadline = time.monotonic() + 5
         before = None
         while before != self.store_requests() and time.monotonic() < deadline:
@@ -115,11 +120,9 @@ def describe(request: Request, response: Response) -> str:
 
 def rounds_table(trace: list[Traced]) -> list[str]:
     lines = ["| Round trip | During | Requests |", "|--:|---|---|"]
-    for number, step in dict.fromkeys(
-        (traced.round, traced.step) for traced in sorted(trace, key=lambda traced: traced.round)
-    ):
+    in_order = sorted(trace, key=lambda traced: traced.round)
+    for number, step in dict.fromkeys((traced.round, traced.step) for traced in in_order):
         requests = Counter(traced.request for traced in trace if (traced.round, traced.step) == (number, step))
-        lines.append(
-            f"| {number} | {step} | {', '.join(f'{count} {request}' for request, count in requests.items())} |"
-        )
+        counts = ", ".join(f"{count} {request}" for request, count in requests.items())
+        lines.append(f"| {number} | {step} | {counts} |")
     return lines

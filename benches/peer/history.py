@@ -46,7 +46,10 @@ def batch_template() -> tuple[bytes, int]:
 
 
 async def fill(deployment: Deployment, batches: int, tags: int = SCATTERED_TAGS) -> Figures:
-    """Appends records without an index. The events of each scattered tag lie in random batches of the older nine tenths."""
+    """Appends records without an index.
+
+    The events of each scattered tag lie in random batches of the older nine tenths.
+    """
     server, start = await deployment.start(*LIKE_A_FUNCTION), time.monotonic()
     await deployment.set_latency(0)
     template, size = batch_template()

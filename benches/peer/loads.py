@@ -76,7 +76,10 @@ async def orders(deployment: Deployment, rate: int, seconds: int, flags: tuple[s
 async def place_orders(
     deployment: Deployment, server: Server, rate: float, seconds: int, layout: Layout | None = None
 ) -> Figures:
-    """An append creates an order, by default as a stream. Then it is read and appended to four times, every half second."""
+    """An append creates an order, by default as a stream.
+
+    Then it is read and appended to four times, every half second.
+    """
     stored, count = layout or StreamForEachOrder(), round(rate * seconds)
     failed: list[int] = []
     creations, reads, appends = Latencies(), Latencies(), Latencies()

@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Measures the peak memory of a server that moves many times its --memory-mib, and fails if that is far above the limit."""
+"""Measures the peak memory of a server that moves many times its --memory-mib, and fails if that is far above the
+limit.
+"""
 
 import argparse
 import asyncio

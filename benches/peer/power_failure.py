@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Checks that the acknowledged appends of a busy server on a folder survive a power failure. Needs root, to mount disk images.
+"""Checks that the acknowledged appends of a busy server on a folder survive a power failure.
+
+Needs root, to mount disk images.
 
 The server is killed, and the image is copied at once. The copy lacks all that the file system had in memory only.
 """

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures queries, conditions and the index of events on a simulated S3, and prints a table. Needs Linux.
 
-Leat keeps all orders in one stream, and s2-lite has a stream for each. The simulated S3 holds 400 bytes an event in memory.
+Leat keeps all orders in one stream, and s2-lite has a stream for each. The simulated S3 holds 400 bytes an event in
+memory.
 """
 
 import asyncio
@@ -49,7 +50,9 @@ async def function_orders(deployment: Deployment) -> Figures:
 
 
 async def conditional(deployment: Deployment, clients: int, seconds: int) -> Figures:
-    """Each append is of a random kind: a record of S2 with the headers of an event, or an event whose tag must be new."""
+    """Each append is of a random kind: a record of S2 with the headers of an event, or an event whose tag must be
+    new.
+    """
     server = await start_with_events(deployment, 5000, 500)
     plain, checked, numbers = Latencies(), Latencies(), count()
     end = time.monotonic() + seconds

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Counts the requests of functions with little traffic. S3, Lambda, SQS and Secrets Manager are simulated.
 
-The pauses are real, because a function sends further requests after one. All loads run at the same time, and take about 20 minutes.
-The stream is new, so the counts lack the PUTs of its index and its chunks.
+The pauses are real, because a function sends further requests after one. All loads run at the same time, and take about
+20 minutes. The stream is new, so the counts lack the PUTs of its index and its chunks.
 """
 
 import argparse

@@ -96,14 +96,12 @@ class Server:
         self.idle.append((reader, writer))
         if not status.startswith("HTTP/1.1 2"):
             code = status.split()[1]
-            kind = (
-                OverloadError
-                if code in ("408", "429", "500", "503", "504")
-                else ConditionError
-                if code == "412"
-                else LoadError
-            )
-            raise kind(f"{method} {path}: {status} {body!r}")
+            message = f"{method} {path}: {status} {body!r}"
+            if code in ("408", "429", "500", "503", "504"):
+                raise OverloadError(message)
+            if code == "412":
+                raise ConditionError(message)
+            raise LoadError(message)
         return body
 
     async def append(self, stream: str, size: int = 200, at: int | None = None, records: int = 1) -> None:
@@ -169,7 +167,9 @@ class Deployment(ExitStack):
         return process
 
     async def start(self, *flags: str) -> Server:
-        """Starts the store and a first server, and creates a basin in which appends create streams that keep their records."""
+        """Starts the store and a first server, and creates a basin in which appends create streams that keep their
+        records.
+        """
         if self.store == "S3":
             self.s3 = await self.spawn([sys.executable, str(self.simulator), ""], "/__reset")
             self.environment |= aws_variables(f"http://127.0.0.1:{self.s3.port}")

@@ -68,7 +68,10 @@ def typical(figure: str, values: list[float]) -> float:
 
 
 def medians(name: str, load: Load, products: list[Product], arguments: argparse.Namespace) -> dict[str, Figures]:
-    """The figures of each product, or none if a run fails. The products take turns, because the speed of a machine drifts."""
+    """The figures of each product, or none if a run fails.
+
+    The products take turns, because the speed of a machine drifts.
+    """
     runs: dict[str, list[Figures]] = {product.name: [] for product in products}
     # Removing a store would slow the next run down.
     with tempfile.TemporaryDirectory(prefix="leat-peer-") as folder:

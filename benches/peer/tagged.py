@@ -20,11 +20,8 @@ def new_event(tag: str) -> dict[str, Any]:
 async def append_event(server: Server, tag: str, after: int | None = None) -> int:
     """Appends an event on condition that none after this position has its tag, and returns its position."""
     condition = {"fail_if_events_match": [{"tags": [tag]}], "after": after}
-    return int(
-        json.loads(await server.request(f"{STREAM}/events", {"events": [new_event(tag)], "condition": condition}))[
-            "last"
-        ]
-    )
+    answer = await server.request(f"{STREAM}/events", {"events": [new_event(tag)], "condition": condition})
+    return int(json.loads(answer)["last"])
 
 
 async def read_tag(server: Server, tag: str, parameters: str = "") -> tuple[int, int | None]:

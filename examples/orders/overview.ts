@@ -69,14 +69,16 @@ export class Overview {
 
   /** Applies an event of the feed. Its headers say what has happened to which stream. */
   #apply({ headers, body }: ReadRecord): void {
-    if (headers.some(([key]) => key === "leat-lost"))
+    if (headers.some(([key]) => key === "leat-lost")) {
       throw new Error(`Position ${this.#next} of the feed was damaged.`);
+    }
     const header = (name: string) => headers.find(([key]) => key === name)![1];
     const [type, stream] = [header("leat-type"), header("leat-stream")];
     if (!stream.startsWith(PREFIX)) return;
     const id = stream.slice(PREFIX.length);
-    if (type === "lost" || type === "reference")
+    if (type === "lost" || type === "reference") {
       throw new Error(`The feed lacks the content of an event of ${stream}.`);
+    }
     // Orders are erased as a whole, so an erased event must neither leave a row nor stop the list of the others.
     const isErased = headers.some(([key]) => key === "leat-erased");
     if (type === "created" || type === "deleted" || isErased) this.#rows.delete(id);

@@ -78,12 +78,8 @@ export class Receiver {
     }
     const key = this.#keys.find((key) => key.kid === kid);
     if (!key) return false;
-    return verify(
-      null,
-      Buffer.from(`${seconds}.${body}`),
-      createPublicKey({ key, format: "jwk" }),
-      Buffer.from(signature, "base64url"),
-    );
+    const publicKey = createPublicKey({ key, format: "jwk" });
+    return verify(null, Buffer.from(`${seconds}.${body}`), publicKey, Buffer.from(signature, "base64url"));
   }
 }
 

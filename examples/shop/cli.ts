@@ -16,11 +16,8 @@ const loadViews = () => import("./views.ts");
 const COMMANDS: Record<string, (...words: string[]) => Promise<void>> = {
   async "open URL_OR_QUEUE SECONDS_TO_PAY"(receiver, seconds) {
     await shop.setUp();
-    await subscribe(
-      shop,
-      /^https?:/.test(receiver) ? { url: receiver } : { queue: receiver },
-      1_000 * numberOf(seconds),
-    );
+    const target = /^https?:/.test(receiver) ? { url: receiver } : { queue: receiver };
+    await subscribe(shop, target, 1_000 * numberOf(seconds));
   },
   "schedule SHOW SEATS CENTS": (show, seats, cents) =>
     schedule(shop, show, numberOf(seats), { cents: numberOf(cents), currency: "EUR" }),
@@ -71,8 +68,9 @@ function hashKey(): string {
 async function run(words: string[]): Promise<void> {
   for (const [usage, command] of Object.entries(COMMANDS)) {
     const expected = usage.split(" ");
-    if (words[0] === expected[0] && words.length === expected.length && !words.includes(""))
+    if (words[0] === expected[0] && words.length === expected.length && !words.includes("")) {
       return command(...words.slice(1));
+    }
   }
   throw new Refusal(["usage:", ...Object.keys(COMMANDS)].join("\n  "));
 }

@@ -27,8 +27,9 @@ const projection = postgreSQLProjection<Paid>({
   name: "sales",
   canHandle: ["paid"],
   async handle(events, { connection: { client } }) {
-    if (applied === 0)
+    if (applied === 0) {
       await client.query("CREATE TABLE sales (position INTEGER PRIMARY KEY, cents INTEGER, text TEXT)");
+    }
     for (const { data } of events) {
       await client.query("INSERT INTO sales VALUES ($1, $2, $3)", [applied++, data.cents, data.text]);
     }

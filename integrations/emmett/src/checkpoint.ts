@@ -32,10 +32,12 @@ export class Checkpoint {
       AppendRecord.trim(this.#tail),
     ];
     const { isStored } = await this.#stream.append(this.#tail, id, records);
-    if (!isStored)
+    if (!isStored) {
       throw new Error(
-        `Another process has moved the checkpoint ${JSON.stringify(this.#stream.name)}. Run a processor only once at a time.`,
+        `Another process has moved the checkpoint ${JSON.stringify(this.#stream.name)}. ` +
+          "Run a processor only once at a time.",
       );
+    }
     this.#tail += records.length;
     this.#saved = position;
   }

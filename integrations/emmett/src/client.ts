@@ -1,8 +1,8 @@
 // The connection to Leat: time limits, retries, and the creation of basins and feeds.
 
 import { S2, S2Error } from "@s2-dev/streamstore";
-import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure } from "./retries.js";
-import { isRedirect, isTemporaryFailure, retry } from "./retries.js";
+import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
+import { isTemporaryFailure, retry } from "./retries.js";
 import type { Failure } from "./retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
@@ -25,10 +25,12 @@ export class Client {
   readonly #accessToken: string;
 
   constructor({ url, accessToken = "unused", timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
-    if (!/^https?:\/\/./.test(url))
+    if (!/^https?:\/\/./.test(url)) {
       throw new TypeError(`url must begin with http:// or https://, but is ${JSON.stringify(url)}.`);
-    if (!Number.isInteger(timeoutMs) || timeoutMs < 1)
+    }
+    if (!Number.isInteger(timeoutMs) || timeoutMs < 1) {
       throw new TypeError(`timeoutMs must be a positive integer, but is ${timeoutMs}.`);
+    }
     this.timeoutMs = timeoutMs;
     this.#accessToken = accessToken;
     this.#endpoint = `${url.replace(/\/+$/, "")}/v1`;
@@ -42,7 +44,10 @@ export class Client {
     return AbortSignal.timeout(attemptMs(this.timeoutMs, waitMs));
   }
 
-  /** Repeats an operation while it fails with a temporary error. The first `waitMs` of its first attempt do not count as failing. */
+  /**
+   * Repeats an operation while it fails with a temporary error. The first `waitMs` of its first attempt do not count as
+   * failing.
+   */
   retry<Result>(operation: () => Promise<Result>, stop?: AbortSignal, waitMs = 0): Promise<Result> {
     return retry(operation, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
   }
@@ -76,8 +81,9 @@ export class Client {
     return this.retry(async () => {
       const found = await this.#requestFeed("GET", basin).catch(ignore("feed_not_found"));
       const kept = found?.state === "removing" ? undefined : found;
-      if (kept && kept.name !== name)
+      if (kept && kept.name !== name) {
         throw new Error(`The feed of ${basin} is named ${JSON.stringify(kept.name)}: set the option feed to that.`);
+      }
       return kept?.state === "active" ? kept : this.#requestFeed("PUT", basin, JSON.stringify(kept ? {} : fresh));
     });
   }

@@ -72,20 +72,27 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
     return this.#add(reactor(options), options);
   }
 
-  /** Adds a projector. Its checkpoint is stored in Leat, unless it has the option `checkpoints`, or an in-memory database. */
+  /**
+   * Adds a projector. Its checkpoint is stored in Leat, unless it has the option `checkpoints`, or an in-memory
+   * database.
+   */
   projector(
     options: ProjectorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint> & InMemory,
   ): Processor<EventType> {
-    if (!options.processorId && !options.projection.name)
+    if (!options.processorId && !options.projection.name) {
       throw new TypeError("A projector needs a processorId, or a projection with a name.");
-    if (options.truncateOnStart)
+    }
+    if (options.truncateOnStart) {
       throw new TypeError(
         "truncateOnStart would keep the checkpoint. To rebuild, empty the read model and raise version.",
       );
+    }
     // `inMemoryProjector` would silently replace `checkpoints` and `processingScope`.
-    if (!options.connectionOptions?.database || options.checkpoints || options.processingScope)
+    if (!options.connectionOptions?.database || options.checkpoints || options.processingScope) {
       return this.#add(projector(options), options);
-    // The checkpoint is in the database, so that both end with the process, and the next one builds the documents again.
+    }
+    // The checkpoint is in the database, so that both end with the process, and the next one builds the documents
+    // again.
     return this.#add(inMemoryProjector(options as InMemoryProjectorOptions<EventType>), {
       ...options,
       checkpoints: true,
@@ -114,8 +121,9 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
 
   #add(processor: Processor<EventType>, settings: Settings): Processor<EventType> {
     if (this.isRunning) throw new Error("Add processors before the consumer starts.");
-    if (this.processors.some(({ id }) => id === processor.id))
+    if (this.processors.some(({ id }) => id === processor.id)) {
       throw new Error(`The consumer has a processor ${JSON.stringify(processor.id)} already.`);
+    }
     const {
       checkpoints,
       startFrom = "CURRENT",
@@ -124,7 +132,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
     } = settings;
     if (checkpoints && startFrom === "END") {
       throw new TypeError(
-        'With startFrom: "END", Emmett ignores the option checkpoints and skips events at each start. Leave out one of the two.',
+        'With startFrom: "END", Emmett ignores the option checkpoints and skips events at each start. ' +
+          "Leave out one of the two.",
       );
     }
     // A `Checkpointer` of Emmett would be called for every event, and write to the bucket each time.
@@ -171,7 +180,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
     // Emmett remembers a checkpoint that it has stored, also if the transaction around it fails.
     if (!job.checkpoint && next > (job.unfinished ?? next)) {
       throw new Error(
-        `The processingScope of ${JSON.stringify(job.processor.id)} failed after it had stored a checkpoint. Create a new consumer, which reads it.`,
+        `The processingScope of ${JSON.stringify(job.processor.id)} failed after it had stored a checkpoint. ` +
+          "Create a new consumer, which reads it.",
       );
     }
     // An invalid position must not replace the checkpoint.
@@ -219,7 +229,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
 function explain(error: unknown): unknown {
   if (!(error instanceof Error) || error.message !== DATABASE_REQUIRED_ERROR_MESSAGE) return error;
   return new TypeError(
-    "An in-memory projection needs a database: give the projector connectionOptions: { database: getInMemoryDatabase() }.",
+    "An in-memory projection needs a database: " +
+      "give the projector connectionOptions: { database: getInMemoryDatabase() }.",
     { cause: error },
   );
 }

@@ -10,9 +10,8 @@ export class UnknownOutcomeError extends Error {
     readonly expectedStreamVersion: bigint,
     cause: unknown,
   ) {
-    super(`The append to ${JSON.stringify(streamName)} at version ${expectedStreamVersion} may or may not be stored.`, {
-      cause,
-    });
+    const append = `The append to ${JSON.stringify(streamName)} at version ${expectedStreamVersion}`;
+    super(`${append} may or may not be stored.`, { cause });
   }
 }
 
@@ -30,9 +29,9 @@ export class ErasedEventError extends Error {
     readonly streamPosition: bigint,
   ) {
     const remedy =
-      'To get its type and tags, give the store the option erased: "deliver", and handle events of the type LeatErased.';
-    super(
-      `Version ${streamPosition} of ${JSON.stringify(streamName)} was erased, and your state may depend on it. ${remedy}`,
-    );
+      'To get its type and tags, give the store the option erased: "deliver", ' +
+      "and handle events of the type LeatErased.";
+    const fact = `Version ${streamPosition} of ${JSON.stringify(streamName)} was erased`;
+    super(`${fact}, and your state may depend on it. ${remedy}`);
   }
 }

@@ -55,7 +55,8 @@ export class Feed {
     }
     if (first < position) {
       throw new Error(
-        `The checkpoint ${position - 1} is beyond the end of the feed. If the feed was replaced, start from the beginning.`,
+        `The checkpoint ${position - 1} is beyond the end of the feed. ` +
+          "If the feed was replaced, start from the beginning.",
       );
     }
     return records;
@@ -70,11 +71,13 @@ export class Feed {
     if (type === "reference") {
       const [found] = (await this.#open(name).read({ seqNum }, { count: 1 })).records;
       // Otherwise the event was deleted. The timestamp tells it from a record in a new stream of the same name.
-      if (found?.seqNum === seqNum && found.timestamp.getTime() === Number(headerOf(change, "leat-timestamp")))
+      if (found?.seqNum === seqNum && found.timestamp.getTime() === Number(headerOf(change, "leat-timestamp"))) {
         record = found;
+      }
     }
-    if (type === "lost" || isLost(record ?? change))
+    if (type === "lost" || isLost(record ?? change)) {
       throw missing(`The events at position ${change.seqNum} of the feed are lost.`, change.seqNum);
+    }
     const event = record && decode(record, name, seqNum, this.#erased);
     if (!event) return undefined;
     // Emmett prefers `checkpoint`, so one in the stored metadata must not show through.

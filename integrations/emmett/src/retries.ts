@@ -14,7 +14,10 @@ export type Failure = { status?: number; code?: string };
 export type RetryOptions = {
   /** Time for which a failing operation is repeated. */
   timeoutMs: number;
-  /** Time that the first attempt may take before `timeoutMs` begins. By default, `timeoutMs` begins when that attempt fails. */
+  /**
+   * Time that the first attempt may take before `timeoutMs` begins. By default, `timeoutMs` begins when that attempt
+   * fails.
+   */
   waitMs?: number;
   /** Returns the part of `timeoutMs` that the caller has already used. */
   spentMs?: () => number;

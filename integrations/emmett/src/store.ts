@@ -35,7 +35,10 @@ export type LeatEventStoreOptions = ClientOptions &
     checkpointBasin?: string;
     /** The name of the feed. Default: `$all`. */
     feed?: string;
-    /** Whether reads and consumers throw at an erased event, deliver it as an `ErasedEvent`, or skip it. Default: `error`. */
+    /**
+     * Whether reads and consumers throw at an erased event, deliver it as an `ErasedEvent`, or skip it.
+     * Default: `error`.
+     */
     erased?: OnErased;
   };
 
@@ -49,10 +52,12 @@ export interface LeatEventStore extends EventStore<LeatEventMetadata> {
 /** Returns an event store. It sends no request yet, and has nothing to close. */
 export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStore {
   const { basin, checkpointBasin = `${basin}-checkpoints`, feed = "$all", erased = "error", hooks } = options;
-  if (!["error", "deliver", "skip"].includes(erased))
+  if (!["error", "deliver", "skip"].includes(erased)) {
     throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
-  if (checkpointBasin === basin)
+  }
+  if (checkpointBasin === basin) {
     throw new TypeError("checkpointBasin must differ from basin: each checkpoint would be a new event in the feed.");
+  }
   const client = new Client(options);
   const open = (name: string) => new Stream(client, basin, name);
 
@@ -63,7 +68,9 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
       const { age } = (await client.enableFeed(basin, feed)).retention_policy;
       if (age === undefined) return;
       const remedy = `To keep them, send {"retention_policy":{"infinite":{}}} with PUT /v1/basins/${basin}/feed.`;
-      const warning = `The feed of ${basin} deletes events after ${age} seconds. After that, no projection can be rebuilt. ${remedy}`;
+      const warning =
+        `The feed of ${basin} deletes events after ${age} seconds. ` +
+        `After that, no projection can be rebuilt. ${remedy}`;
       process.emitWarning(warning, { code: "LEAT_FEED_RETENTION" });
     },
 
@@ -142,8 +149,9 @@ async function scan<Read extends Event, Stored extends Event>(
   while (next < Math.min(end, tail ?? Infinity)) {
     const page = await stream.read({ seqNum: next }, { count: Math.min(end - next, 1_000) });
     const first = page.records[0]?.seqNum ?? page.tail ?? next;
-    if (first > next)
+    if (first > next) {
       throw new MissingEventsError(`The events of ${name} up to version ${first} have expired or were trimmed.`);
+    }
     tail = page.records.length > 0 ? page.tail : first;
     for (const record of page.records) {
       next = record.seqNum + 1;

@@ -75,7 +75,8 @@ class LeatAggregateRecorder(StreamRecorder):
             return None
         if len({event.originator_id for event in stored_events}) > 1:
             raise NotSupportedError(
-                "Leat has no transactions across streams: save one aggregate at a time, or use leat_eventsourcing.events"
+                "Leat has no transactions across streams: save one aggregate at a time, "
+                "or use leat_eventsourcing.events"
             )
         stream = self._open(stored_events[0].originator_id)
         last = stream.last()
@@ -172,8 +173,6 @@ class LeatSnapshotRecorder(StreamRecorder):
             return []
         if desc and limit == 1 and last.has_content() and matches(newest := decode(last, stream.name)):
             return [newest]
-        found = filter(
-            matches,
-            (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content()),
-        )
+        events = (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content())
+        found = filter(matches, events)
         return list(reversed(deque(found, maxlen=limit)) if desc else islice(found, limit))

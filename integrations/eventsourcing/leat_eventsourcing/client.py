@@ -59,7 +59,9 @@ def stream_path(name: str) -> str:
 
 
 def parse(text: str) -> Json | None:
-    """Parses an object, but keeps each field `data` as its text, because the library needs the bytes that it has stored."""
+    """Parses an object, but keeps each field `data` as its text, because the library needs the bytes that it has
+    stored.
+    """
     decoder, parts, end = json.JSONDecoder(parse_int=str), [], 0
     try:
         while found := DATA_FIELD.search(text, end):

@@ -15,7 +15,10 @@ from .errors import ErasedEventError
 
 @dataclass(frozen=True)
 class ErasedEvent:
-    """Stands for an erased event. An aggregate also gets one for a skipped event, because the library accepts no gap between versions."""
+    """Stands for an erased event.
+
+    An aggregate also gets one for a skipped event, because the library accepts no gap between versions.
+    """
 
     # The mapper refuses a union here, and passes a UUID on as it is.
     originator_id: str

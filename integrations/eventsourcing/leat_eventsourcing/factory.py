@@ -33,5 +33,6 @@ class Factory(settings.BaseFactory):
     def process_recorder(self) -> NoReturn:
         raise NotSupportedError(
             "Leat has no transactions across streams, so this module cannot save a position together with a change. "
-            f"Set {self.env.create_keys(self.PERSISTENCE_MODULE)[0]} to leat_eventsourcing.events, or to the module of a database"
+            f"Set {self.env.create_keys(self.PERSISTENCE_MODULE)[0]} to leat_eventsourcing.events, "
+            "or to the module of a database"
         )

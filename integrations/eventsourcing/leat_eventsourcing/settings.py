@@ -49,7 +49,9 @@ class BaseFactory(InfrastructureFactory[TrackingRecorder]):
         return basin
 
     def _choose_erasure(self) -> Erasure:
-        """In a stream for each aggregate, the topic is a header that an erasure removes, so there is nothing to deliver."""
+        """In a stream for each aggregate, the topic is a header that an erasure removes, so there is nothing to
+        deliver.
+        """
         mode = self._setting(
             "LEAT_ERASED", "error", "error|skip", "'error' or 'skip' ('deliver' needs leat_eventsourcing.events)"
         )

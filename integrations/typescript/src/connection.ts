@@ -50,10 +50,12 @@ export class Connection {
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
     }
-    if (link !== undefined && (typeof link !== "string" || link === ""))
+    if (link !== undefined && (typeof link !== "string" || link === "")) {
       throw new TypeError("link must be the field link of what the method link returns.");
-    if (link && accessToken)
+    }
+    if (link && accessToken) {
       throw new TypeError("A client takes either a link or an accessToken, and a browser must not get the token.");
+    }
     this.#link = link;
     this.#url = url.replace(/\/+$/, "");
     this.#headers = new Headers({
@@ -88,7 +90,10 @@ export class Connection {
     }
   }
 
-  /** Repeats an operation after growing pauses. The time limit begins with its first failure. The operation must obey the signal. */
+  /**
+   * Repeats an operation after growing pauses. The time limit begins with its first failure. The operation must obey
+   * the signal.
+   */
   retry<Result>(
     operation: () => Promise<Result>,
     mayRepeat: (error: unknown) => boolean,
@@ -115,11 +120,12 @@ export class Connection {
     const answer = status === 204 ? {} : parseObject(text);
     if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
-    if (ok)
+    if (ok) {
       throw new LeatError(
         "no_answer",
         `The answer of ${source} is incomplete, or not from Leat: ${text.slice(0, 200)}`,
       );
+    }
     const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, { status, position, oldest });
   }

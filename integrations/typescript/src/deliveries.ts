@@ -2,7 +2,10 @@
 
 import type { AnyEvent, Cursor, Query, ReadEvent } from "./types.js";
 
-/** Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with `groupByTag`. */
+/**
+ * Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with
+ * `groupByTag`.
+ */
 export type Target =
   { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
 
@@ -26,7 +29,10 @@ export type SubscribeOptions<Type extends string = string> = Target & {
   signal?: AbortSignal;
 };
 
-/** A `Request` of fetch, Node's `IncomingMessage`, the Lambda event of a function URL, gateway or load balancer, or `{ headers, body }`. */
+/**
+ * A `Request` of fetch, Node's `IncomingMessage`, the Lambda event of a function URL, gateway or load balancer, or
+ * `{ headers, body }`.
+ */
 export type WebhookRequest = {
   headers?: object | null;
   multiValueHeaders?: object | null;

@@ -45,8 +45,9 @@ export async function erase(
   const advance = async () => {
     const { body: answer } = await connection.call<Answer>(request, (error) => (hasBegun ||= isIndefinite(error)));
     hasBegun = true;
-    if (!answer.is_complete && answer.searched === searched)
+    if (!answer.is_complete && answer.searched === searched) {
       throw new LeatError(STALLED, `It stays at ${searched} searched positions.`);
+    }
     searched = answer.searched;
     return answer;
   };

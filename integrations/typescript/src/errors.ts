@@ -49,7 +49,9 @@ export function hasCode(error: unknown, code: string): boolean {
   return error instanceof LeatError && error.code === code;
 }
 
-/** Whether Leat has refused a request because it does not know this field or parameter, as its releases up to 0.1.3 do. */
+/**
+ * Whether Leat has refused a request because it does not know this field or parameter, as its releases up to 0.1.3 do.
+ */
 export function isUnknownField(error: unknown, name: string): boolean {
   return error instanceof LeatError && error.status === 400 && error.message.includes(`\`${name}\``);
 }
@@ -67,14 +69,16 @@ export function checkWholeNumber(name: string, value: number | undefined, lowest
 export function checkOptions(method: string, options: object, known: readonly string[]): void {
   if (typeof options !== "object" || options === null) throw new TypeError(`${method} needs its options in an object.`);
   const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown !== undefined)
+  if (unknown !== undefined) {
     throw new TypeError(`${method} has no option ${JSON.stringify(unknown)}, only ${known.join(", ")}.`);
+  }
 }
 
 /** Replaces the error of a release that does not know a field. */
 export function explainOldRelease(error: unknown, field: string, feature: string, release = "0.1.4"): unknown {
-  if (!(error instanceof LeatError && error.status === 400 && error.message.includes(`unknown field \`${field}\``)))
+  if (!(error instanceof LeatError && error.status === 400 && error.message.includes(`unknown field \`${field}\``))) {
     return error;
+  }
   const message = `This release of Leat cannot ${feature}. Upgrade it to ${release} or later.`;
   return new LeatError("not_supported", message, { status: 400, cause: error });
 }

@@ -65,7 +65,8 @@ function bytesOf(body: unknown, { isBase64Encoded }: Fields): Uint8Array {
   if (ArrayBuffer.isView(body)) return new Uint8Array(body.buffer, body.byteOffset, body.byteLength);
   if (body instanceof ArrayBuffer) return new Uint8Array(body);
   throw new TypeError(
-    "The body of the request was already read or parsed, and its signature needs the bytes. Put this route before any body parser.",
+    "The body of the request was already read or parsed, and its signature needs the bytes. " +
+      "Put this route before any body parser.",
   );
 }
 

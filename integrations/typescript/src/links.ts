@@ -16,19 +16,21 @@ export async function createLink(
   checkOptions("link", options, ["expiresIn", "signal"]);
   // JSON turns NaN into null, which would mean an hour.
   checkWholeNumber("expiresIn", options.expiresIn, 0);
-  if (matchesEverything(query))
+  if (matchesEverything(query)) {
     throw new TypeError("Each item in the query of a link needs a type or a tag, or the link would read all events.");
+  }
   const { url, basin, stream } = client;
   const body = JSON.stringify({ basin, stream, query, expires_in: options.expiresIn });
   const answer = await connection
     .call<{ link: string; expires_at: string }>({ path: "links", body, expects: "link", signal: options.signal })
     .catch((error: unknown) => Promise.reject(explainOldRelease(error, "query", "limit a link to a query")));
   const { link, expires_at } = answer.body;
-  if (!queryOfLink(link))
+  if (!queryOfLink(link)) {
     throw new LeatError(
       "not_supported",
       "Leat has signed a link that is not limited to the query, so it would read all events.",
     );
+  }
   return { url, basin, stream, link, expiresAt: expires_at };
 }
 

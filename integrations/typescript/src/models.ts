@@ -14,8 +14,8 @@ export type ConditionItem = QueryItem & { tolerate?: number };
 type Capacity<Type extends string> = Fold<number, Type, unknown>;
 
 /**
- * A model of a resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes one unit.
- * The state is the number of units that are left. A decision may only ask whether that is enough.
+ * A model of a resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes
+ * one unit. The state is the number of units that are left. A decision may only ask whether that is enough.
  */
 export function capacity<const Type extends string = never>(uses: QueryItem<Type>, units: number): Capacity<Type>;
 /** Takes the arguments in the other order, as all clients do. */
@@ -50,8 +50,9 @@ export function isModel(value: unknown): boolean {
 
 /** Returns the model, without the tags of commands that were copied into its queries. */
 export function checkModel(value: unknown, what = "A model"): AnyModel {
-  if (!isModel(value))
+  if (!isModel(value)) {
     throw new TypeError(`${what} must be an object with name, query, initial and the function apply.`);
+  }
   const model = value as AnyModel;
   const { name, query, conflictsWith = query, counts, codec, erased, from } = model;
   if (typeof name !== "string" || name === "" || new Blob([name]).size > NAME_BYTES_MAX) {
@@ -60,8 +61,9 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
   const invalid = (rule: string) => new TypeError(`In the model ${JSON.stringify(name)}, ${rule}.`);
   if (!isQuery(query)) throw invalid("query must be an array of items with types and tags");
   if (!isQuery(conflictsWith)) throw invalid("conflictsWith must be an array of items with types and tags");
-  if (codec && (typeof codec.encode !== "function" || typeof codec.decode !== "function"))
+  if (codec && (typeof codec.encode !== "function" || typeof codec.decode !== "function")) {
     throw invalid("codec must have the functions encode and decode");
+  }
   if (![undefined, "error", "deliver", "skip"].includes(erased)) {
     throw invalid(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}`);
   }
@@ -69,11 +71,13 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
     throw invalid(`from must be "start" or "oldest", but is ${JSON.stringify(from)}`);
   }
   if (counts) {
-    if (!isItem(counts.uses) || typeof counts.left !== "function")
+    if (!isItem(counts.uses) || typeof counts.left !== "function") {
       throw invalid("counts must have the item uses and the function left");
+    }
     const hasUses = (items: Query) => itemsOf(items).some((item) => isSameItem(item, counts.uses));
-    if (!hasUses(query) || !hasUses(conflictsWith))
+    if (!hasUses(query) || !hasUses(conflictsWith)) {
       throw invalid("counts.uses must be an item of query, and of conflictsWith if that is set");
+    }
   }
   if (![...query, ...conflictsWith].some(hasCopiedTag)) return model;
   return {

@@ -141,11 +141,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   async #fetchPage(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
-    const answer = await this.#connection
-      .call<Page<E>>(this.#request(query, cursor, options))
-      .catch((error: unknown) => {
-        throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
-      });
+    const request = this.#request(query, cursor, options);
+    const answer = await this.#connection.call<Page<E>>(request).catch((error: unknown) => {
+      throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
+    });
     answer.body.events.forEach(unmark);
     return answer.body;
   }
@@ -171,8 +170,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
     if (isOtherHistory || error.code === "other_history") return this.otherHistory();
     if (error.code === "beyond_end") return this.#beyondEnd(cursor);
-    if (error.code === "events_gone" && error.oldest !== undefined)
+    if (error.code === "events_gone" && error.oldest !== undefined) {
       return this.#gapBefore(error.oldest, cursor.history);
+    }
     return error;
   }
 
@@ -218,10 +218,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     if (treatment === "skip") return false;
     const remedy = lost
       ? 'To go on without lost events, set the option lost: "skip".'
-      : 'Your state may depend on it. To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
-    throw new LeatError(`event_${kind}`, `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`, {
-      position,
-    });
+      : "Your state may depend on it. " +
+        'To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
+    const message = `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`;
+    throw new LeatError(`event_${kind}`, message, { position });
   }
 }
 
@@ -237,8 +237,9 @@ function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Gen
 /** Anything else would silently count as the start. */
 export function checkCursor(after: Cursor | undefined): Cursor {
   const { position, history } = after ?? START;
-  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string"))
+  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string")) {
     return { position, history };
+  }
   throw new TypeError(
     `after must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`,
   );

@@ -50,10 +50,11 @@ export class Receiver {
   openMessage(message: SqsMessage, subscriptions: readonly string[]): Envelope {
     const { body, Body } = (message ?? {}) as { body?: unknown; Body?: unknown };
     const text = typeof message === "string" ? message : (body ?? Body);
-    if (typeof text !== "string")
+    if (typeof text !== "string") {
       throw new TypeError(
         "A message must be one of the Records of a Lambda event, a message of the AWS SDK, or its body.",
       );
+    }
     return this.#open(text, subscriptions);
   }
 
@@ -111,9 +112,8 @@ export class Receiver {
     const treatment = options[kind] ?? this.#options[kind] ?? "error";
     if (treatment !== "error") return treatment === "deliver";
     const remedy = `To go on without such events, give the receiver the option ${kind}: "skip".`;
-    throw new LeatError(`event_${kind}`, `The event at position ${event.position} was ${kind}. ${remedy}`, {
-      position: event.position,
-    });
+    const message = `The event at position ${event.position} was ${kind}. ${remedy}`;
+    throw new LeatError(`event_${kind}`, message, { position: event.position });
   }
 }
 
@@ -139,8 +139,9 @@ export async function complete(returned: unknown, what: string): Promise<void> {
 export function checkHandlerOptions(method: string, options: HandlerOptions, further: string[] = []): void {
   checkOptions(method, options, ["erased", "lost", "onExpired", ...further]);
   for (const kind of ["erased", "lost"] as const) {
-    if (![undefined, "error", "skip"].includes(options[kind]))
+    if (![undefined, "error", "skip"].includes(options[kind])) {
       throw new TypeError(`${kind} must be "error" or "skip", but is ${JSON.stringify(options[kind])}.`);
+    }
   }
 }
 
@@ -162,10 +163,8 @@ async function reportExpired(
 ): Promise<void> {
   if (onExpired) return complete(onExpired({ subscription, position, count }), "onExpired");
   const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
-  throw new LeatError("events_gone", `${fact} To go on without them, give the receiver the option onExpired.`, {
-    position,
-    oldest: position + 1,
-  });
+  const message = `${fact} To go on without them, give the receiver the option onExpired.`;
+  throw new LeatError("events_gone", message, { position, oldest: position + 1 });
 }
 
 function parseEnvelope(text: string): Envelope {

@@ -21,7 +21,10 @@ export type EarlierCommand = {
   confirm(decided: Promise<readonly NewEvent[]>, signal: AbortSignal | undefined): Promise<Appended>;
 };
 
-/** The id of a command, which its events have as a tag. Leat looks for the id of an event only after the cursor, and a later call has a later cursor. */
+/**
+ * The id of a command, which its events have as a tag. Leat looks for the id of an event only after the cursor, and a
+ * later call has a later cursor.
+ */
 export class CommandId {
   /** Matches the events of the command. */
   readonly item: QueryItem;
@@ -30,8 +33,9 @@ export class CommandId {
   readonly #streamName: string;
 
   constructor(id: string, streamName: string) {
-    if (typeof id !== "string" || id === "")
+    if (typeof id !== "string" || id === "") {
       throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
+    }
     this.#id = id;
     this.#tag = COMMAND_PREFIX + id;
     this.#streamName = streamName;
@@ -58,14 +62,20 @@ export class CommandId {
   }
 
   #inUse(position: number, details: { cause?: unknown } = {}): LeatError {
-    const fact = `The commandId ${JSON.stringify(this.#id)} has stored events at position ${position} of ${this.#streamName}, and this call does not decide the same.`;
+    const fact =
+      `The commandId ${JSON.stringify(this.#id)} has stored events at position ${position} ` +
+      `of ${this.#streamName}, and this call does not decide the same.`;
     const remedy =
-      "Another command needs another id. If this is a repeat, keep the time and random values out of the tags and data of its events.";
+      "Another command needs another id. " +
+      "If this is a repeat, keep the time and random values out of the tags and data of its events.";
     return new LeatError("id_in_use", `${fact} ${remedy}`, { ...details, position });
   }
 }
 
-/** The events of the first append with this tag. A later one can have the tag too, if it has copied the tags of an event. */
+/**
+ * The events of the first append with this tag. A later one can have the tag too, if it has copied the tags of an
+ * event.
+ */
 function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
   const tagged = events.filter(({ tags }) => tags.includes(tag));
   const [first] = tagged;
@@ -75,7 +85,10 @@ function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
   );
 }
 
-/** Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no data to compare. */
+/**
+ * Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no data
+ * to compare.
+ */
 function areSameEvents(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
   const isStored = (event: NewEvent, index: number) => isSameEvent(event, withoutCopies(stored[index]!, event));
   return decided.length === stored.length && decided.every(isStored);
@@ -97,7 +110,10 @@ function tagsOf({ tags }: NewEvent): string {
   return JSON.stringify([...new Set(tags)].sort());
 }
 
-/** A text that is equal for equal data. Leat returns bytes that are JSON as `data`, also if they were sent as `data_base64`. */
+/**
+ * A text that is equal for equal data. Leat returns bytes that are JSON as `data`, also if they were sent as
+ * `data_base64`.
+ */
 function dataOf({ data, data_base64 }: AnyEvent): string {
   const json = JSON.stringify(data);
   if (json !== undefined) return sortedJson(json);

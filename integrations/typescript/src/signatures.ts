@@ -34,13 +34,15 @@ export class Signatures {
   async verifiedBody(request: WebhookRequest): Promise<string> {
     const header = headerOf(request, "webhook-signature");
     if (header === undefined) throw refusal("The request has no header webhook-signature.");
-    if (header.startsWith("v1,"))
+    if (header.startsWith("v1,")) {
       throw refusal(
         "The subscription has a secret. Remove it, or check its calls with a library for Standard Webhooks.",
       );
+    }
     const [, seconds, keyId, signature] = HEADER.exec(header) ?? [];
-    if (!seconds || !keyId || !signature)
+    if (!seconds || !keyId || !signature) {
       throw refusal("The header webhook-signature does not have the form t=…,kid=…,ed25519=….");
+    }
     if (!isRecent(1_000 * Number(seconds))) {
       throw refusal(
         `The time of the signature differs from this clock by more than ${SIGNATURE_AGE_SECS_MAX} seconds.`,
@@ -50,12 +52,8 @@ export class Signatures {
     const published = await this.#find(keyId);
     if (!published) throw refusal("The key of the signature is not among those that Leat has published.");
     const key = await crypto.subtle.importKey("raw", fromBase64(published.x), "Ed25519", false, ["verify"]);
-    const isRight = await crypto.subtle.verify(
-      "Ed25519",
-      key,
-      fromBase64(signature),
-      concat([utf8(`${seconds}.`), body]),
-    );
+    const signed = concat([utf8(`${seconds}.`), body]);
+    const isRight = await crypto.subtle.verify("Ed25519", key, fromBase64(signature), signed);
     if (!isRight) throw refusal("The signature does not fit the body. The body must be passed on unchanged.");
     return new TextDecoder().decode(body);
   }

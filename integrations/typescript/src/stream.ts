@@ -20,19 +20,9 @@ import { untilAborted } from "./signals.js";
 import { Subscriptions } from "./subscriptions.js";
 import { hasCopiedTag, itemForRead, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
 import { Turns } from "./turns.js";
-import type {
-  AnyEvent,
-  Appended,
-  AppendOptions,
-  BackwardsOptions,
-  Batch,
-  Condition,
-  Cursor,
-  DecideOptions,
-  Decision,
-} from "./types.js";
-import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
-import type { ReadEvent, ReadOptions } from "./types.js";
+import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor } from "./types.js";
+import type { DecideOptions, Decision, EraseOptions, Erasure, Link, LinkOptions, Model, Models } from "./types.js";
+import type { NewEvent, Options, Query, ReadEvent, ReadOptions } from "./types.js";
 import { checkNotNested, OpenViews } from "./view.js";
 import type { SelectOptions, View } from "./view.js";
 import { Warnings } from "./warnings.js";
@@ -64,13 +54,16 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const { basin, stream, erased = "error", lost = "error", codeVersion = "" } = options;
     for (const [name, value] of Object.entries({ basin, stream })) {
       // A URL cannot have dots as a part of its path.
-      if (typeof value !== "string" || /^\.{0,2}$/.test(value))
+      if (typeof value !== "string" || /^\.{0,2}$/.test(value)) {
         throw new TypeError(`${JSON.stringify(value)} cannot be the name of a ${name}.`);
+      }
     }
-    if (!["error", "deliver", "skip"].includes(erased))
+    if (!["error", "deliver", "skip"].includes(erased)) {
       throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
-    if (!["error", "skip"].includes(lost))
+    }
+    if (!["error", "skip"].includes(lost)) {
       throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
+    }
     if (typeof codeVersion !== "string") {
       throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
     }
@@ -158,7 +151,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return { event: events[0], cursor };
   }
 
-  /** Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has saved. */
+  /**
+   * Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has
+   * saved.
+   */
   async state<State>(model: Model<State, E, OnErased>, options: { signal?: AbortSignal } = {}): Promise<State> {
     this.#checkOptions("state", options, ["signal"]);
     const folded = await this.#folds.read(checkModel(model), { signal: options.signal });
@@ -235,17 +231,21 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Appends the events that `decision` returns for the state of a model, unless a conflicting event has come meanwhile.
    *
-   * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are no new events.
+   * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are
+   * no new events.
    *
-   * If the `commandId` was used before, `decision` gets the state from before that command. It must then return the same types,
-   * tags and data, or the call fails with `id_in_use`.
+   * If the `commandId` was used before, `decision` gets the state from before that command. It must then return the
+   * same types, tags and data, or the call fails with `id_in_use`.
    */
   decide<State>(
     model: Model<State, E, OnErased>,
     decision: Decision<State, E>,
     options?: DecideOptions,
   ): Promise<Appended | undefined>;
-  /** Decides on several models at once, and appends on one condition. `decision` gets each state under the key of its model. */
+  /**
+   * Decides on several models at once, and appends on one condition. `decision` gets each state under the key of its
+   * model.
+   */
   decide<States extends Record<string, unknown>>(
     models: Models<States, E, OnErased>,
     decision: Decision<States, E>,
@@ -254,10 +254,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Reads the events that match, and appends those that `decision` returns, unless another match has come meanwhile.
    *
-   * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are no new events.
+   * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are
+   * no new events.
    *
-   * If the `commandId` was used before, `decision` gets the events from before that command. It must then return the same types,
-   * tags and data, or the call fails with `id_in_use`.
+   * If the `commandId` was used before, `decision` gets the events from before that command. It must then return the
+   * same types, tags and data, or the call fails with `id_in_use`.
    */
   decide(
     query: Query<E["type"]>,
@@ -293,8 +294,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Lets Leat send the events that match to a URL or queue, at least once.
    *
-   * Call it at each start. An existing subscription keeps its position, and gets a changed receiver, delay or limit. If its query
-   * differs, the call fails with `other_subscription`. If it is paused, as after a restore, it stays so, and the call logs a warning.
+   * Call it at each start. An existing subscription keeps its position, and gets a changed receiver, delay or limit. If
+   * its query differs, the call fails with `other_subscription`. If it is paused, as after a restore, it stays so, and
+   * the call logs a warning.
    */
   subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
     return this.#subscriptions.subscribe(name, options);
@@ -355,7 +357,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return erase(this.#connection, { path: this.#path, basin: this.#options.basin }, query, options);
   }
 
-  /** Returns the options of a client that can read and follow only the events of this query. Send them to a browser as JSON. */
+  /**
+   * Returns the options of a client that can read and follow only the events of this query. Send them to a browser as
+   * JSON.
+   */
   link(query: Query<E["type"]>, options: LinkOptions = {}): Promise<Link> {
     return createLink(this.#connection, this.#options, query, options);
   }
@@ -366,8 +371,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     id: CommandId | undefined,
     signal: AbortSignal | undefined,
   ): Promise<Appended | undefined> {
-    if (query.some(isModel))
+    if (query.some(isModel)) {
       throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
+    }
     const boundary = id && query.length > 0 ? [...query, id.item] : query;
     // A decision that changes its argument must not change that of the next attempt.
     const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events), query);
@@ -403,8 +409,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Whether the stream is empty, on a Leat that has warnings. Its first event then makes the retention infinite, unless somebody has
-   * chosen it. In that case, the answer to that append has the warning.
+   * Whether the stream is empty, on a Leat that has warnings. Its first event then makes the retention infinite, unless
+   * somebody has chosen it. In that case, the answer to that append has the warning.
    */
   async #awaitsFirstEvent(): Promise<boolean> {
     const request = {
@@ -455,7 +461,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 }
 
-/** The condition among the options of an append. Only a signal may stand alone, so that a misspelt condition is noticed. */
+/**
+ * The condition among the options of an append. Only a signal may stand alone, so that a misspelt condition is noticed.
+ */
 function conditionOf(options: AppendOptions | undefined): Condition | undefined {
   if (options === undefined || Object.keys(options).join() === "signal") return undefined;
   checkArray(options.failIfEventsMatch, "failIfEventsMatch");

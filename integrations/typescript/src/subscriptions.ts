@@ -87,19 +87,17 @@ export class Subscriptions {
     this.#checkIsOwn(name, found);
     const fixed = fixedDifference(found, options);
     if (fixed) {
-      const remedy = `Choose a new name, or call unsubscribe and then subscribe with from: ${found.position}, which is its position now.`;
-      throw new LeatError(
-        "other_subscription",
-        `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed. ${remedy}`,
-        {
-          position: found.position,
-        },
-      );
+      const remedy =
+        `Choose a new name, or call unsubscribe and then subscribe with from: ${found.position}, ` +
+        "which is its position now.";
+      const fact = `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed.`;
+      throw new LeatError("other_subscription", `${fact} ${remedy}`, { position: found.position });
     }
     // Resuming would let a trial restore call the real receivers, and would overrule an operator.
     if (found.status === "paused") {
       console.warn(
-        `The subscription ${JSON.stringify(name)} is paused, as after a restore. It sends nothing until you resume it in the console.`,
+        `The subscription ${JSON.stringify(name)} is paused, as after a restore. ` +
+          "It sends nothing until you resume it in the console.",
       );
     }
     const changes = changesTo(found, options);
@@ -150,21 +148,16 @@ function isPosition(value: unknown): value is number {
 }
 
 /** The fields that Leat can change later. */
-function settingsOf({
-  url,
-  queue,
-  delayMs,
-  parkAfter,
-  batchEvents,
-  batchBytes,
-  timeoutMs,
-  headers,
-}: SubscribeOptions): Record<string, unknown> {
+function settingsOf(options: SubscribeOptions): Record<string, unknown> {
+  const { url, queue, delayMs, parkAfter, batchEvents, batchBytes, timeoutMs, headers } = options;
   const limits = { park_after: parkAfter, batch_events: batchEvents, batch_bytes: batchBytes, timeout_ms: timeoutMs };
   return { url, queue, delay_ms: delayMs || undefined, headers, ...limits };
 }
 
-/** A missing delay means none. Other missing settings stay as an operator may have set them. Leat does not show headers, so they always differ. */
+/**
+ * A missing delay means none. Other missing settings stay as an operator may have set them. Leat does not show headers,
+ * so they always differ.
+ */
 function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][] {
   const wanted: Record<string, unknown> = { ...settingsOf(options), delay_ms: options.delayMs || null };
   // Leat shows the URL of a queue that was given by its name.
@@ -174,13 +167,16 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
 
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
 function fixedDifference(found: Shown, { url, query = [], groupByTag }: SubscribeOptions): string | undefined {
-  if (Boolean(found.url) !== (url !== undefined))
+  if (Boolean(found.url) !== (url !== undefined)) {
     return found.url ? "a url instead of a queue" : "a queue instead of a url";
+  }
   if (found.format !== "events") return 'the format "records"';
-  if (canonicalQuery(found.query ?? []) !== canonicalQuery(query))
+  if (canonicalQuery(found.query ?? []) !== canonicalQuery(query)) {
     return `the query ${JSON.stringify(found.query ?? [])}`;
-  if ((found.group_by_tag ?? undefined) !== groupByTag)
+  }
+  if ((found.group_by_tag ?? undefined) !== groupByTag) {
     return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
+  }
   return undefined;
 }
 
@@ -191,6 +187,7 @@ function checkSubscribeOptions(options: SubscribeOptions): void {
   checkArray(query, "query");
   startOf(options);
   // JSON turns NaN into null, which would remove the setting.
-  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const)
+  for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) {
     checkWholeNumber(name, options[name], 0);
+  }
 }

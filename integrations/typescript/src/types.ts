@@ -51,14 +51,17 @@ export type Fold<State, Type extends string, Event> = {
   initial: State;
   /** Returns the state after the event. It may change its argument, and must depend on nothing else. */
   apply: (state: State, event: Event) => State;
-  /** Only events that match this query fail a decision. A withdrawal need not fail because of a deposit. Default: `query`. */
+  /**
+   * Only events that match this query fail a decision. A withdrawal need not fail because of a deposit.
+   * Default: `query`.
+   */
   conflictsWith?: Query<Type>;
   /**
-   * Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take units then do not
-   * fail each other as long as there are enough.
+   * Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take units
+   * then do not fail each other as long as there are enough.
    *
-   * `uses` must be an item of the query, and the only one that matches these events. A decision may only ask whether enough is left,
-   * and its events must not contain anything that was derived from the count.
+   * `uses` must be an item of the query, and the only one that matches these events. A decision may only ask whether
+   * enough is left, and its events must not contain anything that was derived from the count.
    */
   counts?: { uses: QueryItem<Type>; left: (state: State) => number };
   /** Converts a state that is not plain JSON, such as a `Map`. A saved state for which `decode` throws is ignored. */
@@ -99,7 +102,9 @@ export type AppendOptions<Type extends string = string> =
 export type Appended = {
   first: number;
   last: number;
-  /** Whether Leat had these events already, under the `id` or `commandId` that the caller gave. It is not enumerable. */
+  /**
+   * Whether Leat had these events already, under the `id` or `commandId` that the caller gave. It is not enumerable.
+   */
   readonly isRepeat?: boolean;
 };
 
@@ -113,7 +118,10 @@ export type BackwardsOptions = ReadOptions & {
 };
 
 export type DecideOptions = {
-  /** Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. A repeat must decide the same events. */
+  /**
+   * Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. A repeat
+   * must decide the same events.
+   */
   commandId?: string;
   /** If it aborts after the append was sent, the call fails with an `UnknownOutcomeError`. */
   signal?: AbortSignal;
@@ -135,11 +143,17 @@ export type Options<OnErased extends "deliver" = never> = {
   timeoutMs?: number;
   /** Stands for the code that models call, such as the id of a deployment. States of another version are not used. */
   codeVersion?: string;
-  /** Whether a read throws at an erased event, delivers it, or skips it. `deliver` must also be a type argument. Default: `error`. */
+  /**
+   * Whether a read throws at an erased event, delivers it, or skips it. `deliver` must also be a type argument.
+   * Default: `error`.
+   */
   erased?: "error" | "skip" | OnErased;
   /** Whether a read throws at the placeholder of a repair, or skips it. Default: `error`. */
   lost?: "error" | "skip";
-  /** Replaces the global `fetch`, for example to sign requests. It must not repeat them, or the client misses that an outcome is unknown. */
+  /**
+   * Replaces the global `fetch`, for example to sign requests. It must not repeat them, or the client misses that an
+   * outcome is unknown.
+   */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 };
 
@@ -160,7 +174,9 @@ export type Erasure = {
   isComplete: boolean;
   /** In a dry run, the number of events of each type, if the token may read them. */
   types?: Record<string, number>;
-  /** In a dry run, the number of events for each tag that the query does not name. These entities would lose data, too. */
+  /**
+   * In a dry run, the number of events for each tag that the query does not name. These entities would lose data, too.
+   */
   otherTags?: Record<string, number>;
 };
 

@@ -103,8 +103,9 @@ testOfLeat("both stores answer a fixed series of mixed requests alike", async ()
       answer.code ?? (answer.repeat && "repeat") ?? (answer.state && "state") ?? (answer.records > 0 && "erased"),
     );
   }
-  for (const outcome of ["condition_failed", "id_in_use", "beyond_end", "other_edition", "repeat", "state", "erased"])
+  for (const outcome of ["condition_failed", "id_in_use", "beyond_end", "other_edition", "repeat", "state", "erased"]) {
     assert.ok(outcomes.has(outcome), outcome);
+  }
 });
 
 testOfLeat("both stores report the erasures since a mark alike", async () => {
@@ -152,8 +153,9 @@ testOfLeat("both stores have the same limits and codes", async () => {
   ];
   for (const event of events) await compare(() => ({ body: { events: [{ type: "a", ...event }] } }));
   for (const size of [0, 1_000, 1_001]) await compare(() => ({ body: { events: Array(size).fill({ type: "b" }) } }));
-  for (let page = { has_more: true, next: undefined }; page.has_more;)
+  for (let page = { has_more: true, next: undefined }; page.has_more;) {
     page = await compare(() => ({ parameters: { after: page.next } }));
+  }
 
   const queries = [
     ...around(256, (size) => Array(size).fill({ types: ["c"] })),
@@ -164,8 +166,9 @@ testOfLeat("both stores have the same limits and codes", async () => {
   ];
   for (const [number, query] of queries.entries()) {
     await compare(() => ({ route: "events/query", body: { query } }));
-    for (const id of [undefined, `q${number}`])
+    for (const id of [undefined, `q${number}`]) {
       await compare(() => ({ body: { events: [{ type: "d", id }], condition: { fail_if_events_match: query } } }));
+    }
   }
   const reads = [
     { limit: 0 },
@@ -176,8 +179,9 @@ testOfLeat("both stores have the same limits and codes", async () => {
     { state: "a", after: 1 },
     { basin: "no-such-basin" },
   ];
-  for (const parameters of [...reads, { history: "made up" }, { history: "0".repeat(16) }])
+  for (const parameters of [...reads, { history: "made up" }, { history: "0".repeat(16) }]) {
     await compare(() => ({ parameters }));
+  }
   for (const fields of [
     ...around((1 << 20) - 2, (size) => ({ data: "x".repeat(size) })),
     { name: "" },

@@ -217,8 +217,9 @@ test("an erasure reaches cached and saved states, and each treatment has its own
   assert.deepEqual([await stream.state(sum), await skipping.state(sum)], [110, 110]);
   await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
   assert.equal(await skipping.state(sum), 10);
-  for (const client of [stream, open()])
+  for (const client of [stream, open()]) {
     await assert.rejects(client.state(sum), { code: "event_erased", position: 10 });
+  }
   const delivering = new EventStream<Added, "deliver">({ ...options, erased: "deliver" });
   assert.equal(
     await delivering.state({ ...sum, apply: (total, event) => total + (event.erased ? 0.5 : event.data) }),
@@ -243,8 +244,9 @@ testOfLeat("a stream that is created again, or whose events expire, drops the ca
       () => true,
       () => false,
     )
-  )
+  ) {
     await sleep(200);
+  }
   await assert.rejects(stream.state(sum), { code: "events_gone", oldest: 2 });
 });
 
@@ -334,8 +336,9 @@ test("a saved state may be null, and one that cannot be decoded is ignored", asy
   assert.deepEqual([await cold.client.state(nothing), cold.received.events], [null, 0]);
   await stream.state({ ...sum, codec: { encode: String, decode: Number } });
   const decode = (json: unknown) => (typeof json === "number" ? json : assert.fail("no number"));
-  for (const client of [open(), stream])
+  for (const client of [open(), stream]) {
     assert.equal(await client.state({ ...sum, codec: { encode: (total) => total, decode } }), 10);
+  }
 });
 
 test("the cache drops its oldest states when it is full", async () => {
@@ -436,11 +439,12 @@ test("wrong models are named, and store nothing", async () => {
     [{ counts: { uses: MINE[0], left: () => undefined } }, /counts.left must return a number/],
   ];
   await stream.append(added(1));
-  for (const [fields, message] of wrong)
+  for (const [fields, message] of wrong) {
     await assert.rejects(
       stream.decide({ ...sum, ...fields }, () => added(2)),
       { name: "TypeError", message },
     );
+  }
   assert.throws(() => seats(-1), /capacity must be/);
   await assert.rejects(
     stream.decide({}, () => added(2)),

@@ -31,10 +31,12 @@ test("an erasure that may have begun says so, and a refused one does not", async
   const denied = refuse(403, "permission_denied");
   await assert.rejects(faulty([denied]).erase(PERSON), { code: "permission_denied" });
   const incomplete = { code: "erasure_incomplete", message: /call erase again/ };
-  for (const first of [unfinished(1), loseResponse])
+  for (const first of [unfinished(1), loseResponse]) {
     await assert.rejects(faulty([first, denied]).erase(PERSON), incomplete);
-  for (const fetch of [unfinished(1), lose])
+  }
+  for (const fetch of [unfinished(1), lose]) {
     await assert.rejects(open({ fetch, timeoutMs: 1 }).erase(PERSON), incomplete);
+  }
 });
 
 test("an erasure of everything needs a confirmation, and a misspelt option erases nothing", async () => {
@@ -65,8 +67,9 @@ test("a client with a link reads and follows its query, and nothing else", async
   const following = browser.follow([], { after: all.cursor });
   await stream.append([other, ...added(12)]);
   assert.deepEqual(numbers((await following.next()).value!), [12]);
-  for (const query of [[{ tags: ["other"] }], [...MINE, { types: ["added" as const] }]])
+  for (const query of [[{ tags: ["other"] }], [...MINE, { types: ["added" as const] }]]) {
     await assert.rejects(browser.read(query), { status: 403 });
+  }
   await assert.rejects(new EventStream({ ...link, stream: "other" }).read(), { status: 403 });
   await assert.rejects(browser.append(added(1)), { name: "LeatError" });
   await assert.rejects(new EventStream({ ...link, link: `${link.link}x` }).read(), { status: 401 });
@@ -102,8 +105,9 @@ test("a link that would read everything is never returned", async () => {
   const unknownField = async () =>
     Response.json({ code: "bad_json", message: "body: unknown field `query`" }, { status: 400 });
   const wholeStream = async () => Response.json({ link: `e30.${btoa('{"basin":"b","stream":"s"}')}.e30` });
-  for (const old of [unknownField, wholeStream])
+  for (const old of [unknownField, wholeStream]) {
     await assert.rejects(faulty([old]).link(MINE), { code: "not_supported" });
+  }
   await assert.rejects(stream.link(MINE, { expiresIn: 0 }), { code: "invalid" });
   await assert.rejects(stream.link(MINE, { expiresIn: NaN }), /expiresIn must be/);
 });

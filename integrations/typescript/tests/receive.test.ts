@@ -190,8 +190,9 @@ test("a body that was already parsed or read, and wrong options, are named", asy
   const { stream, call } = await signedCall();
   const read = post(call);
   await read.text();
-  for (const request of [{ ...call, body: JSON.parse(call.body) }, read])
+  for (const request of [{ ...call, body: JSON.parse(call.body) }, read]) {
     await assert.rejects(stream.receive(request, MAILS), /body parser/);
+  }
   await assert.rejects(stream.receive({ body: call.body }, MAILS), /A request must be/);
   // @ts-expect-error A receiver names its subscriptions.
   await assert.rejects(stream.receive(call), /needs the option subscription/);
@@ -212,8 +213,9 @@ test("a message of SQS has one event in each form, also a large one, and fails w
   assert.match(bodies[1]!, /"reference":true/);
   const { events } = await stream.read();
   for (const [index, body] of bodies.entries()) {
-    for (const form of [body, { body }, { Body: body }])
+    for (const form of [body, { body }, { Body: body }]) {
       assert.deepEqual((await stream.receiveSqs(form, MAILS)).events, [events[index]]);
+    }
   }
   const seen: number[] = [];
   await stream.sqsHandler({ mails: ({ data }) => seen.push(data) })({ Records: bodies.map((body) => ({ body })) });

@@ -126,8 +126,9 @@ async function play(scenario: Scenario): Promise<void> {
             () => true,
             () => false,
           )
-        )
+        ) {
           await sleep(200);
+        }
         return;
       }
       case "dropStates":

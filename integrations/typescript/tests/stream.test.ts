@@ -239,8 +239,9 @@ test("a used command id succeeds only for the same types, tags and data", async 
     [booked],
     [],
   ];
-  for (const events of others)
+  for (const events of others) {
     await assert.rejects(command(events), { name: "LeatError", code: "id_in_use", position: 0 });
+  }
   const refusal = new Error("refused");
   await assert.rejects(
     stream.decide([], () => Promise.reject(refusal), { commandId: "c1" }),
@@ -344,8 +345,9 @@ testOfLeat("a read that would miss expired events names the cursor with which it
       () => true,
       ({ oldest }: LeatError) => oldest !== 3,
     )
-  )
+  ) {
     await sleep(200);
+  }
   const next = { ...cursor, position: 2 };
   await assert.rejects(stream.read([], { after: cursor }), {
     code: "events_gone",
@@ -353,8 +355,9 @@ testOfLeat("a read that would miss expired events names the cursor with which it
     message: new RegExp(JSON.stringify(next)),
   });
   assert.deepEqual(await stream.read([], { after: next }), { events: [], cursor: next });
-  for (const after of [undefined, cursor])
+  for (const after of [undefined, cursor]) {
     await assert.rejects(stream.last([], { after }), { code: "events_gone", oldest: 3 });
+  }
   assert.deepEqual(await stream.last([], { after: next }), { event: undefined, cursor: next });
 });
 

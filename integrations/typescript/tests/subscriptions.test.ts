@@ -308,8 +308,9 @@ test("wrong options and an earlier release are named", async (context) => {
     [{ url, from: "beginning" }, /from must be/],
     [{ url, query: { types: ["added"] } }, /query must be an array/],
   ];
-  for (const [options, message] of wrong)
+  for (const [options, message] of wrong) {
     await assert.rejects(stream.subscribe("a", options as { url: string }), { name: "TypeError", message });
+  }
   for (const name of ["", "..", "a/b"]) await assert.rejects(stream.unsubscribe(name), /name of a subscription/);
   const refused: object[] = [
     { from: 1 },

@@ -69,8 +69,9 @@ async function* recordLines(source, { from, last }, text) {
     if (text !== "" && !matches(record)) continue
     yield { position: record.seqNum, text: line(record, stream.name, contentType) }
   }
-  if (next !== undefined && next < end)
+  if (next !== undefined && next < end) {
     throw new Error(`Record ${next} was removed during the download. Nothing was saved.`)
+  }
 }
 
 /**
@@ -119,10 +120,11 @@ function save(stream, { noun, about, extra }, lines) {
     let size = 0
     for await (const { position, text } of lines(range, running.signal, data)) {
       size += text.length
-      if (size > FILE_BYTES_MAX)
+      if (size > FILE_BYTES_MAX) {
         throw new Error(
           `This is more than ${bytes(FILE_BYTES_MAX)}. End before number ${position}, or use “leat export”.`,
         )
+      }
       all.push(text)
       if (all.length % 100 === 0) progress.textContent = `${plural(all.length, noun)} read`
     }
@@ -132,9 +134,8 @@ function save(stream, { noun, about, extra }, lines) {
     setTimeout(() => URL.revokeObjectURL(href), 60_000)
     toast(`Downloaded ${plural(all.length, noun)}`)
   }
-  dialog("Download as JSON Lines", content, { label: "Download", submit }).addEventListener("close", () =>
-    running.abort(),
-  )
+  const box = dialog("Download as JSON Lines", content, { label: "Download", submit })
+  box.addEventListener("close", () => running.abort())
 }
 
 /**

@@ -73,14 +73,18 @@ function tally(title, counts, notes) {
 
 /**
  * What a dry run says about the events that it has found.
- * @param {{ types?: Record<string, number>, has_more_types?: boolean, other_tags?: Record<string, number>, has_more_tags?: boolean }} found
+ * @param {{
+ *   types?: Record<string, number>, has_more_types?: boolean,
+ *   other_tags?: Record<string, number>, has_more_tags?: boolean
+ * }} found
  */
 function consequences(found) {
   const typeNotes = found.has_more_types ? ["There are more types than these."] : []
   const tagNotes = found.has_more_tags ? ["There are more tags than these."] : []
   if (found.has_more_tags || Object.keys(found.other_tags ?? {}).length > 0) {
     tagNotes.push(
-      "The entities with these tags lose the data of the events, too. To spare them, erase only the types with personal data.",
+      "The entities with these tags lose the data of the events, too. " +
+        "To spare them, erase only the types with personal data.",
     )
   }
   return [...tally("Types", found.types, typeNotes), ...tally("Other tags of these events", found.other_tags, tagNotes)]
@@ -96,8 +100,9 @@ async function previewErasure(stream, selection, done) {
   const send = (/** @type {boolean} */ isDryRun) =>
     call("POST", `${own(stream)}/erase`, { json: { ...selection, dry_run: isDryRun }, headers: inBasin(stream) })
   const found = await send(true)
-  if (found.is_complete && found.records + found.copies === 0)
+  if (found.is_complete && found.records + found.copies === 0) {
     throw new Error("There is nothing to erase: no such record has content.")
+  }
   const progress = h("span", { role: "status" })
   const warning = [
     h("strong", {}, `This erases ${found.is_complete ? "" : "at least "}${amount(found)} for good.`),

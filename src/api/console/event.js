@@ -8,7 +8,10 @@ import { command, decode, row, textOf } from "./record.js"
  * @import { Decoded, Stream } from "./scan.js"
  * @import { HeaderColumn } from "./column.js"
  * @typedef {{ column: HeaderColumn, format: string, linkToTerm: (key: string, name: string) => string }} RowOptions
- * @typedef {{ type: string, stream: string, at: number, next: number, timestamp: number | bigint, headers: Decoded["headers"], data: Decoded["data"] }} FeedEvent
+ * @typedef {{
+ *   type: string, stream: string, at: number, next: number, timestamp: number | bigint,
+ *   headers: Decoded["headers"], data: Decoded["data"]
+ * }} FeedEvent
  */
 
 export const TYPES = ["record", "reference", "created", "closed", "deleted", "fence", "trim", "lost"]

@@ -9,7 +9,8 @@ import { button, count, h } from "./dom.js"
  * @typedef {object} Reader Where the events of a list come from.
  * @property {{ signal: AbortSignal }} source
  * @property {() => Promise<void>} begin Finds the position that divides the earlier events from the later ones.
- * @property {() => AsyncGenerator<HTMLElement[]>} earlier Yields the next rows, the newest first, until it reaches a limit.
+ * @property {() => AsyncGenerator<HTMLElement[]>} earlier Yields the next rows, the newest first, until it reaches
+ *   a limit.
  * @property {boolean} hasEarlier
  * @property {(position: string) => void} continueBefore Hears that the list has dropped the rows before a position.
  * @property {(onstate: OnState) => AsyncGenerator<unknown[]>} later Yields new events, the oldest first.
@@ -104,7 +105,8 @@ export class EventList {
 
   update() {
     const { state, why } = this.connection
-    const held = `${this.isPaused ? "Paused" : "Paused while an event is open"}${this.arrived > 0 ? `, ${count(this.arrived)} new` : ""}`
+    const reason = this.isPaused ? "Paused" : "Paused while an event is open"
+    const held = this.arrived > 0 ? `${reason}, ${count(this.arrived)} new` : reason
     const text = this.isLoading
       ? "Loading…"
       : { "": "", live: this.isHeld() ? held : "Live", reconnecting: `Reconnecting… ${why}` }[state]

@@ -15,7 +15,9 @@ import { showQuery } from "./snippets.js"
 
 /**
  * @import { Stream } from "./scan.js"
- * @typedef {{ name: string, state: "enabling" | "active" | "removing", bodies?: boolean, retention_policy?: object }} Settings
+ * @typedef {{
+ *   name: string, state: "enabling" | "active" | "removing", bodies?: boolean, retention_policy?: object
+ * }} Settings
  */
 
 const DEFAULT_NAME = "$all"
@@ -190,8 +192,9 @@ function watchProblems(feed) {
     const problems = (found?.feed_problems ?? []).map(
       (/** @type {string} */ text) => `${text[0].toUpperCase()}${text.slice(1)}.`,
     )
-    if (problems.join("") !== element.textContent)
+    if (problems.join("") !== element.textContent) {
       element.replaceChildren(...problems.map((text) => h("p", { class: "notice" }, text)))
+    }
   }
   load()
   const timer = setInterval(() => document.hidden || load(), PROBLEMS_EVERY_MS)
@@ -243,6 +246,7 @@ const configure = (feed, settings) =>
 /** @param {Stream} feed */
 function remove(feed) {
   const warning =
-    "Its events and subscriptions are deleted, and the positions that readers have stored lose their meaning. The streams stay."
+    "Its events and subscriptions are deleted, and the positions that readers have stored lose their meaning. " +
+    "The streams stay."
   confirmName("Remove the feed", warning, feed.container, () => call("DELETE", path(feed)).then(reload), "Remove")
 }

@@ -126,11 +126,12 @@ export class Matches {
   }
 
   nothing() {
-    if (this.hasEarlier)
+    if (this.hasEarlier) {
       return empty(
         "No events so far",
         `None matches from position ${count(this.before)} on. Without an index, a stream is searched part by part.`,
       )
+    }
     const box = empty(
       "No events",
       `No event ${this.query.map(describe).join(", and none ") || "exists"}. New ones appear here as they arrive.`,

@@ -5,7 +5,8 @@ import { h, visible } from "./dom.js"
 /** @typedef {{ types?: string[], tags?: string[], stream?: string }} Item */
 
 export const QUERY_HINT =
-  "Write a query like “order:42 type=paid”, with “or” between alternatives. A name with spaces or commas needs double quotes."
+  "Write a query like “order:42 type=paid”, with “or” between alternatives. " +
+  "A name with spaces or commas needs double quotes."
 
 const KEY = /^(tag|type|stream)=/
 /** A name at the start of a text, which is a string of JSON or a word. */
@@ -24,7 +25,8 @@ function firstName(text) {
   if (written === undefined) {
     const place = text === "" ? "at the end" : `at “${text.slice(0, 40)}”`
     throw new Error(
-      `A name is missing ${place}, or its quotes do not match. Write a name with spaces, commas or quotes like "a \\"b\\", c".`,
+      `A name is missing ${place}, or its quotes do not match. ` +
+        `Write a name with spaces, commas or quotes like "a \\"b\\", c".`,
     )
   }
   const name = written.startsWith('"') ? parseJson(written, `The name ${written}`) : written
@@ -86,8 +88,9 @@ export function parseQuery(text) {
     rest = first.rest
   }
   // An item without names would match all events.
-  if (items.some((item) => Object.keys(item).length === 0))
+  if (items.some((item) => Object.keys(item).length === 0)) {
     throw new Error("A query needs a tag or a type, also on each side of “or”.")
+  }
   return items
 }
 

@@ -34,8 +34,8 @@ export function search(source, text, row) {
   const more = button("Search earlier records", run, "wide")
   /** @type {number | undefined} */
   let end
-  const result = () =>
-    `${plural(list.childElementCount, "record")} found ${end === 0 ? "in the whole stream" : `from number ${count(end)} on`}`
+  const searchedPart = () => (end === 0 ? "in the whole stream" : `from number ${count(end)} on`)
+  const result = () => `${plural(list.childElementCount, "record")} found ${searchedPart()}`
 
   async function run() {
     more.hidden = problem.hidden = true

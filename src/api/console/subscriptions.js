@@ -78,21 +78,14 @@ export function subscriptionsPage(kind, container, query) {
     }
     for (const one of subscriptions) cards.get(one.name).show(one)
     note.replaceChildren()
-    if (subscriptions.length === 0)
-      note.append(
-        empty(
-          "No subscriptions",
-          `A subscription calls your code when a stream changes.${kind === "buckets" ? " Create one with the API." : ""}`,
-        ),
-      )
-    if (has_more)
-      note.append(
-        h(
-          "a",
-          { href: `${link(kind, container, "subscriptions")}?after=${encodeURIComponent(subscriptions.at(-1).name)}` },
-          "Next page",
-        ),
-      )
+    if (subscriptions.length === 0) {
+      const hint = kind === "buckets" ? " Create one with the API." : ""
+      note.append(empty("No subscriptions", `A subscription calls your code when a stream changes.${hint}`))
+    }
+    if (has_more) {
+      const href = `${link(kind, container, "subscriptions")}?after=${encodeURIComponent(subscriptions.at(-1).name)}`
+      note.append(h("a", { href }, "Next page"))
+    }
   }
 
   async function refresh() {
@@ -304,21 +297,18 @@ class Card {
     ]
       .filter(Boolean)
       .join("; ")
+    /** @type {(ms: number) => string} */
+    const delayOf = (ms) => (ms % 1_000 === 0 ? duration(ms / 1_000) : `${count(ms)} ms`)
+    /** @type {(batch: { events: number, first: number, last: number }) => string} */
+    const positionsOf = ({ events, first, last }) => (events === 1 ? count(first) : `${count(first)} to ${count(last)}`)
     const facts = [
       ["Position", count(shown.position)],
       [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
-      shown.delay_ms > 0 && [
-        "Delay",
-        shown.delay_ms % 1_000 === 0 ? duration(shown.delay_ms / 1_000) : `${count(shown.delay_ms)} ms`,
-      ],
+      shown.delay_ms > 0 && ["Delay", delayOf(shown.delay_ms)],
       shown.format && ["Format", shown.format],
       failing !== null && ["Failing event", count(failing)],
-      batch &&
-        failing === null && [
-          "Failed batch",
-          batch.events === 1 ? count(batch.first) : `${count(batch.first)} to ${count(batch.last)}`,
-        ],
+      batch && failing === null && ["Failed batch", positionsOf(batch)],
       shown.parked_events > 0 && ["Parked", count(shown.parked_events)],
       shown.failures > 0 && ["Failed attempts", count(shown.failures)],
       next && status === "failed" && ["Next attempt", time(next).split(" ")[1]],
@@ -381,7 +371,16 @@ class Card {
 
   /** @param {number} [after] */
   async showParked(after) {
-    /** @type {{ parked: { event: { position: number, type: string | null, stream?: string, body?: string }, parked_at: string, reason: string | null }[], has_more: boolean }} */
+    /**
+     * @type {{
+     *   parked: {
+     *     event: { position: number, type: string | null, stream?: string, body?: string },
+     *     parked_at: string,
+     *     reason: string | null
+     *   }[],
+     *   has_more: boolean
+     * }}
+     */
     const { parked, has_more } = await call("GET", `${this.path}/parked`, {
       query: { start_after: after, limit: PAGE_SIZE },
     })
@@ -428,7 +427,9 @@ class Card {
   move() {
     const { name, type, position, tail } = this.shown
     const input = h("input", { type: "number", min: 0, required: true })
-    const hint = `It is at ${position}, and the events end at ${tail}. A lower position delivers events again. A higher one skips events.`
+    const hint =
+      `It is at ${position}, and the events end at ${tail}. ` +
+      "A lower position delivers events again. A higher one skips events."
     const warning =
       type !== "events" &&
       h(

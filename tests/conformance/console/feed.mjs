@@ -1,4 +1,5 @@
-// Tests the page of a feed, with an open server at `LEAT_URL` on `LEAT_FOLDER`, and one with a root token at `LEAT_CLOSED_URL`.
+// Tests the page of a feed, with an open server at `LEAT_URL` on `LEAT_FOLDER`, and one with a root token at
+// `LEAT_CLOSED_URL`.
 
 import assert from "node:assert/strict"
 import { readdir, rename, symlink } from "node:fs/promises"

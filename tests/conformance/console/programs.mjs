@@ -7,7 +7,9 @@ import { promisify } from "node:util"
 
 export const run = promisify(execFile)
 
-/** Runs the programs in the topmost dialog and closes it. Yields what they print. `folder` has the packages for Node. */
+/**
+ * Runs the programs in the topmost dialog and closes it. Yields what they print. `folder` has the packages for Node.
+ */
 export async function runPrograms(page, python, folder = ".") {
   const shown = page.getByRole("dialog").last()
   const texts = {}

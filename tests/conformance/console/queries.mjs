@@ -1,6 +1,8 @@
-// Tests queries by tag and type, and appends of events, with an open server at `LEAT_URL` and a closed one at `LEAT_CLOSED_URL`.
+// Tests queries by tag and type, and appends of events, with an open server at `LEAT_URL` and a closed one at
+// `LEAT_CLOSED_URL`.
 //
-// `LEAT_INTEGRATIONS` has the sources of the clients for events, which need `LEAT_TSC` and `LEAT_PYTHON`. `LEAT_FOLDER` is empty.
+// `LEAT_INTEGRATIONS` has the sources of the clients for events, which need `LEAT_TSC` and `LEAT_PYTHON`. `LEAT_FOLDER`
+// is empty.
 
 import assert from "node:assert/strict"
 import { cp, readFile } from "node:fs/promises"

@@ -159,12 +159,13 @@ await step("a subscription can send events, and have a delay", async () => {
 
 await step("the subscriptions of a bucket have pages", async () => {
   await ask("PUT", "/v1/stream/wake/pool")
-  for (let id = 10; id <= 30; id++)
+  for (let id = 10; id <= 30; id++) {
     await ask("PUT", `/v1/stream/__ds/subscriptions/agent-${id}`, {
       type: "pull-wake",
       pattern: "chats/*",
       wake_stream: "wake/pool",
     })
+  }
   await go("#/buckets/chats/subscriptions")
   await seen("pull-wake (chats/*) to wake/pool")
   await page.getByRole("link", { name: "Next page" }).click()

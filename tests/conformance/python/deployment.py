@@ -1,7 +1,9 @@
-"""Deploys template.yaml to MiniStack, and uses it. `EDITS` in localstack/stack.py lists what the emulator needs changed.
+"""Deploys template.yaml to MiniStack, and uses it.
 
-For a feature that sends new requests to AWS, add a step that uses it before "no function has logged a problem". That step also
-finds denied requests that no client notices. For a new permission, add a line to NEEDED.
+`EDITS` in localstack/stack.py lists what the emulator needs changed.
+
+For a feature that sends new requests to AWS, add a step that uses it before "no function has logged a problem". That
+step also finds denied requests that no client notices. For a new permission, add a line to NEEDED.
 """
 
 import io
@@ -151,9 +153,8 @@ def receive(queue: str, count: int) -> list[Any]:
     sqs, events = aws.client("sqs"), []
 
     def has_all() -> bool:
-        for message in sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, AttributeNames=["All"]).get(
-            "Messages", []
-        ):
+        received = sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, AttributeNames=["All"])
+        for message in received.get("Messages", []):
             [event] = json.loads(message["Body"])["events"]
             events.append(event | message["Attributes"])
             sqs.delete_message(QueueUrl=queue, ReceiptHandle=message["ReceiptHandle"])
@@ -178,20 +179,11 @@ def queues() -> None:
     leat.call("POST", f"/streams/{stream}/events", {"events": paid + others})
     assert sorted(event["position"] for event in receive(plain, 12)) == list(range(1, 13))
     events = {event["position"]: event for event in receive(fifo, 14)}
-    assert [position for position, event in events.items() if event["MessageGroupId"] == "customer:0"] == [
-        1,
-        3,
-        5,
-        7,
-        9,
-        11,
-    ]
+    in_group = [position for position, event in events.items() if event["MessageGroupId"] == "customer:0"]
+    assert in_group == [1, 3, 5, 7, 9, 11]
     assert all(event["MessageDeduplicationId"].endswith(f"-{position}") for position, event in events.items())
-    assert [events[13][field] for field in ("type", "headers", "MessageGroupId")] == [
-        "reference",
-        [["type", "scanned"]],
-        stream,
-    ]
+    reference = [events[13][field] for field in ("type", "headers", "MessageGroupId")]
+    assert reference == ["reference", [["type", "scanned"]], stream]
     assert re.fullmatch("[!-~]+", events[14]["MessageGroupId"]) and json.loads(events[1]["body"]) == "\uffff"
     # These are no duplicates for the queue.
     leat.call("PATCH", f"{path}/fifo", {"position": 14})
@@ -214,12 +206,8 @@ def delay() -> None:
         {"events": [{"type": "ordered", "tags": ["order:1"], "data": {"cents": 900}}]},
     )
     [event] = receive(queue, 1)
-    assert [event[field] for field in ("position", "type", "tags", "data")] == [
-        1,
-        "ordered",
-        ["order:1"],
-        {"cents": 900},
-    ], event
+    delivered = [event[field] for field in ("position", "type", "tags", "data")]
+    assert delivered == [1, "ordered", ["order:1"], {"cents": 900}], event
     # Both times are from the clock of this machine, and a slow machine only adds to their distance.
     assert int(event["SentTimestamp"]) >= event["timestamp"] + DELAY_MS, event
     assert sweeps() == sweeps_before

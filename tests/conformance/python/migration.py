@@ -1,6 +1,7 @@
 """Follows docs/migrate.md, and reads the imported events with the packages in `integrations`.
 
-It runs inside `pg_virtualenv`, which provides an empty database. NODE_PACKAGES names the installed tests/conformance/migration.
+It runs inside `pg_virtualenv`, which provides an empty database. NODE_PACKAGES names the installed
+tests/conformance/migration.
 """
 
 import json
@@ -28,9 +29,10 @@ AWKWARD_TEXT = 'é \\ " \n' * 20
 # Marten needs .NET, so these are the columns of its table, with a tombstone after each failed save.
 MARTEN_TABLE = r"""
 CREATE TABLE mt_events (
-    seq_id bigint PRIMARY KEY, stream_id varchar, version bigint NOT NULL, type varchar(500) NOT NULL, data jsonb NOT NULL,
-    is_archived bool DEFAULT false, id uuid NOT NULL DEFAULT gen_random_uuid(),
-    timestamp timestamptz NOT NULL DEFAULT '2026-03-01 09:30:00.123456+00', tenant_id varchar DEFAULT '*DEFAULT*', mt_dotnet_type varchar);
+    seq_id bigint PRIMARY KEY, stream_id varchar, version bigint NOT NULL, type varchar(500) NOT NULL,
+    data jsonb NOT NULL, is_archived bool DEFAULT false, id uuid NOT NULL DEFAULT gen_random_uuid(),
+    timestamp timestamptz NOT NULL DEFAULT '2026-03-01 09:30:00.123456+00',
+    tenant_id varchar DEFAULT '*DEFAULT*', mt_dotnet_type varchar);
 INSERT INTO mt_events VALUES
     (9, 'order', 2, 'paid', '{"n": 9007199254740993}', false),
     (1, 'order', 1, 'placed', '{"text": "é\\ \"\n"}', false),
@@ -121,14 +123,10 @@ class FromPostgres(InEmptyFolder):
         self.dump("bank_events")
         self.import_dump("python-bank")
 
-        self.enterContext(
-            patch.object(
-                sys, "path", [*sys.path, str(ROOT / "integrations/python"), str(ROOT / "integrations/eventsourcing")]
-            )
-        )
-        with Bank(
-            {"PERSISTENCE_MODULE": "leat_eventsourcing.events", "LEAT_URL": self.serve(), "LEAT_BASIN": "python-bank"}
-        ) as new:
+        packages = [str(ROOT / "integrations/python"), str(ROOT / "integrations/eventsourcing")]
+        self.enterContext(patch.object(sys, "path", [*sys.path, *packages]))
+        place = {"LEAT_URL": self.serve(), "LEAT_BASIN": "python-bank"}
+        with Bank({"PERSISTENCE_MODULE": "leat_eventsourcing.events", **place}) as new:
             self.assertEqual((len(notifications), new.recorder.select_notifications(1, 100)), (6, notifications))
             self.assertEqual([new.repository.get(account.id) for account in accounts], accounts)
             outdated: Account = new.repository.get(accounts[0].id, version=2)
@@ -159,7 +157,10 @@ class Recorded:
 
 
 class Kurrent:
-    """Stands in for the client of KurrentDB. As there, `$all` has events that a read of their stream does not return."""
+    """Stands in for the client of KurrentDB.
+
+    As there, `$all` has events that a read of their stream does not return.
+    """
 
     def __init__(self, _uri: str) -> None:
         names = ["kept", "soft-deleted", "hard-deleted", "expired", "truncated", "$system"]

@@ -39,9 +39,8 @@ class LeatDCBRecorder(DCBRecorder):
     def read(
         self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None
     ) -> DCBReadResponse:
-        return LeatDCBReadResponse(
-            ContentReader(self._stream, Selection(encode(query), after or 0, expected=limit)), limit
-        )
+        reader = ContentReader(self._stream, Selection(encode(query), after or 0, expected=limit))
+        return LeatDCBReadResponse(reader, limit)
 
     def append(self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None) -> int:
         if not events:

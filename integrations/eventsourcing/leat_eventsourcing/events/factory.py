@@ -76,6 +76,7 @@ class Factory(settings.BaseFactory, DCBInfrastructureFactory[TrackingRecorder]):
         listed = self._client.call(Request("GET", "streams", {"basin": basin, "prefix": f"{name}/", "limit": 1}))
         if streams := listed["streams"]:
             raise InfrastructureFactoryError(
-                f"{basin} has a stream for each aggregate, such as {streams[0]['name']!r}, which this module does not read. "
+                f"{basin} has a stream for each aggregate, such as {streams[0]['name']!r}, "
+                "which this module does not read. "
                 "Set PERSISTENCE_MODULE=leat_eventsourcing, or use another basin"
             )

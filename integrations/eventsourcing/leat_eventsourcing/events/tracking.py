@@ -1,7 +1,7 @@
 """Recorders that store how far an application has followed others.
 
-The position is in the tags of the last event of a save, or of an empty record. One tag names the position before it, and must be
-new like a version. So of two writers that continue from the same position, one succeeds.
+The position is in the tags of the last event of a save, or of an empty record. One tag names the position before it,
+and must be new like a version. So of two writers that continue from the same position, one succeeds.
 """
 
 from collections.abc import Sequence
@@ -45,9 +45,8 @@ class LeatTrackingRecorder(TrackingRecorder):
             events = [encode(event) for event in stored_events] or [Event("tracking", [])]
             events[-1].tags.extend([f"upstream:{name}", f"tracked:{name}:{notification_id}", successor])
             try:
-                return list(
-                    append(self._stream, events, versions_are_new(stored_events, successor))[: len(stored_events)]
-                )
+                numbers = append(self._stream, events, versions_are_new(stored_events, successor))
+                return list(numbers[: len(stored_events)])
             except IntegrityError:
                 before, last = last, self.max_tracking_id(name)
                 if last == before:

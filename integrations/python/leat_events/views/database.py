@@ -18,7 +18,10 @@ class OutdatedError(Exception):
 
 class Transaction(Protocol):
     async def sql(self, statement: str, *parameters: object) -> list[Row]:
-        """Runs a statement on our own tables, with `?` for each parameter. Raises `OutdatedError` without `leat_view`."""
+        """Runs a statement on our own tables, with `?` for each parameter.
+
+        Raises `OutdatedError` without `leat_view`.
+        """
 
     async def has_tables(self) -> bool:
         """Whether `leat_view` exists, and has its row."""

@@ -325,7 +325,8 @@ class Forks(InMemory, ViewCase):
             view = self.view(self.place)
             count = len(self.names(view))
             self.stream.append(joined("ann"))
-            self.assertTrue(in_fork(lambda: len(self.names(view)) == count + 1 and not self.stream.close()))  # noqa: B023
+            is_read = in_fork(lambda: len(self.names(view)) == count + 1 and not self.stream.close())  # noqa: B023
+            self.assertTrue(is_read)
             self.assertEqual("ann" in self.stored_names(view), self.place == "folder")
             self.assertEqual(self.counts(view), (count + 1, 0))
 
@@ -338,8 +339,13 @@ class Forks(InMemory, ViewCase):
         for self.place in ["folder", "postgres"]:
             view = self.view(self.place)
             is_reading, may_end = Flag(), Flag()
+
+            def hold(_, is_reading=is_reading, may_end=may_end):
+                is_reading.set()
+                return may_end.wait(WAIT_SECONDS)
+
             with ThreadPoolExecutor() as threads:
-                threads.submit(self.select, view, lambda _: is_reading.set() or may_end.wait(WAIT_SECONDS))  # noqa: B023
+                threads.submit(self.select, view, hold)
                 is_reading.wait(WAIT_SECONDS)
                 was_refused = in_fork(lambda view=view: is_refused(view))
                 may_end.set()

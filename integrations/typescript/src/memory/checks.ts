@@ -73,8 +73,9 @@ export function required<Value>(value: Value | undefined, name: string): Value {
 }
 
 export function checkRange(what: string, value: number | undefined, lowest: number, highest: number): void {
-  if (value !== undefined && (value < lowest || value > highest))
+  if (value !== undefined && (value < lowest || value > highest)) {
     throw invalid(`${what} must be ${lowest} to ${highest}, got ${value}`);
+  }
 }
 
 export function checkName(what: string, name: string): void {
@@ -84,8 +85,9 @@ export function checkName(what: string, name: string): void {
 /** A query that selects events. */
 export function parseQuery(given: unknown[] | undefined): ConditionItem[] {
   const items = parseCondition(given);
-  if (items.some(({ tolerate }) => tolerate !== undefined))
+  if (items.some(({ tolerate }) => tolerate !== undefined)) {
     throw invalid("only the condition of an append can `tolerate` events");
+  }
   return items;
 }
 

@@ -51,14 +51,16 @@ export class MemoryStore {
 
   /** Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise. */
   advance(durationMs: number): void {
-    if (!Number.isSafeInteger(durationMs) || durationMs < 0)
+    if (!Number.isSafeInteger(durationMs) || durationMs < 0) {
       throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
+    }
     this.#nowMs += durationMs;
     this.#routes.wakeFollowers();
   }
 
   /**
-   * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the handler appends.
+   * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the
+   * handler appends.
    *
    * An event that the handler refuses as bad is parked. At any other failure it throws, and the next call sends these
    * events again.

@@ -36,8 +36,9 @@ export class Links {
   /** The query with which a link reads, if it asks for these events. */
   permit(link: string, asked: Claims["events"], nowMs: number): Query {
     const claims = this.#issued.get(link);
-    if (!claims || nowMs >= 1_000 * claims.exp)
+    if (!claims || nowMs >= 1_000 * claims.exp) {
       throw new Refusal(401, "authn", "the link is not valid, or has expired");
+    }
     const { basin, stream, query } = claims.events;
     const isPermitted = asked.query.every((item) => query.some((permitted) => liesWithin(item, permitted)));
     if (basin !== asked.basin || stream !== asked.stream || !isPermitted) {

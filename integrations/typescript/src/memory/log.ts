@@ -64,8 +64,9 @@ export class Log {
     const events = parseEvents(required(given.events, "events"));
     const items = parseCondition(condition.fail_if_events_match);
     const id = events[0]?.id;
-    if (id === undefined && items.some(({ tolerate }) => tolerate))
+    if (id === undefined && items.some(({ tolerate }) => tolerate)) {
       throw invalid("with `tolerate`, the first event needs an `id`");
+    }
     this.checkCursor(condition.after, condition.history);
     const from = (condition.after ?? -1) + 1;
 
@@ -76,12 +77,13 @@ export class Log {
     const first = this.tail;
     // The clock stands still, but clients tell appends apart by their timestamps.
     const timestamp = Math.max(nowMs, (this.#entries.at(-1)?.event.timestamp ?? 0) + 1);
-    for (const event of events)
+    for (const event of events) {
       this.#entries.push({
         event: { position: this.tail, timestamp, ...event },
         bytes: bytesOf(event),
         arrivalMs: nowMs,
       });
+    }
     this.#edition ??= randomId();
     this.wakeFollowers();
     return { first, last: this.tail - 1, isRepeat: false };

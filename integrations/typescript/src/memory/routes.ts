@@ -54,11 +54,13 @@ export class Routes {
     const [collection, name = "", ...rest] = path;
     const route = `${method} ${[collection, ...(path.length > 1 ? ["*"] : []), ...rest].join("/")}`;
     const basin = parameters.get("basin") ?? "";
-    if (route === "GET streams/*/events" || route === "POST streams/*/events/query")
+    if (route === "GET streams/*/events" || route === "POST streams/*/events/query") {
       return this.#read(basin, name, call);
+    }
     if (parameters.has("link")) throw new Refusal(403, "permission_denied", "a link permits only to read events");
-    if (collection === "basins" && rest[0] === "subscriptions" && rest[1])
+    if (collection === "basins" && rest[0] === "subscriptions" && rest[1]) {
       return this.#subscription(name, rest[1], call);
+    }
     switch (route) {
       case "POST basins":
         this.#createBasin(required(fieldsOf(body, { basin: "text", config: "any" }).basin, "basin"));
@@ -124,7 +126,8 @@ export class Routes {
   #createBasin(name: string): void {
     if (!/^[a-z\d][a-z\d-]{6,46}[a-z\d]$/.test(name)) {
       throw malformed(
-        `a basin name must have 8 to 48 characters of a-z, 0-9 and "-", without "-" at its ends, got ${JSON.stringify(name)}`,
+        `a basin name must have 8 to 48 characters of a-z, 0-9 and "-", without "-" at its ends, ` +
+          `got ${JSON.stringify(name)}`,
       );
     }
     if (this.#basins.has(name)) throw taken(`basin \`${name}\``);

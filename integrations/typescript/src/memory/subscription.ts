@@ -116,14 +116,17 @@ export class Subscription {
 function checked(settings: Settings, groupByTag: string | undefined): Settings {
   const { url, queue, headers = {} } = settings;
   if (url !== undefined && queue !== undefined) throw invalid("give either `url` or `queue`");
-  if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url)))
+  if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url))) {
     throw invalid("`url` must be an address with http or https");
-  if (groupByTag !== undefined && !queue?.endsWith(".fifo"))
+  }
+  if (groupByTag !== undefined && !queue?.endsWith(".fifo")) {
     throw invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`");
+  }
   for (const name of Object.keys(headers)) {
     if (queue !== undefined) throw invalid("only a subscription with a `url` has `headers`");
-    if (OWN_HEADER.test(name))
+    if (OWN_HEADER.test(name)) {
       throw invalid(`\`headers\`: ${JSON.stringify(name)} is reserved for Leat and the connection`);
+    }
   }
   checkRange("`delay_ms`", settings.delay_ms, 0, DELAY_MS_MAX);
   checkRange("`batch_events`", settings.batch_events, 1, BATCH_EVENTS_MAX);
