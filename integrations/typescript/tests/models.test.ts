@@ -450,13 +450,13 @@ test("wrong models are named, and store nothing", async () => {
     stream.decide({}, () => added(2)),
     /at least one model/,
   );
-  // @ts-expect-error Several models are in an object.
   await assert.rejects(
+    // @ts-expect-error Several models are in an object.
     stream.decide([sum, sum], () => added(2)),
     /must be in an object/,
   );
-  // @ts-expect-error The state is a number.
   await assert.rejects(
+    // @ts-expect-error The state is a number.
     stream.decide({ sum }, (states) => added(states.sum.at(0))),
     TypeError,
   );

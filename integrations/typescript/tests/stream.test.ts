@@ -405,8 +405,8 @@ test("wrong arguments are named, and store nothing", async () => {
   await assert.rejects(stream.read([], { after: 5 }), /cursor of a read/);
   // @ts-expect-error A condition needs its query.
   await assert.rejects(stream.append(added(1), { query: MINE }), /failIfEventsMatch/);
-  // @ts-expect-error A decision returns a list.
   await assert.rejects(
+    // @ts-expect-error A decision returns a list.
     stream.decide(MINE, () => added(1)[0]),
     /must be an array/,
   );
