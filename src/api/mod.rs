@@ -104,8 +104,9 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
     let exposed = [
         &[REQUEST_ID, RETRY_AFTER_MS][..],
         &s2::EXPOSED_HEADERS,
+        &[events::REPEAT],
         &durable::EXPOSED_HEADERS,
-        &events::EXPOSED_HEADERS,
+        &[events::HISTORY],
     ]
     .concat();
     let cors = Cors::new(api.options.browsers.clone(), &exposed);

@@ -32,14 +32,14 @@ where
         .put(|access, InPath(name): InPath<N>, Json(wanted)| set(access, (&name).into(), wanted))
 }
 
-/// `GET`
+/// Returns the protection.
 async fn show(access: Access, name: ContainerName) -> Result<Response> {
     let service = access.basin(Operation::GetBasinConfig, name.clone())?;
     let protection = service.containers().protection(&name).await;
     Ok(json(StatusCode::OK, &protection.map_err(from_durable)?))
 }
 
-/// `PUT`
+/// Sets the protection.
 async fn set(access: Access, name: ContainerName, wanted: Protection) -> Result<Response> {
     let (service, audit) = authorize(&access, name.clone(), wanted)?;
     let change = service.containers().set_protection(&name, wanted);

@@ -157,21 +157,27 @@ impl<'a> Checker<'a> {
     fn service_options(&mut self, args: &ServiceArgs) -> service::Options {
         let class = &args.default_storage_class;
         let classes = StorageClass::ALL.map(|class| (class.as_str(), class));
-        let usage_ms = &args.usage_interval_ms;
         service::Options {
             default_storage_class: self.choose("--default-storage-class", class, classes),
-            usage_interval: self.millis("--usage-interval-ms", usage_ms, USAGE_INTERVAL_MS),
+            usage_interval: self.millis(
+                "--usage-interval-ms",
+                &args.usage_interval_ms,
+                USAGE_INTERVAL_MS,
+            ),
             engine: self.engine_options(args),
             ..service::Options::default()
         }
     }
 
     fn engine_options(&mut self, args: &ServiceArgs) -> engine::Options {
-        let timeout_ms = &args.append_timeout_ms;
         let options = engine::Options {
             flush_standard: self.millis("--flush-standard-ms", &args.flush_standard_ms, FLUSH_MS),
             flush_express: self.millis("--flush-express-ms", &args.flush_express_ms, FLUSH_MS),
-            write_timeout: self.millis("--append-timeout-ms", timeout_ms, APPEND_TIMEOUT_MS),
+            write_timeout: self.millis(
+                "--append-timeout-ms",
+                &args.append_timeout_ms,
+                APPEND_TIMEOUT_MS,
+            ),
             ..engine::Options::default()
         };
         options.with_memory(self.memory(args.memory_mib.as_deref()))

@@ -52,7 +52,7 @@ pub use read::records::Batch;
 pub(crate) use read::retry::ReadRetries;
 pub use stream::Stream;
 pub(crate) use stream::erase::{Eraser, Task};
-pub(crate) use stream::events::{EventOutcome, Matches, StreamEvents};
+pub(crate) use stream::events::{EventOutcome, MatchPage, StreamEvents};
 pub(crate) use stream::index::StreamIndex;
 pub use stream::reader::Reader;
 pub(crate) use stream::registry::InUse;

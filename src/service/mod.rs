@@ -17,7 +17,7 @@ mod context;
 mod details;
 pub mod durable;
 mod error;
-pub mod events;
+pub(crate) mod events;
 pub(crate) mod feed;
 mod lifecycle;
 mod operations;

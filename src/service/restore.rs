@@ -49,7 +49,9 @@ impl Restore<'_> {
         let incarnation = Incarnation::fresh();
         let entry = key::basin_entry(&saved.name, incarnation);
         self.context.store().put(&entry, Bytes::new()).await?;
-        let basin = self.restore_record(&saved.name, saved, incarnation).await?;
+        let basin = self
+            .restore_record(&saved.name, saved, || incarnation)
+            .await?;
         if basin.header.incarnation != incarnation {
             self.context.remove_unused(&entry).await;
         }
@@ -58,23 +60,24 @@ impl Restore<'_> {
 
     /// Creates a bucket like the saved one, unless the name is in use. Yields the bucket that has the name.
     pub(crate) async fn restore_bucket(self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
-        let incarnation = Incarnation::fresh();
-        Ok(self.restore_record(&saved.name, saved, incarnation).await?)
+        Ok(self
+            .restore_record(&saved.name, saved, Incarnation::fresh)
+            .await?)
     }
 
-    /// Commits a saved record as this incarnation, unless the name is in use. Yields the record that has the name.
+    /// Commits a saved record, unless the name is in use. Yields the record that has the name. Each attempt calls `incarnation`.
     async fn restore_record<C: ContainerRecord>(
         self,
         name: &C::Id,
         saved: &C,
-        incarnation: Incarnation,
+        incarnation: impl Fn() -> Incarnation + Sync,
     ) -> Result<C, C::Error> {
         let create = |current: Option<&C>| {
             let current = current.map(C::header);
             if current.is_some_and(|current| current.state != State::Tombstone) {
                 return Ok(None);
             }
-            let header = DocumentHeader::of_new_incarnation(current, incarnation, State::Live)
+            let header = DocumentHeader::of_new_incarnation(current, incarnation(), State::Live)
                 .with_protection_of(saved.header());
             Ok(Some(saved.clone().with_header(header)))
         };

@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use crate::engine::{
-    self, Limit, ManifestVersion, Matches, ReadRetries, Reader, Stream, StreamEvents, Wanted,
+    self, Limit, ManifestVersion, MatchPage, ReadRetries, Reader, Stream, StreamEvents, Wanted,
 };
 use crate::service::context::Context;
 use crate::service::durable;
@@ -188,7 +188,7 @@ impl RecordSearch {
                 limit,
             ))
             .await;
-            let Matches {
+            let MatchPage {
                 records,
                 rest,
                 oldest,

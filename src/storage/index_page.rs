@@ -126,7 +126,10 @@ impl<'a> IndexWalk<'a> {
             match step {
                 Step::Enter(object) if skips(&object) => {}
                 Step::Enter(object) if object.is_page() => {
+                    // The step stays until the page is loaded, so that no later call overlooks the page.
+                    self.steps.push(Step::Enter(object));
                     let page = load_page(self.store, self.stream, &object).await?;
+                    self.steps.pop();
                     self.steps.push(Step::Leave(object));
                     self.steps
                         .extend(page.refs.into_iter().rev().map(Step::Enter));
@@ -224,8 +227,11 @@ mod tests {
         assert!(matches!(damaged, Err(PageError::Failed(error)) if error.is_damaged()));
 
         store.delete(&key).await.unwrap();
-        let missing = walk().next().await;
-        assert!(matches!(missing, Err(PageError::Missing(named)) if named == key));
+        let mut repeated = walk();
+        for _ in 0..2 {
+            let missing = repeated.next().await;
+            assert!(matches!(missing, Err(PageError::Missing(named)) if named == key));
+        }
 
         let skipped = walk().next_skipping(Ref::is_page).await;
         assert_eq!(skipped.unwrap(), Some(newest));

@@ -10,13 +10,15 @@ mod pages;
 mod params;
 mod states;
 
+pub(super) use output::{HISTORY, REPEAT};
+
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::{get, post, put};
-use http::{HeaderMap, HeaderName, StatusCode, request::Parts};
+use http::{HeaderMap, StatusCode, request::Parts};
 
 use crate::api::events::append_body::AppendBody;
 use crate::api::events::follow::Follow;
@@ -39,9 +41,6 @@ use crate::types::event::EventPage;
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::time::Deadline;
-
-/// Response headers that scripts in a browser may read.
-pub(super) const EXPOSED_HEADERS: [HeaderName; 2] = [output::REPEAT, output::HISTORY];
 
 /// Routes of events, saved states and erasures.
 pub(super) fn routes() -> Router<Api> {

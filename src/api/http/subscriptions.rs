@@ -1,4 +1,4 @@
-//! What both APIs share of subscriptions: access, audit log and JSON.
+//! What the two APIs for subscriptions share: access, audit log and JSON.
 
 use std::ops::RangeInclusive;
 

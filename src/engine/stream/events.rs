@@ -41,7 +41,7 @@ pub(crate) struct StreamEvents<'a>(pub(crate) &'a Arc<Stream>);
 
 /// One page of matches.
 #[derive(Debug)]
-pub(crate) struct Matches {
+pub(crate) struct MatchPage {
     pub(crate) records: Vec<SequencedRecord>,
     /// Positions that may have further matches.
     pub(crate) rest: Range<u64>,
@@ -58,7 +58,7 @@ impl StreamEvents<'_> {
         direction: Direction,
         range: Range<u64>,
         limit: Limit,
-    ) -> Result<Matches> {
+    ) -> Result<MatchPage> {
         let versions = &self.0.versions;
         let end = range.end.min(version.doc.log.next_seq_num);
         let mut version = version.clone();
@@ -95,7 +95,7 @@ impl StreamEvents<'_> {
                     continue;
                 }
             }
-            break Matches {
+            break MatchPage {
                 records: found.records,
                 rest: found.rest,
                 oldest,

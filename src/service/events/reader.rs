@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::engine::{self, Limit, Matches, Reader, States};
+use crate::engine::{self, Limit, MatchPage, Reader, States};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::Events;
 use crate::service::feed::FeedReading;
@@ -273,7 +273,7 @@ impl EventReader {
         let first = after.map_or(0, |after| after.saturating_add(1));
         let range = first..read.before.unwrap_or(u64::MAX);
         let (
-            Matches {
+            MatchPage {
                 records,
                 rest,
                 oldest,
@@ -377,7 +377,7 @@ impl Opened {
         read: &EventRead,
         range: &Range<u64>,
         limit: Limit,
-    ) -> Result<(Matches, bool)> {
+    ) -> Result<(MatchPage, bool)> {
         let deadline = Deadline::after(COLLECT_TIME_MAX);
         loop {
             let page = Box::pin(self.search_stored(read, range, limit)).await;
@@ -418,7 +418,7 @@ impl Opened {
         read: &EventRead,
         range: &Range<u64>,
         limit: Limit,
-    ) -> engine::Result<Matches> {
+    ) -> engine::Result<MatchPage> {
         let events = engine::StreamEvents(self.reader.stream());
         let version = self.reader.version();
         let all = Query::all();
@@ -443,7 +443,7 @@ impl Opened {
         } else {
             &all
         };
-        let mut page = Matches {
+        let mut page = MatchPage {
             records: Vec::new(),
             rest: range.clone(),
             oldest: 0,
