@@ -35,7 +35,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{Route, get, post};
 use axum::{Extension, Router};
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use tower::{Service as _, layer::layer_fn, service_fn};
 
 use crate::api::http::access::Access;
@@ -139,7 +139,23 @@ struct Middleware {
 
 impl Middleware {
     /// Handles a request, which passes the middleware from the last line to the first.
-    fn handle(&self, request: Request, route: &Route) -> impl Future<Output = Response> + Send {
+    fn handle<'a>(
+        &'a self,
+        request: Request,
+        route: &'a Route,
+    ) -> impl Future<Output = Response> + Send {
+        let next = move |request| self.handle_inner(request, route);
+        let next = move |request| browser::protect(&self.api.options.browsers, request, next);
+        let next = move |request| self.cors.handle(request, next);
+        let next = move |request| durable::add_headers(request, next);
+        let next = move |request| caching::restrict(request, next);
+        let next = move |request| drain_body::drain_body(request, next);
+        self.log.handle(request, next)
+    }
+
+    /// The inner half of the middleware. Each step multiplies the size of the future's type, so without this box the compiler
+    /// needs a minute more.
+    fn handle_inner<'a>(&'a self, request: Request, route: &'a Route) -> BoxFuture<'a, Response> {
         let next = move |request: Request| route.clone().call(request).map(|Ok(response)| response);
         let next = move |request| usage::count_request(request, next);
         let next = move |request| response_compression::compress_response(request, next);
@@ -147,13 +163,7 @@ impl Middleware {
         let next = move |request| gateway::enforce(request, next);
         let next = move |request| reject_while_draining(&self.api, request, next);
         let next = move |request| auth::authenticate(&self.authentication, request, next);
-        let next = move |request| request_log::catch_panic(request, next);
-        let next = move |request| browser::protect(&self.api.options.browsers, request, next);
-        let next = move |request| self.cors.handle(request, next);
-        let next = move |request| durable::add_headers(request, next);
-        let next = move |request| caching::restrict(request, next);
-        let next = move |request| drain_body::drain_body(request, next);
-        self.log.handle(request, next)
+        request_log::catch_panic(request, next).boxed()
     }
 }
 
