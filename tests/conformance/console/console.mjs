@@ -579,22 +579,25 @@ await step("every dialog fits a phone", async () => {
   }
 })
 
-await step("the console loads in less than 200 ms", async () => {
-  const timeOf = async (path) => {
-    // A new context has no cache.
-    const fresh = await browser.newContext()
-    const first = await fresh.newPage()
-    await first.goto(url + path, { waitUntil: "load" })
-    if (path === "/") await first.getByRole("link", { name: "chat-rooms" }).waitFor()
-    const ms = await first.evaluate(() => Math.round(performance.getEntriesByType("navigation")[0].loadEventEnd))
-    await fresh.close()
-    return ms
-  }
-  // Other tests use the machine at the same time. A page without content shows how much that slows down the browser.
-  const times = []
-  for (let attempt = 0; attempt < 15; attempt++) times.push([await timeOf("/"), await timeOf("/health")])
-  console.log(`loaded in ${times.map(([page, empty]) => `${page} (${empty})`).join(", ")} ms`)
-  assert.ok(Math.min(...times.map(([page, empty]) => page - empty)) < 200)
+await step("the first page loads its files in one round trip, and has less than 64 kB", async () => {
+  // A new context has no cache.
+  const fresh = await browser.newContext()
+  const first = await fresh.newPage()
+  await first.goto(url, { waitUntil: "load" })
+  await first.getByRole("link", { name: "chat-rooms" }).waitFor()
+  const { named, files } = await first.evaluate(() => ({
+    named: [...document.head.querySelectorAll("link, script")].map((element) => element.href ?? element.src),
+    files: performance
+      .getEntriesByType("resource")
+      .filter(({ name }) => name.includes("/console/"))
+      .map(({ name, decodedBodySize }) => ({ name, bytes: decodedBodySize })),
+  }))
+  await fresh.close()
+  assert.ok(files.some(({ name, bytes }) => name.endsWith("/app.js") && bytes > 0))
+  // A file that only a script names needs another round trip.
+  assert.deepEqual(files.filter(({ name }) => !named.includes(name)), [])
+  const total = files.reduce((sum, { bytes }) => sum + bytes, 0)
+  assert.ok(total < 64_000, `${total} bytes`)
 })
 
 await step("the page sent no request to another host and threw no errors", async () => {
