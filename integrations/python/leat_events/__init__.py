@@ -2,8 +2,8 @@
 
 from .async_stream import AsyncEventStream
 from .deliveries import Delivery, Gap
-from .errors import LeatError, UnknownOutcomeError, unknown_outcome
-from .event_types import EventTypes, event_type
+from .errors import ErrorCode, LeatError, UnknownOutcomeError, unknown_outcome
+from .event_types import DeclaredQuery, EventTypes, event_type
 from .events import (
     Appended,
     Batch,
@@ -29,8 +29,10 @@ __all__ = [
     "Batch",
     "Condition",
     "Cursor",
+    "DeclaredQuery",
     "Delivery",
     "Erasure",
+    "ErrorCode",
     "Event",
     "EventStream",
     "EventTypes",

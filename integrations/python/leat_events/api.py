@@ -4,7 +4,7 @@ import json
 import random
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from .connections import Message, Response, Sender
 from .errors import LeatError, is_indefinite
+from .event_json import mended
 from .runtime import Runtime, Signal
 
 T = TypeVar("T")
@@ -77,13 +78,25 @@ class Api:
         self._sender = sender
         self._headers = {} if token is None else {"authorization": f"Bearer {token}"}
         self._parse = parse
-        self.is_closed = False
+        self.namespace: str | None = None
+        """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
+        self._was_closed = False
+        self._closed_in: Hashable = None
         # The calls that wait, each with the event that stops it.
         self._waiting: dict[Signal, threading.Event | None] = {}
 
+    @property
+    def is_closed(self) -> bool:
+        """A test client runs the lifespan of an application once in each of several event loops."""
+        return self._was_closed and not self.runtime.has_ended(self._closed_in)
+
+    def open(self) -> None:
+        self._was_closed = False
+
     async def close(self) -> None:
         """Ends the calls that wait. A request that does not wait still gets its answer."""
-        self.is_closed = True
+        self._closed_in = self.runtime.scope()
+        self._was_closed = True
         self._wake()
         await self._sender.close()
 
@@ -189,7 +202,11 @@ class Api:
         if 300 <= status < 400 and "location" in headers:
             fact = f"{self.url} has answered {status} with a redirect to {headers['location']}"
             raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")
-        answer = {} if status == 204 else self._parse(text)
+        answer = {} if status == 204 else self._parse(mended(text))
+        if "leat-namespace" in headers:
+            self.namespace = headers["leat-namespace"]
+        elif self.namespace is None and (status < 300 or (status in (403, 404, 409) and "code" in (answer or {}))):
+            self.namespace = ""
         if status >= 300:
             reason = (answer or {}).get("message", text[:200])
             raise LeatError(f"Leat at {self.url} has answered {status}: {reason}", status, answer)
@@ -214,6 +231,8 @@ class Append:
 
     async def _attempt(self) -> Answer:
         earlier_may_be_stored = self.may_be_stored
+        # Outside of its event loop, a call fails before it can send anything.
+        self._api.runtime.scope()
         # This stays if the call is cancelled. A client that is closed sends nothing.
         self.may_be_stored |= not self._api.is_closed
         try:
@@ -226,7 +245,7 @@ class Append:
 
 
 def closed() -> LeatError:
-    return LeatError("The connection to Leat is closed", code="closed")
+    return LeatError("The connection to Leat is closed. To open the client again, enter it with `with`", code="closed")
 
 
 def route_of(request: Request) -> str:

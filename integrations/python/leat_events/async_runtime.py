@@ -10,9 +10,17 @@ from .runtime import Signal
 T = TypeVar("T")
 
 
+def running_loop() -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        fact = "AsyncEventStream and asgi_handler need the event loop of asyncio"
+        raise RuntimeError(f"{fact}. With trio, call an EventStream in trio.to_thread.run_sync") from None
+
+
 class TaskSignal:
     def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._loop = running_loop()
         self._future: asyncio.Future[None] = self._loop.create_future()
 
     def set(self) -> None:
@@ -38,6 +46,7 @@ class Asyncio:
         return TaskSignal()
 
     async def sleep(self, seconds: float) -> None:
+        running_loop()
         await asyncio.sleep(seconds)
 
     async def result(self, returned: T | Awaitable[T], what: str) -> T:
@@ -66,7 +75,7 @@ class Asyncio:
             await asyncio.gather(task, return_exceptions=True)
 
     def scope(self) -> Hashable:
-        return asyncio.get_running_loop()
+        return running_loop()
 
     def has_ended(self, scope: Hashable) -> bool:
         return cast(asyncio.AbstractEventLoop, scope).is_closed()

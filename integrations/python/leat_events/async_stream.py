@@ -2,15 +2,20 @@
 
 import os
 import re
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from .api import NAME_BYTES_MAX, URL, Api, Json
+from .checks import check_choice, check_whole_number, milliseconds
 from .commands import HOLD_SHARE, AsyncDecision, Command, Decided
 from .connections import Connections, Sender
+from .declarations import UNDECLARED
 from .deliveries import Body, Delivery, Headers, OnExpired, Reception, incoming_of, message_body
 from .errors import UnknownOutcomeError
+from .event_types import EventTypes
 from .events import (
     AnyQuery,
     Appended,
@@ -24,29 +29,22 @@ from .events import (
     Query,
     StoredEvent,
     TypedQuery,
-    check_choice,
-    check_cursor,
-    check_events,
-    check_whole_number,
-    milliseconds,
-    normal_query,
-    typed,
-    with_first_id,
-    without_copied_tag,
-    without_copied_tags,
 )
 from .folding import Bounds, States
 from .handlers import Handlers
 from .memory import MemorySender, MemoryStore
 from .models import Model
+from .past import AsOf, cursor_at
+from .queries import check_cursor, without_copied_tag
 from .reactions import Receiver
 from .reads import Batches, Following, Reader, check_tags
-from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of
+from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of, count_up_to, explaining_denial
 from .runtime import Runtime
 from .signatures import Signatures
 from .subscriptions import Settings, Subscription, first_position
 from .turns import Turns
 from .views.nesting import check_outside_apply
+from .writing import MetadataOption, check_events, common_metadata, prepared, with_first_id
 
 if TYPE_CHECKING:
     import httpx2
@@ -75,6 +73,8 @@ class AsyncEventStream(Handlers):
         stream: str,
         *,
         token: str | None = None,
+        events: EventTypes[Any] | None = None,
+        metadata: MetadataOption = None,
         timeout: float = 30,
         erased: Literal["error", "deliver", "skip"] = "error",
         lost: Literal["error", "skip"] = "error",
@@ -88,6 +88,9 @@ class AsyncEventStream(Handlers):
         check_choice(lost, LOST_CHOICES, "lost")
         if not isinstance(code_version, str):
             raise TypeError(f"code_version must be a string, but is {code_version!r}")
+        if events is not None and not isinstance(events, EventTypes):
+            raise TypeError(f"events must be the result of event_type, or several joined by |, but is {events!r}")
+        self._metadata = metadata if callable(metadata) else common_metadata(metadata)
         runtime = self._new_runtime()
         sender: Sender
         if isinstance(url, MemoryStore):
@@ -95,7 +98,8 @@ class AsyncEventStream(Handlers):
         else:
             sender = Connections(url, timeout / 2, runtime, http)
         api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
-        self._routes = Routes(api, basin, stream, erased=erased, lost=lost)
+        declarations = UNDECLARED if events is None else events.declarations
+        self._routes = Routes(api, basin, stream, erased=erased, lost=lost, declarations=declarations)
         self._receiver = Receiver(self._routes, Signatures(api))
         self._states = States(self._routes, code_version)
         self._turns = Turns(runtime, HOLD_SHARE * timeout)
@@ -116,6 +120,7 @@ class AsyncEventStream(Handlers):
         return existing or self._views_by_process.setdefault(os.getpid(), Views(self._routes, self._code_version))
 
     async def __aenter__(self) -> Self:
+        self._routes.api.open()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -126,7 +131,7 @@ class AsyncEventStream(Handlers):
         try:
             await self._routes.api.close()
         finally:
-            if views := self._views_by_process.get(os.getpid()):
+            if views := self._views_by_process.pop(os.getpid(), None):
                 views.close()
 
     async def set_up(self) -> None:
@@ -143,9 +148,9 @@ class AsyncEventStream(Handlers):
         if condition is not None:
             if not isinstance(condition, Condition):
                 raise TypeError(f"condition must be a Condition, but is {condition!r}")
-            query = list(map(without_copied_tag, normal_query(condition.fail_if_events_match)))
+            query = list(map(without_copied_tag, self._routes.bind(condition.fail_if_events_match).items))
             checked = condition_of(query, check_cursor(condition.after))
-        identified = with_first_id([without_copied_tags(event, query) for event in events])
+        identified = with_first_id(prepared(events, query, self._routes.declarations, common_metadata(self._metadata)))
         return await self._routes.append(identified, checked, has_own_id=events[0].id is not None)
 
     async def repeat(self, error: UnknownOutcomeError) -> Appended:
@@ -162,33 +167,44 @@ class AsyncEventStream(Handlers):
         before: int | None = None,
         limit: int | None = None,
         backwards: bool = False,
+        as_of: AsOf | None = None,
     ) -> Batch[D]:
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read."""
         if limit is not None and (not isinstance(limit, int) or limit < 1):
             raise ValueError(f"limit must be an int of at least 1, but is {limit!r}")
-        reader = Reader(self._routes, typed(query))
+        reader = Reader(self._routes, query)
+        start = check_cursor(after)
+        if as_of is not None:
+            end = await cursor_at(self._routes, reader.query, as_of)
+            start = Cursor(start.position, start.history or end.history)
+            count = count_up_to(end.position)
+            before = count if before is None else min(before, count)
         read = reader.backwards if backwards else reader.forwards
-        return await read(check_cursor(after), before, limit)
+        return await read(start, before, limit)
 
-    async def last(self, query: Query | TypedQuery[D] = ()) -> StoredEvent[D] | None:
+    async def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
         """Returns the newest event that matches."""
-        batch = await self.read(query, limit=1, backwards=True)
+        batch = await self.read(query, limit=1, backwards=True, as_of=as_of)
         return batch.events[0] if batch.events else None
 
     def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
         """Yields the events that match in batches of up to 1,000, and ends at the end of the stream."""
-        return Batches(Reader(self._routes, typed(query)), check_cursor(after))
+        return Batches(Reader(self._routes, query), check_cursor(after))
 
     def follow(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
         """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed."""
-        return Following(Reader(self._routes, typed(query)), check_cursor(after))
+        return Following(Reader(self._routes, query), check_cursor(after))
 
-    async def state(self, model: Model[A]) -> A:
+    async def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
         """Returns the current state of a model. The caller may change it."""
         if not isinstance(model, Model):
             raise TypeError(f"state needs a Model, but got {model!r}")
-        folded = await self._states.read(self._states.identify(model), Bounds())
-        await self._states.keep(folded)
+        identity = self._states.identify(model)
+        if as_of is None:
+            folded = await self._states.read(identity, Bounds())
+            await self._states.keep(folded)
+        else:
+            folded = await self._states.read_past(identity, await cursor_at(self._routes, identity.model.query, as_of))
         state: A = folded.state()
         return state
 
@@ -231,7 +247,8 @@ class AsyncEventStream(Handlers):
             raise TypeError(f"decide needs a Model, or a tuple or list of them, but got {models!r}")
         if command_id is not None and (not isinstance(command_id, str) or not command_id):
             raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
-        return await Command(self._routes, self._states, self._turns, checked, decision, command_id).run()
+        metadata = common_metadata(self._metadata)
+        return await Command(self._routes, self._states, self._turns, checked, decision, command_id, metadata).run()
 
     @overload
     async def select(
@@ -271,6 +288,7 @@ class AsyncEventStream(Handlers):
         url: str | None = None,
         queue: str | None = None,
         query: AnyQuery = (),
+        change_query: bool = False,
         delay: timedelta | float | None = None,
         start: Cursor | int | None = None,
         group_by_tag: str | None = None,
@@ -281,10 +299,12 @@ class AsyncEventStream(Handlers):
         headers: Mapping[str, str] | None = None,
     ) -> None:
         """Lets Leat send the events that match to a webhook or a queue of SQS."""
+        if not isinstance(change_query, bool):
+            raise TypeError(f"change_query must be True or False, but is {change_query!r}")
         settings = Settings(
             url=url,
             queue=queue,
-            query=normal_query(query),
+            query=self._routes.bind(query).items,
             delay_ms=None if delay is None else milliseconds(delay, "delay") or None,
             position=first_position(start),
             history=start.history if isinstance(start, Cursor) else None,
@@ -295,7 +315,8 @@ class AsyncEventStream(Handlers):
             timeout_ms=None if timeout is None else milliseconds(timeout, "timeout"),
             headers=None if headers is None else dict(headers),
         )
-        await Subscription(self._routes, name).ensure(settings)
+        with explaining_denial(settings.query):
+            await Subscription(self._routes, name).ensure(settings, change_query=change_query)
 
     async def unsubscribe(self, name: str) -> None:
         """Deletes a subscription of this stream, if it exists. Events that still wait are not sent."""
@@ -341,23 +362,29 @@ class AsyncEventStream(Handlers):
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good."""
         if not isinstance(dry_run, bool) or not isinstance(confirm_all, bool):
             raise TypeError(f"dry_run and confirm_all must be True or False, but are {dry_run!r} and {confirm_all!r}")
+        bound = self._routes.bind(() if query is None else query)
         selection: Json
         if query is not None and positions is None:
-            items = normal_query(query)
-            check_tags(self._routes, items)
-            selection = {"query": items}
+            check_tags(self._routes, bound.items)
+            selection = {"query": bound.items}
         elif positions is not None and query is None:
             selection = {"positions": [check_whole_number(position, "A position") for position in positions]}
         else:
             raise TypeError("erase needs either a query or positions")
-        return await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
+        with explaining_denial(bound.items):
+            erasure = await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
+        types = Counter[str]()
+        for name, count in erasure.types.items():
+            types[bound.declarations.name_of(name)] += count
+        return replace(erasure, types=dict(types))
 
     async def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days."""
-        items = normal_query(query)
+        items = self._routes.bind(query).items
         if {} in items:
             raise ValueError("Each item in the query of a link needs a type or tag, or the link would read all events")
-        return await self._routes.link(items, milliseconds(expires_in, "expires_in") // 1_000)
+        with explaining_denial(items):
+            return await self._routes.link(items, milliseconds(expires_in, "expires_in") // 1_000)
 
 
 def check_address(url: str | MemoryStore, basin: str, stream: str) -> None:

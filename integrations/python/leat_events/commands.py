@@ -1,21 +1,23 @@
 """Runs one command on models: reads their states, lets the program decide, and appends on a condition."""
 
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from .api import compact
 from .errors import LeatError
-from .events import Appended, Cursor, Event, check_events, matches, with_first_id, without_copied_tags
+from .events import Appended, Cursor, Event
 from .fold import Folded
 from .folding import Bounds, States
 from .models import Model
+from .queries import matches
 from .repeats import CommandId, Search
 from .routes import Routes, condition_of, count_up_to
 from .trial import Conflict, try_events
 from .turns import Turns
+from .writing import check_events, prepared, with_first_id
 
 Decision = Callable[..., Sequence[Event]]
 Decided = Sequence[Event] | Awaitable[Sequence[Event]]
@@ -59,15 +61,17 @@ class Command:
         models: Sequence[Model[Any]],
         decision: AsyncDecision,
         command_id: str | None,
+        metadata: Mapping[str, str],
     ) -> None:
         self._routes = routes
         self._states = states
         self._turns = turns
         self._identities = [states.identify(model) for model in models]
-        self._turn_names = {compact(model.query) + model.name for model in models}
+        self._turn_names = {compact(one.model.query) + one.model.name for one in self._identities}
         # Whether the condition can miss events that change a state.
         self._is_narrowed = any(model.is_narrowed for model in models)
         self._decision = decision
+        self._metadata = metadata
         self._id = None if command_id is None else CommandId(routes, command_id)
         self._waits_until = time.monotonic() + (1 - HOLD_SHARE) * routes.api.timeout
         self._waited = 0.0
@@ -186,7 +190,9 @@ class Command:
             self._is_deciding = False
             DECIDING.reset(outer)
         query = [item for identity in self._identities for item in identity.model.query]
-        events = [without_copied_tags(event, query) for event in check_events(decided, "The result of a decision")]
+        events = prepared(
+            check_events(decided, "The result of a decision"), query, self._routes.declarations, self._metadata
+        )
         return [self._id.tagged(event) for event in events] if self._id else events
 
     async def _refuse(self, refusal: Refusal, states: list[Folded], search: Search | None) -> Appended | None:

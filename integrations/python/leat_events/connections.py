@@ -56,7 +56,6 @@ class Connections:
         self._given = None if http is None or callable(http) else UsersPool(self.url, timeout, runtime, http)
         self._owner_of_given: Owner | None = None
         self._leases: dict[Owner, Lease] = {}
-        self._is_closed = False
 
     async def send(self, message: Message) -> Response:
         if self._given:
@@ -73,14 +72,15 @@ class Connections:
         finally:
             lease.used_at = time.time()
             lease.requests.remove(request)
-            if lease.is_retired or self._is_closed:
+            if lease.is_retired:
                 await lease.retire()
 
     async def close(self) -> None:
-        self._is_closed = True
-        lease = self._leases.get(self._owner())
-        self._leases = {}
-        if lease:
+        """A later request opens new connections."""
+        leases, self._leases = self._leases, {}
+        for other in list(leases.values()):
+            other.is_retired = True
+        if lease := leases.get(self._owner()):
             await lease.retire()
 
     def _owner(self) -> Owner:
@@ -129,7 +129,10 @@ class Connections:
 
     @cached_property
     def _tls(self) -> "ssl.SSLContext | None":
-        """Loading the certificates is slow, so it happens once, and only for an address that needs them."""
-        import ssl
+        """Loading the certificates is slow, so it happens once, and only for an address that needs them.
 
-        return ssl.create_default_context() if self.url.startswith("https:") else None
+        Unlike that of `ssl`, the default of the library trusts the certificates of macOS and Windows.
+        """
+        import httpcore2
+
+        return httpcore2.default_ssl_context() if self.url.startswith("https:") else None

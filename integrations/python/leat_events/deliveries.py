@@ -5,13 +5,15 @@ import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple, Protocol
 
 from .api import Json
+from .checks import check_choice
 from .errors import LeatError
-from .events import Cursor, StoredEvent, check_choice
+from .event_json import mended
+from .events import Cursor, StoredEvent
 from .routes import ERASED_CHOICES, LOST_CHOICES, Routes
 from .runtime import Runtime
 from .subscriptions import check_name
@@ -93,6 +95,10 @@ class Reception:
         return envelope
 
     async def resolve(self, envelope: Json) -> Delivery:
+        delivery = await self.resolve_stored(envelope)
+        return replace(delivery, events=[self._routes.declarations.read(event) for event in delivery.events])
+
+    async def resolve_stored(self, envelope: Json) -> Delivery:
         """Reads the events that were too large to send, and applies the options for those without content."""
         name = envelope["subscription_id"]
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
@@ -153,7 +159,7 @@ async def complete(runtime: Runtime, returned: object, what: str) -> object:
 def parse_envelope(body: bytes) -> Json:
     parsed = None
     with suppress(ValueError, RecursionError):
-        parsed = json.loads(body)
+        parsed = json.loads(mended(body.decode()))
     envelope = parsed if isinstance(parsed, dict) else {}
     if not {"subscription_id", "basin"} <= envelope.keys() or not isinstance(envelope.get("events"), list):
         raise LeatError("The body is not a delivery of a subscription of Leat", code="bad_delivery")

@@ -2,12 +2,49 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from .events import Appended
 
 # The attribute of an exception that has interrupted an append.
 ATTACHED = "leat_unknown_outcome"
+
+ErrorCode = Literal[
+    "bad_delivery",
+    "bad_event",
+    "bad_json",
+    "bad_query",
+    "bad_signature",
+    "basin_not_found",
+    "beyond_end",
+    "closed",
+    "condition_failed",
+    "erase_needed",
+    "erasure_incomplete",
+    "event_erased",
+    "event_lost",
+    "events_gone",
+    "gateway",
+    "id_in_use",
+    "invalid",
+    "marks_unsupported",
+    "no_answer",
+    "no_index",
+    "not_supported",
+    "other_edition",
+    "other_history",
+    "other_subscription",
+    "permission_denied",
+    "redirect",
+    "shared_connections",
+    "stream_not_found",
+    "timed_out",
+    "too_large",
+    "unknown_version",
+    "view_differs",
+    "view_stopped",
+]
+"""The codes of the client, and the usual ones of Leat, which has further ones."""
 
 
 class LeatError(Exception):
@@ -20,7 +57,7 @@ class LeatError(Exception):
         self.status = status
         """The HTTP status, if the error is an answer."""
         self.answer = answer or {}
-        self.code: str = code or self.answer.get("code") or ("no_answer" if status is None else "gateway")
+        self.code: ErrorCode | str = code or self.answer.get("code") or ("no_answer" if status is None else "gateway")
         """A code of Leat such as `condition_failed`, or one of the client such as `event_erased` or `no_answer`."""
         self.position: int | None = self.answer.get("position")
         """The event that has caused the error, if there is one."""
@@ -30,7 +67,8 @@ class LeatError(Exception):
         """Whether the client in the option `http` has repeated the request by itself."""
 
     def is_temporary(self) -> bool:
-        is_passing = self.code in ("no_answer", "transaction_conflict", "marks_unsupported")
+        """Whether the same call may succeed later."""
+        is_passing = self.code in ("no_answer", "transaction_conflict", "marks_unsupported", "timed_out")
         return is_passing or self.status in (408, 429, 500, 502, 503, 504)
 
 

@@ -1,96 +1,118 @@
-"""Events whose data are dataclasses or Pydantic models."""
+"""Declares events whose data are dataclasses or Pydantic models."""
 
-import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
-from typing import Any, Generic, NamedTuple, TypeVar
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
 
-from .conversion import Conversion, changed_path, conversion_of
-from .errors import LeatError
-from .events import Event, QueryItem, StoredEvent, TypedQuery, check_names
+from .declarations import Declarations, read_as
+from .declared import Casts, Declared, has_data, refusal
+from .events import Event, QueryItem, StoredEvent, TypedQuery
 
 E = TypeVar("E")
 F = TypeVar("F")
 
 
-class Declared(NamedTuple):
-    name: str
-    kind: type
-    tags: Callable[[Any], Sequence[str]]
-    conversion: Conversion
+@dataclass(frozen=True)
+class DeclaredQuery(TypedQuery[E]):
+    """A query for declared types. `|` joins two into one that has the items of both."""
+
+    types: "EventTypes[Any]" = field(kw_only=True)
+
+    def __or__(self, other: "DeclaredQuery[F]") -> "DeclaredQuery[E | F]":
+        if not isinstance(other, DeclaredQuery):
+            return NotImplemented
+        types = self.types | other.types
+        return DeclaredQuery([*self.items, *other.items], types.decode, [*self.classes, *other.classes], types=types)
 
 
 class EventTypes(Generic[E]):
     """Types of events, each with the class of its data. `event_type` makes one, and `|` joins them."""
 
     def __init__(self, declared: Sequence[Declared]) -> None:
-        self._by_name = {one.name: one for one in declared}
+        self.declarations = Declarations(declared)
         self._by_class = {one.kind: one for one in declared}
         for one in declared:
-            if self._by_name[one.name] is not one or self._by_class[one.kind] is not one:
-                raise ValueError(f"The type {one.name!r} or its class {one.kind.__name__} is declared twice")
+            if self._by_class[one.kind] is not one:
+                raise ValueError(f"The class {one.kind.__name__} is declared twice")
+
+    @property
+    def hashed_code(self) -> list[object]:
+        """What the hash of a function covers if that function names these types."""
+        return [part for one in self.declarations.all for part in (repr(one.signature), *one.code)]
 
     def __or__(self, other: "EventTypes[F]") -> "EventTypes[E | F]":
         if not isinstance(other, EventTypes):
             return NotImplemented
-        return EventTypes([*self._by_name.values(), *other._by_name.values()])
+        return EventTypes([*self.declarations.all, *other.declarations.all])
 
     def event(
         self, data: E, tags: Sequence[str] = (), *, id: str | None = None, metadata: Mapping[str, str] | None = None
     ) -> Event:
-        """Makes the event for an append or a decision. It has the tags of its type, and then `tags`."""
+        """Makes the event for an append or a decision, in its stored form. It has the tags of its type, then `tags`.
+
+        Raises `TypeError` for data of another class, or data that would not come back from JSON unchanged.
+        """
         declared = self._by_class.get(type(data))
         if declared is None:
             known = ", ".join(kind.__name__ for kind in self._by_class)
             raise TypeError(f"The data must be an instance of {known}, but is a {type(data).__name__}")
-        own = check_names(declared.tags(data), f"The tags of the type {declared.name!r}")
-        all_tags = [*own, *check_names(tags, "The tags of an event")]
-        return Event(declared.name, all_tags, to_json(declared, data), id=id, metadata=metadata or {})
+        return declared.write(Event(declared.name, tags, data, id=id, metadata=metadata or {}))
 
     def item(self, *tags: str) -> QueryItem:
-        """The item of a query for the events of these types that have all these tags."""
-        return {"types": list(self._by_name), "tags": tags}
+        """The item of a plain query for the events of these types that have all these tags, as `uses` takes it.
 
-    def query(self, *tags: str) -> TypedQuery[E]:
-        """A query with that one item. Reads and models with it get instances as the data of their events."""
-        return TypedQuery([self.item(*tags)], self.decode, list(self._by_class))
+        A plain query gives instances only in a client with the option `events`.
+        """
+        return {"types": [name for one in self.declarations.all for name in one.stored_names], "tags": tags}
+
+    def query(self, *tags: str) -> DeclaredQuery[E]:
+        """A query with that one item. Reads, models and views with it get instances as the data of their events.
+
+        Example:
+            ENROLLED.query("course:art") | ENROLLED.query("student:ann")
+        """
+        return DeclaredQuery([self.item(*tags)], self.decode, list(self._by_class), types=self)
 
     def decode(self, event: StoredEvent) -> StoredEvent[E]:
-        """Gives an event of another query, or of a delivery, an instance as its data. An erased one keeps `None`."""
-        declared = self._by_name.get(event.type)
+        """Gives an event in its stored form an instance as its data. An erased one keeps `None`.
+
+        Raises `LeatError` with `unknown_version`, or with `bad_event` if it has another type or does not fit.
+        """
+        declared = self.declarations.named(event.type)
         if declared is None:
-            raise bad_event(event, f"has the type {event.type!r}, and not one of {list(self._by_name)}")
-        if event.erased or type(event.data) is declared.kind:
-            return event
-        try:
-            return replace(event, data=declared.conversion.load({} if event.data is None else event.data, "data"))
-        except (TypeError, ValueError) as error:
-            raise bad_event(event, f"does not fit the class {declared.kind.__name__}: {error}") from error
+            names = [one.name for one in self.declarations.all]
+            raise refusal("bad_event", event, f"has the type {event.type!r}, and not one of {names}")
+        is_decoded = type(event.data) is declared.kind or (event.type == declared.name and not has_data(event))
+        return event if is_decoded else read_as(declared, event)
 
 
-def event_type(name: str, kind: type[E], tags: Callable[[E], Sequence[str]] = lambda _: ()) -> EventTypes[E]:
-    """Declares that events of the type `name` have a dataclass or Pydantic model as data, and which tags they get."""
-    if not isinstance(name, str) or not name:
-        raise ValueError(f"The name of a type of events must be a string that is not empty, but is {name!r}")
-    if not callable(tags):
-        raise TypeError(f"tags must be a function that returns the tags for an instance, but is {tags!r}")
-    return EventTypes([Declared(name, kind, tags, conversion_of(kind))])
+def event_type(
+    name: str,
+    kind: type[E],
+    tags: Callable[[E], Sequence[str]] = lambda _: (),
+    *,
+    version: int = 1,
+    upcast: Casts | None = None,
+    downcast: Casts | None = None,
+    stored_as: Sequence[str] | None = None,
+) -> EventTypes[E]:
+    """Declares that events of the type `name` have a dataclass or Pydantic model as data, and which tags they get.
 
+    New events have the `version`. `upcast[n]` turns the stored JSON of version n into that of n + 1, and `downcast[n]`
+    into that of n - 1. `stored_as` are the names in the stream, of which the first is written.
 
-def to_json(declared: Declared, data: Any) -> Any:
-    """Refuses data that readers would get back changed, or not at all."""
-    name = declared.kind.__name__
-    try:
-        dumped = json.loads(json.dumps(declared.conversion.dump(data, name), allow_nan=False))
-        loaded = declared.conversion.load(dumped, name)
-    except (TypeError, ValueError) as error:
-        raise TypeError(f"This {name} does not survive the way through JSON: {error}") from error
-    # The values can be personal data, which must not get into logs.
-    if changed := changed_path(data, loaded, name):
-        raise TypeError(f"This {name} does not survive the way through JSON: {changed} would come back changed")
-    return dumped
+    Raises `TypeError` for a class that JSON cannot hold, and `ValueError` for a gap between the versions.
 
-
-def bad_event(event: StoredEvent, fact: str) -> LeatError:
-    message = f"The event at position {event.position} {fact}"
-    return LeatError(message, answer={"position": event.position}, code="bad_event")
+    Example:
+        PAID = event_type("paid", Paid, tags_of, version=2, upcast={1: lambda old: {"cents": old["euros"] * 100}})
+    """
+    declared = Declared(
+        name,
+        kind,
+        tags,
+        version=version,
+        upcast={} if upcast is None else upcast,
+        downcast={} if downcast is None else downcast,
+        stored_as=[name] if stored_as is None else stored_as,
+    )
+    return EventTypes([declared])

@@ -7,6 +7,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from .annotations import check_annotation
 from .api import Json
 from .errors import LeatError
 from .events import START, Cursor
@@ -48,6 +49,8 @@ class Bounds(NamedTuple):
     """The state may miss what other processes have appended within this time."""
     before: int | None = None
     """Only the events below this position are folded."""
+    uses_states: bool = True
+    """Otherwise, each attempt begins with the first event."""
 
 
 class StateCache:
@@ -86,9 +89,16 @@ class States:
         self._code_version = code_version
         self._cache = StateCache()
         self._server_has_states = True
+        # The code of the functions whose annotations were checked.
+        self._checked: set[object] = set()
 
     def identify(self, model: Model[Any]) -> Identity:
-        return Identity(model, erased=self._routes.erased, lost=self._routes.lost, code_version=self._code_version)
+        code = getattr(model.apply, "__code__", type(model.apply))
+        if not model.is_typed and code not in self._checked:
+            check_annotation(self._routes, model.apply, 1, f"apply of the model {model.name!r}")
+            self._checked.add(code)
+        bound = model.bound_to(self._routes.declarations)
+        return Identity(bound, erased=self._routes.erased, lost=self._routes.lost, code_version=self._code_version)
 
     async def read(self, identity: Identity, bounds: Bounds) -> Folded:
         """Folds the events that follow a cached state, a saved state, or the start of the stream."""
@@ -96,6 +106,14 @@ class States:
         if cached and is_below(cached.cursor.position, bounds.before):
             return await self._read(identity, cached, bounds)
         return await self._read(identity, Origin.SAVED_STATE, bounds)
+
+    async def read_past(self, identity: Identity, end: Cursor) -> Folded:
+        """Folds from the first event up to a cursor. It neither uses nor keeps a state."""
+        bounds = Bounds(before=count_up_to(end.position), uses_states=False)
+        folded = await self._read(identity, Origin.FIRST_EVENT, bounds)
+        if folded.snapshot.cursor.history != end.history:
+            raise LeatError(f"The history of {self._routes.name!r} has changed during the call", code="other_history")
+        return folded
 
     async def advance(self, folded: Folded, bounds: Bounds) -> Folded:
         """Folds the events that follow a state of the same call."""
@@ -187,7 +205,7 @@ class States:
     async def _first_page(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Json | None:
         if isinstance(start, Snapshot):
             return await self._page(identity, start.cursor, bounds)
-        if start is Origin.SAVED_STATE and self._server_has_states:
+        if start is Origin.SAVED_STATE and bounds.uses_states and self._server_has_states:
             try:
                 return await self._page(identity, START, bounds, identity.saved_name)
             except LeatError as error:

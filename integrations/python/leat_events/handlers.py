@@ -58,7 +58,7 @@ class AsgiHandler(Webhook):
     async def __call__(
         self, scope: AsgiMessage, receive: Receive, send: Callable[[AsgiMessage], Awaitable[None]]
     ) -> None:
-        import asyncio
+        from .async_runtime import running_loop
 
         if not isinstance(scope, Mapping) or scope.get("type") != "http":
             raise wrong_arguments("asgi_handler", "the scope of an HTTP request")
@@ -69,7 +69,7 @@ class AsgiHandler(Webhook):
         request = incoming_of(dict(scope["headers"]), body)
         # Mangum passes on the context of Lambda.
         call = Call(min(request.timeout - (time.monotonic() - arrived_at), seconds_of(scope.get("aws.context"))))
-        watch = asyncio.create_task(end_at_disconnect(call, receive))
+        watch = running_loop().create_task(end_at_disconnect(call, receive))
         try:
             answer = await self._await_answer(request, call)
         finally:
@@ -113,6 +113,8 @@ class DjangoHandler(Webhook):
         for alias in connections:
             marked = transaction.non_atomic_requests(alias)(marked)
         exempt: Callable[..., Any] = csrf_exempt(marked)
+        # This is what `login_not_required` does, which Django has only from 5.1 on.
+        vars(exempt)["login_required"] = False
         return exempt
 
     def _call_of(self, request: Any) -> tuple[Incoming, Call]:
@@ -182,19 +184,31 @@ class Handlers:
     _receiver: Receiver
 
     def asgi_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> Callable[..., Any]:
-        """Returns a webhook for FastAPI and others. The reactions of a blocking client run in a thread."""
+        """Returns a webhook for FastAPI and others. The reactions of a blocking client run in a thread.
+
+        Raises `TypeError` for an unknown option or an unfit reaction.
+
+        Example:
+            app.add_route("/hook", shop.asgi_handler({"mails": send_mail}), methods=["POST"])
+        """
         return AsgiHandler(Reactor(self._receiver, reactions, options))
 
     def wsgi_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> WsgiHandler:
-        """Returns a webhook for Flask and others."""
+        """Returns a webhook for Flask and others. Raises `TypeError` for an unknown option or an unfit reaction."""
         return WsgiHandler(Reactor(self._receiver, reactions, options))
 
     def django_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> Callable[..., Any]:
-        """Returns a webhook as a view of Django, which is asynchronous if the client is."""
+        """Returns a webhook as a view of Django, which is asynchronous if the client is.
+
+        Raises `TypeError` for an unknown option or an unfit reaction.
+        """
         return DjangoHandler(Reactor(self._receiver, reactions, options)).as_view()
 
     def lambda_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> LambdaHandler:
-        """Returns a webhook for a Lambda function behind a URL, gateway or load balancer."""
+        """Returns a webhook for a Lambda function behind a URL, gateway or load balancer.
+
+        Raises `TypeError` for an unknown option or an unfit reaction.
+        """
         return LambdaHandler(Reactor(self._receiver, reactions, options))
 
     def sqs_handler(
@@ -204,6 +218,8 @@ class Handlers:
 
         With `report_batch_item_failures`, it returns the failed messages instead. **A trigger without
         `ReportBatchItemFailures` deletes them.**
+
+        Raises `TypeError` for an unknown option or an unfit reaction.
         """
         return SqsHandler(Reactor(self._receiver, reactions, options), reports=report_batch_item_failures)
 

@@ -3,23 +3,15 @@
 import json
 import math
 from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 from inspect import iscoroutinefunction
-from typing import Any, Generic, Literal, TypeVar, get_args, overload
+from typing import Any, Generic, Literal, Self, TypeVar, get_args, overload
 
+from .checks import check_choice
 from .codec import Codec, InitialEncoder, count_shared
-from .events import (
-    AnyQuery,
-    D,
-    Query,
-    QueryItem,
-    StoredEvent,
-    TypedQuery,
-    check_choice,
-    normal_item,
-    normal_query,
-    typed,
-    without_copied_tag,
-)
+from .declarations import UNDECLARED, Declarations
+from .events import AnyQuery, D, Query, QueryItem, StoredEvent, TypedQuery
+from .queries import BoundQuery, checked_query, normal_item, without_copied_tag
 
 S = TypeVar("S")
 Erased = Literal["error", "deliver", "skip"]
@@ -61,9 +53,15 @@ class Model(Generic[S]):
         units then do not fail each other as long as there are enough. `uses` must be an item of the query. A decision
         may only ask whether enough is left, and its events must not contain anything that was derived from the count.
 
-        `classes` are the dataclasses and enums of a state that neither the class of `initial` nor its annotations name.
+        `classes` are the dataclasses, Pydantic models and enums of a state that neither the class of `initial` nor its
+        annotations name.
 
         `erased` replaces the option of the client. With `from_="oldest"`, the model does without events that are gone.
+
+        Raises `TypeError` for an initial state that cannot be saved, and `ValueError` for a wrong name or option.
+
+        Example:
+            Model("balance", [{"tags": ["account:ann"]}], 0, lambda cents, event: cents + event.data["cents"])
         """
         if not isinstance(name, str) or not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
             raise ValueError(f"The name of a model must be a string of 1 to {NAME_BYTES_MAX} bytes, but is {name!r}")
@@ -73,19 +71,20 @@ class Model(Generic[S]):
             raise TypeError(f"The model {name!r} needs both encode and decode, or neither")
         if any(iscoroutinefunction(function) for function in (apply, left, encode, decode) if function):
             raise TypeError(f"The functions of the model {name!r} must not be asynchronous")
-        events = typed(query)
+        events = BoundQuery(query, UNDECLARED)
         self.name = name
-        self.query = [without_copied_tag(item) for item in events.items]
+        self.is_typed = isinstance(query, TypedQuery)
+        self._given_query: AnyQuery = checked_query(query) if self.is_typed else events.items
         self.is_narrowed = conflicts is not None
-        self.conflicts = self.query if conflicts is None else list(map(without_copied_tag, normal_query(conflicts)))
+        self.conflicts = [] if conflicts is None else BoundQuery(conflicts, UNDECLARED).items
         self.uses = None if uses is None else without_copied_tag(normal_item(uses))
+        self._bind(events)
         if self.uses is not None and not (self.uses in self.query and self.uses in self.conflicts):
             rule = f"uses must be an item of the query and of the conflicts of the model {name!r}"
             raise ValueError(f"{rule}, but is {uses!r}")
         self.erased = None if erased is None else check_choice(erased, get_args(Erased), "erased")
         self.from_ = check_choice(from_, ("start", "oldest"), "from_")
-        self._decode_event: Callable[[StoredEvent], StoredEvent] = events.decode
-        self._apply: Callable[[S, StoredEvent], S] = apply
+        self.apply: Callable[[S, StoredEvent], S] = apply
         self._left = left
         self._codec = Codec([type(initial), *classes] if encode is None else classes)
         self._encode = encode
@@ -95,8 +94,29 @@ class Model(Generic[S]):
         encoder = InitialEncoder(self._codec.classes)
         self.initial_json = self._to_json(initial, lambda value: encoder.encode(value, "state"))
         self.has_shared_initial = encoder.has_copied
-        self.code = apply, encode, decode, type(initial), *self._codec.classes.values(), *events.classes
-        """The functions that make a state, and the classes whose methods they can call."""
+        self._own_code = apply, encode, decode, type(initial), *self._codec.classes.values()
+
+    def bound_to(self, declarations: Declarations) -> Self:
+        """The model as a client with these declarations folds it."""
+        if not declarations.all:
+            return self
+        bound = copy(self)
+        bound._bind(BoundQuery(self._given_query, declarations))
+        return bound
+
+    def _bind(self, events: BoundQuery[Any]) -> None:
+        expand = events.declarations.expand
+        self._events = events
+        self.query = [without_copied_tag(item) for item in events.items]
+        self.conflicts = [without_copied_tag(expand(one)) for one in self.conflicts] if self.is_narrowed else self.query
+        self.uses = None if self.uses is None else expand(self.uses)
+
+    @property
+    def code(self) -> tuple[object, ...]:
+        """The functions that make a state, the classes whose methods they can call, and the declared types."""
+        if not self.is_typed and not self._events.declarations.all:
+            return self._own_code
+        return *self._own_code, self._events.types(), *self._events.code()
 
     @property
     def has_own_encoding(self) -> bool:
@@ -104,11 +124,11 @@ class Model(Generic[S]):
 
     @property
     def is_capacity(self) -> bool:
-        return self._apply is take_unit
+        return self.apply is take_unit
 
     def fold(self, state: S, events: Iterable[StoredEvent]) -> S:
         for event in events:
-            state = self._apply(state, self._decode_event(event))
+            state = self.apply(state, self._events.decode(event))
             if state is None and not self._may_be_none:
                 raise TypeError(f"apply of the model {self.name!r} must return the state, but has returned None")
         return state
@@ -156,6 +176,8 @@ def capacity(total: Any, uses: Any, *, erased: Erased | None = None, from_: From
     """A resource of `total` units, of which each event that matches `uses` takes one. Both orders are allowed.
 
     The state is the number of units that are left. An erased event counts, unless the client or `erased` skips it.
+
+    Raises `ValueError` if `total` is negative or no int.
     """
     if isinstance(total, dict):
         total, uses = uses, total

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Literal, NamedTuple, TypedDict
 
+from .annotations import check_annotation
 from .api import Json
 from .calls import BusyError, Call, CallOrder, Sending
 from .deliveries import Incoming, OnExpired, Reception, complete, message_body
@@ -23,7 +24,10 @@ TEXT = {"content-type": "text/plain; charset=utf-8", "x-content-type-options": "
 
 
 class BadEventError(Exception):
-    """A reaction raises this if its event will never work. Leat parks the event, and goes on with the next."""
+    """A reaction, or `apply` of a view, raises this if its event will never work.
+
+    Leat parks the event, and a view sets it aside. Both go on with the next.
+    """
 
 
 class UnavailableError(Exception):
@@ -105,6 +109,7 @@ class Reactor:
             raise TypeError('A handler needs a dict with a function for each subscription, such as {"mails": mail}')
         for name, reaction in reactions.items():
             self._check_reaction(reaction, f"The reaction to {name!r}")
+            check_annotation(receiver.routes, reaction, 0, f"The reaction to {name!r}")
         if unknown := sorted(options.keys() - HandlerOptions.__annotations__.keys()):
             raise TypeError(f"A handler has no option {unknown[0]!r}, only erased, lost and on_expired")
         self._receiver = receiver
@@ -165,7 +170,7 @@ class Reactor:
                 await self._react(envelope, call, [])
             except Exception as error:  # noqa: BLE001 (the handler logs or raises it)
                 unfinished.errors.append(error)
-                if isinstance(cause_of(error), UnavailableError):
+                if is_unavailable(cause_of(error)):
                     unavailable.add(subscription)
                 # Without Leat, each further message would wait for the whole time limit.
                 has_stopped = call.has_ended or is_outage_of_leat(cause_of(error))
@@ -185,11 +190,12 @@ class Reactor:
     async def _react(self, envelope: Json, call: Call, begun: list[int]) -> None:
         """`begun` gets the position of each event before its reaction."""
         call.raise_if_ended()
-        delivery = await self._reception.resolve(envelope)
+        delivery = await self._reception.resolve_stored(envelope)
         context = ReactionContext(delivery.subscription, delivery.is_resent, delivery.history, call)
-        for event in delivery.events:
+        for stored in delivery.events:
             call.raise_if_ended()
-            begun.append(event.position)
+            begun.append(stored.position)
+            event = self._receiver.routes.declarations.read(stored)
             result = self._reactions[delivery.subscription](event, context)
             await complete(self.runtime, result, f"The reaction to {delivery.subscription!r}")
 
@@ -247,7 +253,12 @@ def text_of(error: Exception) -> str:
 
 
 def is_outage(error: Exception) -> bool:
-    return isinstance(error, UnavailableError) or is_outage_of_leat(error)
+    return is_unavailable(error) or is_outage_of_leat(error)
+
+
+def is_unavailable(error: Exception) -> bool:
+    """Another deployment can read an event of an unknown version, so that event is not at fault."""
+    return isinstance(error, UnavailableError) or (isinstance(error, LeatError) and error.code == "unknown_version")
 
 
 def is_outage_of_leat(error: Exception) -> bool:
@@ -255,5 +266,5 @@ def is_outage_of_leat(error: Exception) -> bool:
     failure = error.__cause__ if isinstance(error, UnknownOutcomeError) else error
     if not isinstance(failure, LeatError):
         return False
-    is_for_later = failure.code in ("closed", "other_edition", "redirect", "timed_out")
+    is_for_later = failure.code in ("closed", "other_edition", "redirect")
     return failure.is_temporary() or failure.status == 401 or is_for_later

@@ -7,7 +7,8 @@ from typing import Generic, Self
 
 from .api import RECORDS_MAX, Json
 from .errors import LeatError
-from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery, without_copied_tag
+from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery
+from .queries import without_copied_tag
 from .routes import Routes, cursor_of
 from .tags import is_from_event
 
@@ -57,11 +58,12 @@ def check_tags(routes: Routes, query: Query) -> None:
 class Reader(Generic[D]):
     """Reads the events of one query."""
 
-    def __init__(self, routes: Routes, query: TypedQuery[D]) -> None:
+    def __init__(self, routes: Routes, query: Query | TypedQuery[D]) -> None:
+        bound = routes.bind(query)
         self.routes = routes
-        self.query = [without_copied_tag(item, is_from_event) for item in query.items]
+        self.query = [without_copied_tag(item, is_from_event) for item in bound.items]
         check_tags(routes, self.query)
-        self._decode = query.decode
+        self._decode = bound.decode
 
     def events_of(self, page: Json, count_max: int | None = None) -> list[StoredEvent[D]]:
         return list(map(self._decode, islice(self.routes.accepted(page["events"]), count_max)))

@@ -4,8 +4,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from .declared import StoredName
 from .errors import LeatError
-from .events import START, Appended, Cursor, Event, QueryItem, StoredEvent, decode_event, is_same_event
+from .event_json import decode_event, is_same_event
+from .events import START, Appended, Cursor, Event, QueryItem, StoredEvent
 from .routes import Routes, cursor_of
 from .tags import COMMAND_PREFIX, MARK
 
@@ -57,6 +59,8 @@ class CommandId:
         return LeatError(message, answer={"position": position}, code="id_in_use")
 
     def _is_stored_as(self, event: Event, stored: StoredEvent) -> bool:
+        if isinstance(event.type, StoredName):
+            return event.type.declared.is_stored_as(event, stored)
         # Releases up to 0.1.4 have put the tag first, and have stored the tags that a decision had copied.
         if stored.tags[0] == self._tag:
             own = [tag for tag in stored.tags if tag in event.tags or not tag.startswith(COMMAND_PREFIX)]

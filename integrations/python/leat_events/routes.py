@@ -3,11 +3,16 @@
 import logging
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from urllib.parse import quote
 
 from .api import FOREVER, REQUEST_BYTES_MAX, Api, Append, Json, Request, compact, fits_url, read_request, route_of
+from .declarations import UNDECLARED, Declarations, renaming_hint
+from .declared import StoredName
 from .errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, needing_field
-from .events import Appended, Cursor, Erasure, Event, Link, Query, StoredEvent, decode_event, encode_event
+from .event_json import check_keys, decode_event, encode_event
+from .events import Appended, Cursor, D, Erasure, Event, Link, Query, StoredEvent, TypedQuery
+from .queries import BoundQuery
 from .runtime import finish
 
 log = logging.getLogger("leat_events")
@@ -18,16 +23,28 @@ LOST_CHOICES = ("error", "skip")
 
 class Routes:
     def __init__(
-        self, api: Api, basin: str, name: str, *, erased: str, lost: str, warnings: logging.Logger | None = log
+        self,
+        api: Api,
+        basin: str,
+        name: str,
+        *,
+        erased: str,
+        lost: str,
+        warnings: logging.Logger | None = log,
+        declarations: Declarations = UNDECLARED,
     ) -> None:
         self.api = api
         self.name = name
         self.erased = erased
         self.lost = lost
         self.basin = basin
+        self.declarations = declarations
         self._path = f"streams/{quote(name, safe='')}"
         self._warnings = warnings
         self._warned: set[str] = set()
+
+    def bind(self, query: Query | TypedQuery[D]) -> BoundQuery[D]:
+        return BoundQuery(query, self.declarations)
 
     async def set_up(self) -> None:
         """For a token that may not create the stream, it is enough that the stream can be read."""
@@ -63,6 +80,7 @@ class Routes:
             if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
                 fact = f"{self.name!r} was deleted, restored or recovered, or the cursor is from another stream"
                 raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
+            explain_denial(error, types_in(query))
             raise
         # Earlier releases of Leat accept any position.
         if options.get("before") is None and count_up_to(after.position) > count_up_to(page["head"]):
@@ -123,12 +141,34 @@ class Routes:
         """The first event must have an id. `has_own_id` says whether the user has chosen it."""
         batch = [encode_event(event) for event in events]
         # A later repeat sends the same bytes, also if the caller has changed its objects.
-        body = compact({"events": batch, "condition": condition}).encode()
+        try:
+            body = compact({"events": batch, "condition": condition}).encode()
+        except UnicodeEncodeError:
+            # That error holds the whole request.
+            raise ValueError("A text of an event has half of a character, which is a lone surrogate") from None
+        for event in events:
+            check_keys(event.data)
         # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
         if len(body) > REQUEST_BYTES_MAX:
             raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
         pending = PendingAppend(self.basin, self.name, body, has_own_id)
-        return await self._send(pending, may_be_stored=False, waited=waited)
+        try:
+            return await self._send(pending, may_be_stored=False, waited=waited)
+        except LeatError as error:
+            if error.code == "id_in_use" and any(isinstance(event.type, StoredName) for event in events):
+                raise self._id_in_use(error) from None
+            items = condition["fail_if_events_match"] if condition else []
+            explain_denial(error, [*(event.type for event in events), *types_in(items)])
+            raise
+
+    def _id_in_use(self, error: LeatError) -> LeatError:
+        """Leat advises another id, because it compares the stored form of events."""
+        message = (
+            f"The event at position {error.position} of {self.name!r} has the id of the first event, but its append "
+            "has another stored form. If another deployment has written it with another version, name or tag, this "
+            "call is a repeat, and must keep its id. A command_id recognises such repeats"
+        )
+        return LeatError(message, error.status, error.answer)
 
     async def repeat(self, pending: PendingAppend) -> Appended:
         if (pending.basin, pending.stream) != (self.basin, self.name):
@@ -239,6 +279,25 @@ class Erasing:
             raise
         self.may_have_begun = True
         return progress
+
+
+def types_in(query: Query) -> list[str]:
+    return [name for item in query for name in item.get("types", ())]
+
+
+def explain_denial(error: LeatError, types: Iterable[str]) -> None:
+    """A token can lack a stored name that a declaration has added."""
+    if error.code == "permission_denied":
+        error.args = (f"{error}{renaming_hint(types)}",)
+
+
+@contextmanager
+def explaining_denial(query: Query) -> Iterator[None]:
+    try:
+        yield
+    except LeatError as error:
+        explain_denial(error, types_in(query))
+        raise
 
 
 def cursor_of(page: Json) -> Cursor:

@@ -8,6 +8,7 @@ from .async_stream import AsyncEventStream
 from .commands import Decision
 from .deliveries import Body, Delivery, Headers, OnExpired
 from .errors import UnknownOutcomeError
+from .event_types import EventTypes
 from .events import (
     AnyQuery,
     Appended,
@@ -25,7 +26,9 @@ from .events import (
 from .handlers import Handlers
 from .memory import MemoryStore
 from .models import Model
+from .past import AsOf
 from .runtime import Blocking, Runtime, finish
+from .writing import MetadataOption
 
 if TYPE_CHECKING:
     import httpx2
@@ -52,6 +55,8 @@ class EventStream(Handlers):
         stream: str,
         *,
         token: str | None = None,
+        events: EventTypes[Any] | None = None,
+        metadata: MetadataOption = None,
         timeout: float = 30,
         erased: Literal["error", "deliver", "skip"] = "error",
         lost: Literal["error", "skip"] = "error",
@@ -72,6 +77,8 @@ class EventStream(Handlers):
             basin,
             stream,
             token=token,
+            events=events,
+            metadata=metadata,
             timeout=timeout,
             erased=erased,
             lost=lost,
@@ -81,6 +88,7 @@ class EventStream(Handlers):
         self._receiver = self._core._receiver
 
     def __enter__(self) -> Self:
+        finish(self._core.__aenter__())
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -113,16 +121,17 @@ class EventStream(Handlers):
         before: int | None = None,
         limit: int | None = None,
         backwards: bool = False,
+        as_of: AsOf | None = None,
     ) -> Batch[D]:
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read forwards.
 
         `before` is a position. Backwards, the newest event comes first, and the cursor is where the read has begun.
         """
-        return finish(self._core.read(query, after=after, before=before, limit=limit, backwards=backwards))
+        return finish(self._core.read(query, after=after, before=before, limit=limit, backwards=backwards, as_of=as_of))
 
-    def last(self, query: Query | TypedQuery[D] = ()) -> StoredEvent[D] | None:
+    def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
         """Returns the newest event that matches."""
-        return finish(self._core.last(query))
+        return finish(self._core.last(query, as_of=as_of))
 
     def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> Iterator[Batch[D]]:
         """Yields the events that match in batches of up to 1,000, and ends at the end of the stream."""
@@ -132,9 +141,9 @@ class EventStream(Handlers):
         """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed."""
         return each_of(self._core.follow(query, after=after))
 
-    def state(self, model: Model[A]) -> A:
+    def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
         """Returns the current state of a model. The caller may change it."""
-        return finish(self._core.state(model))
+        return finish(self._core.state(model, as_of=as_of))
 
     def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read."""
@@ -210,6 +219,7 @@ class EventStream(Handlers):
         url: str | None = None,
         queue: str | None = None,
         query: AnyQuery = (),
+        change_query: bool = False,
         delay: timedelta | float | None = None,
         start: Cursor | int | None = None,
         group_by_tag: str | None = None,
@@ -230,6 +240,7 @@ class EventStream(Handlers):
             url=url,
             queue=queue,
             query=query,
+            change_query=change_query,
             delay=delay,
             start=start,
             group_by_tag=group_by_tag,

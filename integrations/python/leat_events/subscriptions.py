@@ -5,9 +5,12 @@ from dataclasses import dataclass
 from urllib.parse import quote
 
 from .api import Json, Request, compact
+from .checks import check_whole_number
+from .declarations import renaming_hint
 from .errors import LeatError, needing_field
-from .events import Cursor, Query, QueryItem, check_whole_number, normal_query
-from .routes import Routes, log
+from .events import Cursor, Query, QueryItem
+from .queries import normal_query
+from .routes import Routes, log, types_in
 
 NAME = r"[A-Za-z0-9_:-][A-Za-z0-9_.:-]{0,127}"
 # Another process can create or delete a subscription between two requests.
@@ -46,12 +49,12 @@ class Subscription:
         self._name = check_name(name)
         self._path = f"basins/{quote(routes.basin, safe='')}/subscriptions/{name}"
 
-    async def ensure(self, wanted: Settings) -> None:
+    async def ensure(self, wanted: Settings, *, change_query: bool) -> None:
         for seconds in self._api.pauses():
             await self._api.pause(seconds)
             try:
                 if found := await self._find():
-                    await self._change(found, wanted)
+                    await self._change(found, wanted, change_query=change_query)
                 else:
                     await self._create(wanted)
                 return
@@ -91,19 +94,32 @@ class Subscription:
         ):
             await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
-    async def _change(self, found: Json, wanted: Settings) -> None:
+    async def _change(self, found: Json, wanted: Settings, *, change_query: bool) -> None:
         if difference := fixed_difference(found, wanted):
             position = found["position"]
             fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
-            remedy = f"Choose a new name, or unsubscribe and then subscribe with start={position}, its position now"
+            remedy = (
+                f"Choose a new name, or unsubscribe and then subscribe with start={position}, its position now. "
+                "That drops its parked events, so resend them first"
+            )
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
+        changes = changes_to(found, wanted)
+        if "query" in changes and not change_query:
+            fact = f"The subscription {self._name!r} has the query {compact(found.get('query', []))}"
+            remedy = (
+                "To change it, pass change_query=True. It then goes on as with "
+                f"start={found['position']}, its position now, and keeps its parked events"
+            )
+            message = f"{fact}{renaming_hint(types_in(wanted.query))}. {remedy}"
+            raise LeatError(message, answer={"position": found["position"]}, code="other_subscription")
         # Resuming would let a trial restore call the real receivers, and would overrule an operator.
         if found.get("status") == "paused":
             remedy = "It sends nothing until you resume it in the console"
             log.warning("The subscription %r is paused, as after a restore. %s", self._name, remedy)
         # Even an empty change costs a write, and ends the pause after a failed call.
-        if changes := changes_to(found, wanted):
-            await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
+        if changes:
+            with needing_field("query", "change the query of a subscription", "0.1.6"):
+                await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
 
 
 def first_position(start: Cursor | int | None) -> int | None:
@@ -116,8 +132,6 @@ def fixed_difference(found: Json, wanted: Settings) -> str | None:
     """Describes a setting that differs, and that only a new subscription can have otherwise."""
     if found.get("format") != "events":
         return 'the format "records"'
-    if meaning_of(found.get("query", [])) != meaning_of(wanted.query):
-        return f"the query {compact(found.get('query', []))}"
     if (found.get("queue") is None) != (wanted.queue is None):
         return "a url instead of a queue" if wanted.url is None else "a queue instead of a url"
     if found.get("group_by_tag") != wanted.group_by_tag:
@@ -134,6 +148,8 @@ def changes_to(found: Json, wanted: Settings) -> Json:
         del changes["queue"]
     if (found.get("delay_ms") or None) != wanted.delay_ms:
         changes["delay_ms"] = wanted.delay_ms
+    if meaning_of(found.get("query", [])) != meaning_of(wanted.query):
+        changes["query"] = wanted.query
     return changes
 
 

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from .api import compact
-from .events import Event, QueryItem, StoredEvent, data_of, decode_event, encode_event, matches
+from .event_json import data_of, decode_event, encode_event
+from .events import Event, QueryItem, StoredEvent
 from .fold import Folded
 from .models import Model
+from .queries import matches
 
 # Matches that all items of a condition together may tolerate.
 TOLERATED_MAX = 1_000

@@ -4,7 +4,8 @@ from base64 import b64decode
 from collections.abc import Sequence
 
 from ..api import NAME_BYTES_MAX, Json, compact
-from ..events import DEPTH_MAX, Event, QueryItem, data_of, depth_of
+from ..event_json import DEPTH_MAX, data_of, depth_of
+from ..events import Event, QueryItem
 
 BATCH_BYTES_MAX = 1 << 20
 TAGS_MAX = 100

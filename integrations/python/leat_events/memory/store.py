@@ -10,8 +10,8 @@ from functools import cached_property
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ..api import Json
+from ..checks import milliseconds
 from ..connections import Message, Response
-from ..events import milliseconds
 from ..runtime import Blocking, Runtime, Signal, finish
 from .limits import RefusalError, check_count, check_query
 from .receivers import Recipient, parked_by
@@ -41,7 +41,10 @@ class MemoryStore:
         """Each append and each new mark sets these signals."""
 
     def advance(self, duration: timedelta | float) -> None:
-        """Moves the clock for delays and timestamps forward. A number means seconds."""
+        """Moves the clock for delays and timestamps forward. A number means seconds.
+
+        Raises `ValueError` for a negative duration.
+        """
         with self._lock:
             self._now_ms += milliseconds(duration, "The duration")
 
@@ -61,7 +64,7 @@ class MemoryStore:
         return await self._deliver_all(subscription, handler, Asyncio())
 
     def parked(self, subscription: str) -> list[int]:
-        """Returns the positions of the events that a subscription has parked."""
+        """Returns the positions of the events that a subscription has parked. Raises `ValueError` if it is unknown."""
         return [position for found in self._named(subscription) for position in found.parked]
 
     def _named(self, subscription: str) -> list[MemorySubscription]:

@@ -1,12 +1,15 @@
 """The events and saved states of one stream in memory."""
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from os import urandom
 
 from ..api import RECORDS_MAX, Json, compact
-from ..events import Event, Query, StoredEvent, encode_event, is_same_event, matches
+from ..event_json import encode_event, is_same_event
+from ..events import Event, Query, StoredEvent
+from ..queries import matches
 from ..reads import LARGE_PAGE_EVENTS
 from ..routes import count_up_to
 from .erasures import Erasures
@@ -85,6 +88,8 @@ class MemoryStream:
         check_query(query)
         if "since" in parameters and "state" in parameters:
             raise RefusalError(400, "bad_query", "`since` excludes `state`")
+        if "until" in parameters and parameters.keys() & {"state", "wait"}:
+            raise RefusalError(400, "bad_query", "`until` excludes `state` and `wait`")
         after = position_in(parameters, "after")
         before = position_in(parameters, "before")
         # A page that only asks for a number of events is empty beyond the end.
@@ -94,6 +99,8 @@ class MemoryStream:
         state = self._states.get(compact([parameters.get("state"), query]))
         start = count_up_to(state["position"] if state else after)
         end = len(self.events) if before is None else min(before, len(self.events))
+        if (until := position_in(parameters, "until")) is not None:
+            end = min(end, bisect_left(self.events, until, key=lambda event: event.timestamp))
         is_backwards = "backwards" in parameters
         positions = range(start, end)[:: -1 if is_backwards else 1]
         limit = min(int(parameters.get("limit", RECORDS_MAX)), LARGE_PAGE_EVENTS)

@@ -51,6 +51,7 @@ class MemorySubscription:
         if "url" in body and self.settings.get("headers") and "headers" not in body:
             raise invalid("a new `url` needs the `headers` again, or `{}` to remove them")
         settings = {field: value for field, value in (self.settings | body).items() if value is not None}
+        check_query(settings.get("query", []))
         check_settings(settings)
         self.settings = settings
 
