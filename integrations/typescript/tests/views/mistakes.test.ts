@@ -1,13 +1,11 @@
 // The mistakes that a client notices in views.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 import type { View } from "leat-events";
 import { view as postgresView } from "leat-events/postgres";
 import pg from "pg";
-import { gate } from "../support.js";
 import { pool, sql } from "./places.js";
-import { inEachPlace, names, PEOPLE, setUpView } from "./support.js";
+import { barrier, inEachPlace, names, PEOPLE, setUpView, test } from "./support.js";
 import type { Definition, Joined } from "./support.js";
 
 inEachPlace(
@@ -183,16 +181,15 @@ inEachPlace(() => {
   test("no read waits while a backup has locked the tables of a former version", async (context) => {
     const warn = context.mock.method(console, "warn", () => {});
     const { client, open, view, define } = await setUpView("postgres");
-    const [locked, released] = [gate(), gate()];
+    const [locked, released] = [barrier(), barrier()];
     const backup = client.select(view, () => {
       locked.open();
       return released.opened;
     });
-    context.after(released.open);
     await locked.opened;
     const laterMs = Date.now() + 31 * 24 * 3_600_000;
     context.mock.method(Date, "now", () => laterMs);
-    await names(open(), define({ version: 2 }), { signal: AbortSignal.timeout(30_000) });
+    await names(open(), define({ version: 2 }));
     assert.match(String(warn.mock.calls[0]?.arguments), /will try again.*lock timeout/);
     released.open();
     await backup;

@@ -1,7 +1,7 @@
 // Runs several processes on one view, with kills, lost answers, erasures, a restore and two versions of its code.
 // Each process has the view in all places, because its start costs more than its work.
 //
-// A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS sets the number of seeds.
+// A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS=100-200 runs other seeds.
 
 import assert from "node:assert/strict";
 import { execFile, fork } from "node:child_process";
@@ -14,14 +14,13 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { EventStream } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { accessToken, memory, range } from "../support.js";
 import { PLACES } from "./places.js";
-import { bytesIn, bytesOfCopy, root } from "./support.js";
+import { bytesIn, bytesOfCopy, root, test } from "./support.js";
 import type { Answer, Order, Setup } from "./worker.js";
 
 const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
@@ -217,10 +216,12 @@ async function check(world: World, worker: Worker, order: Omit<Order, "id">): Pr
   return !answer.code;
 }
 
-async function run(world: World, workers: Worker[], seed: number): Promise<void> {
+async function run(world: World, workers: Worker[], seed: number, signal: AbortSignal): Promise<void> {
   const below = randomOf(seed);
   const calls: Promise<boolean>[] = [];
   const revive = async (index: number) => {
+    // Nobody would end a process that begins after its test.
+    signal.throwIfAborted();
     workers[index] = new Worker(workers[index]!.setup);
     await workers[index].ready;
   };
@@ -245,6 +246,7 @@ async function run(world: World, workers: Worker[], seed: number): Promise<void>
     await (below(4) === 0 ? calls.at(-1) : sleep(below(10)));
   }
   const outcomes = await Promise.all(calls);
+  assert.deepEqual(world.faults, []);
   assert.ok(outcomes.filter(Boolean).length > (PLACES.length * STEPS) / 4, "most reads have failed");
   world.isCalm = true;
   for (const index of workers.keys()) {
@@ -257,9 +259,12 @@ async function run(world: World, workers: Worker[], seed: number): Promise<void>
   }
 }
 
-for (const seed of range(Number(LEAT_TEST_SEEDS))) {
+assert.match(LEAT_TEST_SEEDS, /^\d+(-\d+)?$/, "LEAT_TEST_SEEDS must be a seed, or a range such as 100-200.");
+const [firstSeed = 1, lastSeed = firstSeed] = LEAT_TEST_SEEDS.split("-").map(Number);
+
+for (let seed = firstSeed; seed <= lastSeed; seed++) {
   test(`each read equals a new build, and erased values leave: seed ${seed}`, async (context) => {
-    const world = new World(seed + 1);
+    const world = new World(seed);
     await world.client.setUp();
     await once(world.gateway.listen(0, "127.0.0.1"), "listening");
     const url = `http://127.0.0.1:${(world.gateway.address() as AddressInfo).port}`;
@@ -273,7 +278,7 @@ for (const seed of range(Number(LEAT_TEST_SEEDS))) {
       world.gateway.close().closeAllConnections();
     });
     await Promise.all(workers.map(({ ready }) => ready));
-    await run(world, workers, seed + 1);
+    await run(world, workers, seed, context.signal);
     assert.deepEqual(world.faults, []);
     await Promise.all(workers.map((worker) => worker.kill()));
     const bytes = bytesIn(folder);

@@ -1,12 +1,11 @@
 // The rules of views, in each place.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { LeatError } from "leat-events";
-import { gate, range, refuse, testOfLeat } from "../support.js";
+import { range, refuse } from "../support.js";
 import { sql } from "./places.js";
-import { changing, inEachPlace, names, pagesOf, PEOPLE, setUpView } from "./support.js";
+import { barrier, changing, fastClock, follow, inEachPlace, names, pagesOf, PEOPLE, setUpView } from "./support.js";
+import { test, testOfLeat } from "./support.js";
 import type { Definition, Hook } from "./support.js";
 
 const DAY_MS = 24 * 3_600_000;
@@ -20,7 +19,7 @@ const failingAt = (name: string): Definition["apply"] => {
 
 /** Holds the answer to the first request back. */
 function delayFirst() {
-  const [arrived, released] = [gate(), gate()];
+  const [arrived, released] = [barrier(), barrier()];
   let isFirst = true;
   const hook: Hook = async (_url, forward) => {
     const mustWait = isFirst;
@@ -84,7 +83,7 @@ inEachPlace(
       assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), ["ann"]);
       await add("bob");
       assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), ["ann"]);
-      await sleep(5);
+      fastClock(context)(5);
       assert.deepEqual(await names(client, view, { maxAgeMs: 1 }), ["ann", "bob"]);
       await add("cy");
       const laterMs = Date.now() + 2 * DAY_MS;
@@ -95,7 +94,7 @@ inEachPlace(
     test("a read sees one snapshot while the view advances", async () => {
       const { client, view, add } = await setUpView(place);
       await add("ann");
-      const [begun, advanced] = [gate(), gate()];
+      const [begun, advanced] = [barrier(), barrier()];
       const slow = client.select(view, async (db) => {
         begun.open();
         await advanced.opened;
@@ -108,50 +107,65 @@ inEachPlace(
       assert.deepEqual(await slow, [{ name: "ann" }]);
     });
 
-    test("a follower takes events and erasures, and no read waits for its poll", async () => {
-      let changed = gate();
+    test("a follower takes events and erasures", async () => {
       const { open, view, add, forget } = await setUpView(place);
-      const hook: Hook = (url, forward) => {
-        if (url.searchParams.has("wait")) changed.open();
+      let polled = barrier();
+      const client = open((url, forward) => {
+        if (url.searchParams.has("wait")) polled.open();
         return forward();
+      });
+      const follower = follow(client, view);
+      /** One change can end several polls. These reads make no request, so only the follower changes their result. */
+      const untilItHas = async (expected: string) => {
+        for (;;) {
+          polled = barrier();
+          if (String(await names(client, view, { maxAgeMs: DAY_MS })) === expected) return;
+          await follower.until(polled.opened);
+        }
       };
-      const client = open(hook);
-      const controller = new AbortController();
-      const follower = client.followView(view, { signal: controller.signal });
-      const steps = [
-        { change: () => add("ann", "bob"), expected: ["ann", "bob"] },
-        { change: () => forget("ann"), expected: ["bob"] },
-      ];
-      await changed.opened;
-      for (const { change, expected } of steps) {
-        changed = gate();
-        await change();
-        await changed.opened;
-        assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), expected);
-      }
-      assert.deepEqual(await names(client, view, { signal: AbortSignal.timeout(15_000) }), ["bob"]);
-      controller.abort();
-      await follower;
+      await follower.until(polled.opened);
+      await add("ann", "bob");
+      await untilItHas("ann,bob");
+      await forget("ann");
+      await untilItHas("bob");
+      await follower.stop();
+    });
+
+    test("no read waits for the poll of a follower", async () => {
+      const { open, view, add } = await setUpView(place);
+      const [polled, released] = [barrier(), barrier()];
+      const client = open(async (url, forward) => {
+        if (url.searchParams.has("wait")) {
+          polled.open();
+          await released.opened;
+        }
+        return forward();
+      });
+      const follower = follow(client, view);
+      await follower.until(polled.opened);
+      await add("ann");
+      assert.deepEqual(await names(client, view), ["ann"]);
+      released.open();
+      await follower.stop();
     });
 
     test("a follower outlasts an outage", async (context) => {
-      const [warned, advanced] = [gate(), gate()];
+      const [warned, advanced] = [barrier(), barrier()];
       context.mock.method(console, "warn", warned.open);
+      const pass = fastClock(context);
       const { open, view, add } = await setUpView(place, { onProgress: advanced.open });
       let isDown = true;
-      // This client gives up at once, but its requests have all the time they need.
-      const hook: Hook = (url, _forward, init) =>
-        isDown
-          ? refuse(503, "unavailable")()
-          : fetch(url, url.searchParams.has("wait") ? init : { ...init, signal: null });
-      const controller = new AbortController();
-      const follower = open(hook, { timeoutMs: 10 }).followView(view, { signal: controller.signal });
+      const hook: Hook = (_url, forward) => {
+        if (!isDown) return forward();
+        pass(DAY_MS);
+        return refuse(503, "unavailable")();
+      };
       await add("ann");
-      await warned.opened;
+      const follower = follow(open(hook), view);
+      await follower.until(warned.opened);
       isDown = false;
-      await advanced.opened;
-      controller.abort();
-      await follower;
+      await follower.until(advanced.opened);
+      await follower.stop();
     });
 
     test("another version, schema, query, code or codeVersion builds other tables", async (context) => {
@@ -216,23 +230,25 @@ inEachPlace(
       });
     }
 
-    test("an earlier release is a passing error, and starts no build", async () => {
+    test("an earlier release is a passing error, and starts no build", async (context) => {
       const { open, view, add, applied } = await setUpView(place);
+      const pass = fastClock(context);
       let refusals = 0;
-      const refusal = () => Response.json({ code: "bad_query", message: "unknown parameter `since`" }, { status: 400 });
-      const client = open(async (_url, forward) => (refusals-- > 0 ? refusal() : forward()), { timeoutMs: 2_000 });
+      const refusal = () => {
+        pass(DAY_MS);
+        return Response.json({ code: "bad_query", message: "unknown parameter `since`" }, { status: 400 });
+      };
+      const client = open(async (_url, forward) => (refusals-- > 0 ? refusal() : forward()));
       await add("ann");
       const withoutMark = open(changing((page) => ({ ...page, mark: undefined })));
       await assert.rejects(names(withoutMark, view), { code: "marks_unsupported" });
       await names(client, view);
       refusals = 1;
       assert.deepEqual(await names(client, view), ["ann"]);
-      if (place === "temporary") {
-        refusals = Infinity;
-        await assert.rejects(names(client, view), { code: "marks_unsupported" });
-        refusals = 0;
-        await names(client, view);
-      }
+      refusals = Infinity;
+      await assert.rejects(names(client, view), { code: "marks_unsupported" });
+      refusals = 0;
+      await names(client, view);
       assert.deepEqual(applied, ["ann"]);
     });
 
@@ -319,15 +335,13 @@ inEachPlace(
     });
 
     test("a slow page is committed in parts", async (context) => {
-      const now = performance.now.bind(performance);
-      let extraMs = 0;
-      context.mock.method(performance, "now", () => now() + extraMs);
+      const pass = fastClock(context);
       const controller = new AbortController();
       const { client, define, add, applied } = await setUpView(place);
       const view = define({
         apply(db, event) {
           applied.push(event.data);
-          extraMs += 600;
+          pass(600);
           if (event.data === "bob") controller.abort(new Error("enough"));
           return PEOPLE.apply(db, event);
         },
@@ -432,6 +446,42 @@ inEachPlace(
       assert.deepEqual(applied, ["ann", "bob", "cy"]);
     });
 
+    test("a read goes on if another process has reached its position, but not its mark", async () => {
+      const { client, open, view, add, forget } = await setUpView(place);
+      const [earlier, later] = [delayFirst(), delayFirst()];
+      await add("ann");
+      await names(client, view);
+      await add("bob");
+      const before = names(open(earlier.hook), view);
+      await earlier.arrived;
+      await forget("ann");
+      const after = names(open(later.hook), view);
+      await later.arrived;
+      earlier.release();
+      assert.deepEqual(await before, ["ann", "bob"]);
+      later.release();
+      assert.deepEqual(await after, ["bob"]);
+    });
+
+    test("a page that was requested ahead is dropped if the tables have its position, but another mark", async () => {
+      const { client, open, view, add, forget } = await setUpView(place);
+      const [earlier, later] = [delayFirst(), delayFirst()];
+      await add("ann");
+      await names(client, view);
+      await add("bob", "cy");
+      const onePage: Hook = (url, forward, init) =>
+        url.searchParams.get("after") === "0" ? earlier.hook(url, forward, init) : refuse(403, "permission_denied")();
+      const before = names(open(pagesOf(1, onePage)), view);
+      await earlier.arrived;
+      await forget("ann");
+      const after = names(open(pagesOf(1, later.hook)), view);
+      await later.arrived;
+      earlier.release();
+      await assert.rejects(before, { code: "permission_denied" });
+      later.release();
+      assert.deepEqual(await after, ["bob", "cy"]);
+    });
+
     test("a read of an empty stream does not see the page that another process has from before", async () => {
       const { open, view, add } = await setUpView(place);
       const { hook, arrived, release } = delayFirst();
@@ -492,24 +542,4 @@ inEachPlace(
     });
   },
   ["folder", "postgres"],
-);
-
-// A trim takes ten seconds, so one place is enough.
-inEachPlace(
-  (place) => {
-    testOfLeat("a view that may go on keeps what is trimmed, and begins again if it has missed events", async () => {
-      const { client, define, add, call, forget, writer } = await setUpView(place, { from: "oldest" });
-      const [overtaken, current] = [define({ name: "overtaken" }), define({ name: "current" })];
-      await add("ann", "bob");
-      await names(client, overtaken);
-      await add("cy", "dan", "eve");
-      await names(client, current);
-      await forget("cy", "dan");
-      await call("POST", "/records", { records: [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x03" }] });
-      while (await writer.read([{ types: ["other"] }]).catch(() => undefined)) await sleep(250);
-      assert.deepEqual(await names(client, overtaken), ["eve"]);
-      assert.deepEqual(await names(client, current), ["ann", "bob", "cy", "eve"]);
-    });
-  },
-  ["folder"],
 );

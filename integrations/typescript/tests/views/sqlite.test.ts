@@ -6,13 +6,12 @@ import { randomBytes } from "node:crypto";
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
-import { test } from "node:test";
 import { brotliCompressSync } from "node:zlib";
 import { view as sqliteView } from "leat-events/sqlite";
 import type { Db } from "leat-events/sqlite";
-import { gate, range, refuse } from "../support.js";
+import { range, refuse } from "../support.js";
 import { sql } from "./places.js";
-import { bytesOfCopy, changing, names, pagesOf, PEOPLE, root, setUpView } from "./support.js";
+import { barrier, bytesOfCopy, changing, fastClock, names, pagesOf, PEOPLE, root, setUpView, test } from "./support.js";
 import type { Definition, Hook, Joined } from "./support.js";
 
 const DAY_MS = 24 * 3_600_000;
@@ -68,10 +67,8 @@ test("a copy is saved again when the newer events cost more", async () => {
 });
 
 test("a long build saves its progress in the copy", async (context) => {
-  const now = performance.now.bind(performance);
-  let extraMs = 0;
-  context.mock.method(performance, "now", () => now() + extraMs);
-  const { open, view, add, applied } = await setUpView("temporary", { onProgress: () => (extraMs += 6_000) });
+  const pass = fastClock(context);
+  const { open, view, add, applied } = await setUpView("temporary", { onProgress: () => pass(6_000) });
   await add("ann", "bob", "cy", "dan", "eve");
   const failing: Hook = (url, forward) => (url.searchParams.get("after") === "3" ? refuse(403, "no")() : forward());
   await assert.rejects(names(open(pagesOf(2, failing)), view), { code: "no" });
@@ -81,11 +78,9 @@ test("a long build saves its progress in the copy", async (context) => {
 
 test("a build that has outgrown its copy makes no further one until it ends", async (context) => {
   context.mock.method(console, "warn", () => {});
-  const now = performance.now.bind(performance);
-  let extraMs = 0;
-  context.mock.method(performance, "now", () => now() + extraMs);
+  const pass = fastClock(context);
   const prepare = context.mock.method(DatabaseSync.prototype, "prepare");
-  const changes = { ...withFiller(1 << 20), onProgress: () => (extraMs += 6_000) };
+  const changes = { ...withFiller(1 << 20), onProgress: () => pass(6_000) };
   const { open, view, add } = await setUpView("temporary", changes);
   await add(...range(6).map(String));
   await names(open(pagesOf(1)), view);
@@ -168,7 +163,7 @@ test("while a reader keeps erased bytes in a file, it is not rewritten, and no c
   const client = open(savingTo(copies));
   const secret = randomBytes(12).toString("hex");
   await add(`zed${secret}`, "bob");
-  const [begun, released] = [gate(), gate()];
+  const [begun, released] = [barrier(), barrier()];
   const reader = client.select(view, () => {
     begun.open();
     return released.opened;

@@ -3,11 +3,12 @@
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, describe } from "node:test";
+import { after, describe, test as unlimitedTest } from "node:test";
+import type { TestContext } from "node:test";
 import { brotliDecompressSync } from "node:zlib";
 import { EventStream } from "leat-events";
 import type { Options, View, ViewDefinition } from "leat-events";
-import { setUp } from "../support.js";
+import { gate, memory, setUp } from "../support.js";
 import { PLACES, sql, viewIn } from "./places.js";
 import type { PlaceName } from "./places.js";
 
@@ -21,6 +22,56 @@ export type Hook = (url: URL, forward: () => Promise<Response>, init: RequestIni
 export const root = mkdtempSync(join(tmpdir(), "leat-test-"));
 process.env.TMPDIR = root;
 after(() => rmSync(root, { recursive: true, force: true }));
+
+/** A test that waits for something that never happens fails after this time. */
+const TEST_MS_MAX = 120_000;
+
+/** Aborts when the present test ends, so that nothing of a failed one keeps the process alive. */
+let ending = new AbortController();
+
+export function test(name: string, work: (context: TestContext) => unknown, skip = false): void {
+  void unlimitedTest(name, { timeout: TEST_MS_MAX, skip }, async (context) => {
+    const own = new AbortController();
+    ending = own;
+    context.after(() => own.abort());
+    await work(context);
+  });
+}
+
+/** A test that needs what the store in memory lacks. */
+export function testOfLeat(name: string, work: (context: TestContext) => unknown): void {
+  test(name, work, memory !== undefined);
+}
+
+/** A gate that also opens when the test ends. */
+export function barrier(): ReturnType<typeof gate> {
+  const own = gate();
+  ending.signal.addEventListener("abort", own.open);
+  return own;
+}
+
+/** Follows a view until `stop` is called, or the test ends. */
+export function follow(client: People, view: View<Joined, unknown>) {
+  const controller = new AbortController();
+  ending.signal.addEventListener("abort", () => controller.abort());
+  const ended = client.followView(view, { signal: controller.signal });
+  return {
+    /** Waits for a promise, but fails if the follower does. */
+    until: (promise: Promise<unknown>) => Promise.race([promise, ended]),
+    stop() {
+      controller.abort();
+      return ended;
+    },
+  };
+}
+
+/** Returns a function that puts the monotonic clock forward. */
+export function fastClock(context: TestContext): (durationMs: number) => void {
+  const now = performance.now.bind(performance);
+  let extraMs = 0;
+  context.mock.method(performance, "now", () => now() + extraMs);
+  return (durationMs) => void (extraMs += durationMs);
+}
 
 /** It has no key, so an event that is applied twice shows. */
 export const PEOPLE: Definition = {
