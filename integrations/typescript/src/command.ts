@@ -1,12 +1,11 @@
 // Runs one command on models: reads their states, decides, and appends.
 
-import type { Connection, Limits } from "./connection.js";
+import type { Limits } from "./connection.js";
 import { hasCode, isUnknownField, LeatError } from "./errors.js";
 import type { Folded } from "./fold.js";
-import type { Folds } from "./folds.js";
-import { canonicalQuery, checkModel, isModel, matches, strictItems } from "./models.js";
+import type { Client, Folds } from "./folds.js";
+import { canonicalQuery, isModel, matches, strictItems } from "./models.js";
 import type { AnyModel, ConditionItem } from "./models.js";
-import type { Reader } from "./reader.js";
 import type { CommandId, EarlierCommand } from "./repeats.js";
 import { tryEvents } from "./trial.js";
 import type { Turn, Turns } from "./turns.js";
@@ -18,9 +17,9 @@ import type { Identified, Writer } from "./writer.js";
 const AGE_AFTER_WAIT_MS = 1_000;
 
 /** The parts of a client that all of its commands share. */
-type Client = { connection: Connection; reader: Reader; writer: Writer; folds: Folds; turns: Turns };
+export type CommandClient = Client & { writer: Writer; folds: Folds; turns: Turns };
 
-type Call = {
+export type Call = {
   /** A model, or an object of models. */
   subject: unknown;
   /** `query` has the items of all models. */
@@ -37,7 +36,7 @@ type Approval = { kind: "approval"; identified: Identified; items: ConditionItem
 type Verdict = Approval | { kind: "no events" } | { kind: "error"; error: unknown };
 
 export class Command {
-  readonly #client: Client;
+  readonly #client: CommandClient;
   readonly #call: Call;
   readonly #models: AnyModel[];
   /** The keys of the models, unless the caller has given a single model. */
@@ -50,12 +49,12 @@ export class Command {
   #isFirstAttempt = true;
   #mayTolerate = true;
 
-  constructor(client: Client, call: Call) {
+  constructor(client: CommandClient, call: Call) {
     this.#client = client;
     this.#call = call;
     this.#limits = { signal: call.signal, waitedMs: 0 };
     if (isModel(call.subject)) {
-      this.#models = [checkModel(call.subject)];
+      this.#models = [client.folds.check(call.subject)];
       return;
     }
     const entries = typeof call.subject === "object" ? Object.entries(call.subject ?? {}) : [];
@@ -64,7 +63,7 @@ export class Command {
     }
     this.#fields = entries.map(([field]) => field);
     this.#models = entries.map(([field, model]) =>
-      checkModel(model, `The first argument of decide, or its field ${JSON.stringify(field)},`),
+      client.folds.check(model, `The first argument of decide, or its field ${JSON.stringify(field)},`),
     );
   }
 
@@ -175,7 +174,7 @@ export class Command {
       const decided = await this.#callDecision(states);
       if (decided.length === 0) return { kind: "no events" };
       const identified = withFirstId(decided);
-      return { kind: "approval", identified, items: tryEvents(states, identified.events) };
+      return { kind: "approval", identified, items: tryEvents(states, identified.events, this.#client.declarations) };
     } catch (error) {
       return { kind: "error", error };
     }

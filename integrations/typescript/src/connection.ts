@@ -2,7 +2,7 @@
 
 import { LeatError } from "./errors.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
-import { isTemporaryFailure, retry } from "./retries.js";
+import { isFrameworkSignal, isTemporaryFailure, retry, withoutCache } from "./retries.js";
 import type { Options } from "./types.js";
 
 /** What ends the requests of a call early. */
@@ -26,7 +26,7 @@ export type Request = Limits & {
   waitMs?: number;
 };
 
-type Answer<Body> = { body: Body; headers: Headers };
+type Answer<Body> = { body: Body; text: string; headers: Headers };
 
 const TIMEOUT_MS_MAX = 2 ** 31;
 /** Longest time for which a caller waits for a request that it does not need. */
@@ -118,7 +118,7 @@ export class Connection {
     }
     const source = response.redirected ? `${this.#url} (after a redirect to ${withoutQuery(response.url)})` : this.#url;
     const answer = status === 204 ? {} : parseObject(text);
-    if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
+    if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, text, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
     if (ok) {
       throw new LeatError(
@@ -127,7 +127,8 @@ export class Connection {
       );
     }
     const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
-    throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, { status, position, oldest });
+    const details = { status, position, oldest, namespace: namespaceOf(headers) };
+    throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
   }
 
   async #exchange(
@@ -144,10 +145,11 @@ export class Connection {
     signal?.addEventListener("abort", abort);
     try {
       const init = { method: method ?? (body ? "POST" : "GET"), headers: this.#headers, body, signal: attempt.signal };
-      const response = await this.#fetchAsSent(url, init);
+      const response = await this.#fetchAsSent(url, { ...init, ...withoutCache() });
       return [response, await response.text()];
     } catch (cause) {
       signal?.throwIfAborted();
+      if (isFrameworkSignal(cause)) throw cause;
       const reason = (cause instanceof Error && cause.cause) || cause;
       throw new LeatError("no_answer", `Leat at ${this.#url} has not answered: ${reason}`, { cause });
     } finally {
@@ -168,9 +170,14 @@ export class Connection {
   }
 }
 
+/** Stands for the prefix that the token puts before the names of streams, if it has one. */
+export function namespaceOf(headers: Headers): string | undefined {
+  return headers.get("leat-namespace") ?? undefined;
+}
+
 /** Whether a request that failed with this error may have an effect. */
 export function isIndefinite(error: unknown): boolean {
-  if (!(error instanceof LeatError)) return true;
+  if (!(error instanceof LeatError)) return !isFrameworkSignal(error);
   return isIndefiniteFailure(error) && !hasNotConnected(error.cause);
 }
 

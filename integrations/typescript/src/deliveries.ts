@@ -12,6 +12,11 @@ export type Target =
 export type SubscribeOptions<Type extends string = string> = Target & {
   /** Default: all events. */
   query?: Query<Type>;
+  /**
+   * Gives an existing subscription this query for the events after its position. It keeps its parked events. By
+   * default, another query fails the call.
+   */
+  changeQuery?: boolean;
   /** An event is sent no earlier than this long after its append. */
   delayMs?: number;
   /** Where a new subscription begins: after the cursor of a read, or at a position. Default: `end`. */

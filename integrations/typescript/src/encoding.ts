@@ -99,7 +99,7 @@ function notJson({ name, codec }: AnyModel, field: string, kind: string): TypeEr
 }
 
 /** A key that JSON would drop, as after `list[id] = …`. Those of the result of `match` do not count. */
-function nameInArray(array: unknown[]): string | undefined {
+export function nameInArray(array: unknown[]): string | undefined {
   // Such keys come after the indexes.
   return Object.hasOwn(array, "input") ? undefined : Object.keys(array)[array.length];
 }

@@ -1,8 +1,9 @@
 // Erases events, and repeats the request until the erasure is complete.
 
 import { isAbort, isIndefinite } from "./connection.js";
-import type { Connection } from "./connection.js";
+import type { Declarations } from "./declarations.js";
 import { checkArray, checkOptions, LeatError } from "./errors.js";
+import type { Client } from "./folds.js";
 import type { EraseOptions, Erasure, Query } from "./types.js";
 
 /** The code of an answer after which the erasure has not advanced. */
@@ -19,26 +20,21 @@ type Answer = {
   has_more_tags?: boolean;
 };
 
-/** `target.path` is the path of the stream. */
-export async function erase(
-  connection: Connection,
-  target: { path: string; basin: string },
-  query: Query,
-  options: EraseOptions,
-): Promise<Erasure> {
+export async function erase(client: Client, query: Query, options: EraseOptions): Promise<Erasure> {
+  const { connection, declarations } = client;
   checkArray(query, "The query of an erasure");
   // A misspelt `dryRun` would erase.
   checkOptions("erase", options, ["dryRun", "confirmAll", "signal"]);
   const { dryRun, confirmAll, signal } = options;
-  const body = JSON.stringify({ query, dry_run: dryRun, confirm_all: confirmAll });
+  const body = JSON.stringify({ query: declarations.expand(query), dry_run: dryRun, confirm_all: confirmAll });
   const request = {
-    path: `${target.path}/erase`,
-    parameters: { basin: target.basin },
+    path: `${client.path}/erase`,
+    parameters: { basin: client.options.basin },
     body,
     expects: "is_complete",
     signal,
   };
-  if (dryRun) return previewOf((await connection.call<Answer>(request)).body);
+  if (dryRun) return previewOf((await connection.call<Answer>(request)).body, declarations);
 
   let hasBegun = false;
   let searched = -1;
@@ -71,8 +67,14 @@ export async function erase(
   }
 }
 
-function previewOf(answer: Answer): Erasure {
+function previewOf(answer: Answer, declarations: Declarations): Erasure {
   const isCut = answer.has_more_types === true || answer.has_more_tags === true;
-  const { records, copies, types, other_tags } = answer;
+  const { records, copies, other_tags } = answer;
+  const counts = new Map<string, number>();
+  for (const [storedName, count] of Object.entries(answer.types ?? {})) {
+    const name = declarations.nameOf(storedName);
+    counts.set(name, (counts.get(name) ?? 0) + count);
+  }
+  const types = answer.types && Object.fromEntries(counts);
   return { events: records, copies, isComplete: answer.is_complete && !isCut, types, otherTags: other_tags };
 }

@@ -2,26 +2,66 @@
 
 import type { Appended } from "./types.js";
 
-type Details = { status?: number; position?: number; oldest?: number; cause?: unknown };
+/** The codes that a program may want to handle. Leat has further ones, so any string is allowed. */
+export type ErrorCode =
+  | "bad_delivery"
+  | "bad_event"
+  | "bad_json"
+  | "bad_query"
+  | "bad_signature"
+  | "basin_not_found"
+  | "beyond_end"
+  | "condition_failed"
+  | "erase_needed"
+  | "erasure_incomplete"
+  | "event_erased"
+  | "event_lost"
+  | "events_gone"
+  | "gateway"
+  | "id_in_use"
+  | "invalid"
+  | "marks_unsupported"
+  | "no_answer"
+  | "no_index"
+  | "not_supported"
+  | "other_edition"
+  | "other_history"
+  | "other_subscription"
+  | "permission_denied"
+  | "redirect"
+  | "storage"
+  | "stream_not_found"
+  | "timed_out"
+  | "too_large"
+  | "unavailable"
+  | "unknown_version"
+  | "view_differs"
+  | "view_stopped"
+  | (string & {});
+
+type Details = { status?: number; position?: number; oldest?: number; namespace?: string; cause?: unknown };
 
 /** A request has failed, or a read is incomplete. If an append throws this, it has stored nothing. */
 export class LeatError extends Error {
   override readonly name = "LeatError";
   /** A code of Leat such as `condition_failed`, or `event_erased`, `event_lost`, `no_answer` or `gateway`. */
-  readonly code: string;
+  readonly code: ErrorCode;
   /** The HTTP status, if the error is an answer. */
   readonly status: number | undefined;
   /** The event that has caused the error, if there is one. */
   readonly position: number | undefined;
   /** The first position that the stream still has, if a read has failed with `events_gone`. */
   readonly oldest: number | undefined;
+  /** Stands for the prefix that the token puts before the names of streams, if the error is an answer. */
+  readonly namespace: string | undefined;
 
-  constructor(code: string, message: string, { status, position, oldest, ...options }: Details = {}) {
+  constructor(code: ErrorCode, message: string, { status, position, oldest, namespace, ...options }: Details = {}) {
     super(message, options);
     this.code = code;
     this.status = status;
     this.position = position;
     this.oldest = oldest;
+    this.namespace = namespace;
   }
 }
 
@@ -35,17 +75,28 @@ export class UnknownOutcomeError extends Error {
     this.#repeat = repeat;
   }
 
-  /** Sends the same append again. Its events are stored at most once. The signal of the first call does not apply. */
+  /**
+   * Sends the same append again. Its events are stored at most once. The signal of the first call does not apply.
+   *
+   * @throws {UnknownOutcomeError} if the outcome is still unknown.
+   * @throws {LeatError} `condition_failed` or `id_in_use` if the events were not stored.
+   */
   repeat(): Promise<Appended> {
     return this.#repeat();
   }
+}
+
+/** The same error with a further sentence. */
+export function withAdvice(error: LeatError, advice: string): LeatError {
+  const { code, message, status, position, oldest, namespace } = error;
+  return new LeatError(code, `${message.replace(/\.$/, "")}. ${advice}`, { status, position, oldest, namespace });
 }
 
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-export function hasCode(error: unknown, code: string): boolean {
+export function hasCode(error: unknown, code: ErrorCode): boolean {
   return error instanceof LeatError && error.code === code;
 }
 
@@ -76,9 +127,16 @@ export function checkOptions(method: string, options: object, known: readonly st
 
 /** Replaces the error of a release that does not know a field. */
 export function explainOldRelease(error: unknown, field: string, feature: string, release = "0.1.4"): unknown {
-  if (!(error instanceof LeatError && error.status === 400 && error.message.includes(`unknown field \`${field}\``))) {
-    return error;
-  }
+  const isUnknown = isUnknownField(error, field) && messageOf(error).includes(`unknown field \`${field}\``);
+  return isUnknown ? notSupported(feature, release, error) : error;
+}
+
+/** Replaces the error of a release that does not know a parameter of a read. */
+export function explainUnknownParameter(error: unknown, name: string, feature: string, release: string): unknown {
+  return isUnknownField(error, name) ? notSupported(feature, release, error) : error;
+}
+
+function notSupported(feature: string, release: string, cause: unknown): LeatError {
   const message = `This release of Leat cannot ${feature}. Upgrade it to ${release} or later.`;
-  return new LeatError("not_supported", message, { status: 400, cause: error });
+  return new LeatError("not_supported", message, { status: 400, cause });
 }

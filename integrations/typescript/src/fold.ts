@@ -75,7 +75,8 @@ export class Fold {
       edition: page.edition,
       unsaved: this.#snapshot.unsaved + page.events.length,
     };
-    for (const event of accepted) this.#state = this.#identity.model.apply(this.#state, event);
+    const { model, declarations } = this.#identity;
+    for (const event of accepted) this.#state = model.apply(this.#state, declarations.decode(event));
   }
 
   /** Whether this fold has found the events of an earlier one unchanged. Both must have begun with the first event. */

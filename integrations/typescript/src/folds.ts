@@ -2,17 +2,18 @@
 
 import { Cache } from "./cache.js";
 import type { Connection, Limits } from "./connection.js";
+import type { Declarations } from "./declarations.js";
 import { encodeState, initialSurvives } from "./encoding.js";
 import { hasCode, isUnknownField, LeatError } from "./errors.js";
 import { Fold } from "./fold.js";
 import type { Folded, Snapshot } from "./fold.js";
 import { identify, NO_SAMPLE, reproduces } from "./identity.js";
 import type { Identity, Sample } from "./identity.js";
-import { isCapacity } from "./models.js";
+import { checkModel, isCapacity } from "./models.js";
 import type { AnyModel } from "./models.js";
 import { START } from "./reader.js";
 import type { Found, Page, Reader } from "./reader.js";
-import type { Options } from "./types.js";
+import type { Cursor, Options } from "./types.js";
 import type { Warnings } from "./warnings.js";
 
 /** Events after which a state is saved again. */
@@ -37,10 +38,13 @@ export type FoldOptions = Limits & {
   maxAgeMs?: number;
   /** Only the events below this position are folded. */
   before?: number;
+  /** Whether the fold is for the user's `asOf`, and must not begin with a state. */
+  isPast?: boolean;
 };
 
 export type Client = {
   connection: Connection;
+  declarations: Declarations;
   reader: Reader;
   warnings: Warnings;
   options: Options<"deliver">;
@@ -56,13 +60,27 @@ export class Folds {
     this.#client = client;
   }
 
+  /** Checks a model of the user, and returns it with the stored names in its queries. */
+  check(model: unknown, what?: string): AnyModel {
+    return this.#client.declarations.expandModel(checkModel(model, what));
+  }
+
   /** Folds the events that follow a cached state, a saved state, or the start of the stream. */
   read(model: AnyModel, options: FoldOptions): Promise<Folded> {
-    const identity = identify(model, this.#client.options);
+    const identity = identify(model, this.#client.options, this.#client.declarations);
     const cached = this.#cache.get(identity.key);
     const isEarlyEnough = cached && (cached.cursor.position ?? -1) < (options.before ?? Infinity);
     const isUsable = isEarlyEnough && this.#reproduces(identity, cached.sample);
     return this.#read(identity, isUsable ? cached : "saved state", options);
+  }
+
+  /** Folds the events from the first one up to a cursor. It neither uses nor keeps a state. */
+  async readPast(model: AnyModel, { position, history }: Cursor, limits: Limits): Promise<Folded> {
+    const { options, declarations, reader } = this.#client;
+    const past = { ...limits, before: (position ?? -1) + 1, isPast: true };
+    const folded = await this.#read(identify(model, options, declarations), "first event", past);
+    if (position !== null && folded.cursor.history !== history) throw reader.otherHistory();
+    return folded;
   }
 
   /** Folds the events that follow a state of the same call. */
@@ -105,7 +123,7 @@ export class Folds {
     for (let attempts = 0; attempts < STRICT_ATTEMPTS; attempts++) {
       const outcome = await this.#attempt(identity, start, "restart", options);
       if (outcome instanceof Fold) return outcome.result();
-      start = outcome;
+      start = options.isPast ? "first event" : outcome;
     }
     return this.#readAcrossEditions(identity, options);
   }
@@ -252,7 +270,7 @@ export class Folds {
     this.#warn("shared initial", identity, fact);
   }
 
-  #warn(kind: Parameters<Warnings["once"]>[0], { model }: Identity, text: string): void {
+  #warn(kind: string, { model }: Identity, text: string): void {
     this.#client.warnings.once(kind, `The model ${JSON.stringify(model.name)} ${text}`);
   }
 

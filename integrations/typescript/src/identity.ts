@@ -1,20 +1,24 @@
 // Tells the states of a model from those that other code has made.
 
+import { hash, hashCode } from "./code-hash.js";
+import { VERSION_KEY } from "./declarations.js";
+import type { Declarations } from "./declarations.js";
 import { decodeState, encodeState } from "./encoding.js";
 import { isCapacity } from "./models.js";
 import type { AnyModel } from "./models.js";
 import type { Options, StoredEvent } from "./types.js";
 
+export { hash };
+
 /** The limits of a sample, which each call folds. */
 const FIRST_CHARACTERS_MAX = 2_048;
 const LATER_CHARACTERS_MAX = 8_192;
 const TYPES_MAX = 32;
-/** Each gives 32 bits of a hash. */
-const MULTIPLIERS = [0x9e3779b1, 0x85ebca77, 0xc2b2ae3d];
 
 /** A model, as one client folds it. */
 export type Identity = {
   model: AnyModel;
+  declarations: Declarations;
   savedName: string;
   /** Identifies the state among those of the stream. */
   key: string;
@@ -23,14 +27,14 @@ export type Identity = {
 };
 
 /**
- * Some events of a model as JSON, and a hash of their states.
+ * Some events of a model as JSON in their stored form, and a hash of their states.
  *
  * The text of a function does not show the values that it has captured, or the code that it calls. Their effect on
  * these events does.
  */
 export type Sample = {
   first: readonly string[];
-  /** The first event of each type that `first` lacks, because most code is for one type. */
+  /** The first event of each type and version that `first` lacks, because most code is for one type. */
   later: readonly string[];
   types: readonly string[];
   /** Whether an event has not fitted into `first`. */
@@ -38,14 +42,16 @@ export type Sample = {
   result: string;
 };
 
-export function identify(model: AnyModel, options: Options<"deliver">): Identity {
+export function identify(model: AnyModel, options: Options<"deliver">, declarations: Declarations): Identity {
   const { name, query, apply, codec, from = "start" } = model;
   const { lost = "error", codeVersion = "" } = options;
   const erased = model.erased ?? defaultForErased(model, options);
   const initialJson = encodeState(model, model.initial, "copy");
-  const code = [apply, codec?.encode, codec?.decode].map(String);
-  const savedName = `${name};${hash(JSON.stringify([initialJson, code, codeVersion, erased, lost, from]))}`;
-  return { model, savedName, key: JSON.stringify([savedName, query]), initialJson, erased };
+  const code = [apply, codec?.encode, codec?.decode].map(hashCode);
+  const { types, code: casts } = declarations.identityOf(query);
+  const parts = [initialJson, code, types, casts, codeVersion, erased, lost, from];
+  const savedName = `${name};${hash(JSON.stringify(parts))}`;
+  return { model, declarations, savedName, key: JSON.stringify([savedName, query]), initialJson, erased };
 }
 
 export const NO_SAMPLE: Sample = { first: [], later: [], types: [], isFull: false, result: "" };
@@ -55,9 +61,11 @@ export function extendSample(identity: Identity, sample: Sample, next: readonly 
   const [first, later, types] = [[...sample.first], [...sample.later], new Set(sample.types)];
   let { isFull } = sample;
   for (const event of next) {
-    const isNewType = !types.has(event.type) && types.size < TYPES_MAX;
+    // The type is `null` for a record without one.
+    const type = `${event.type} ${event.metadata?.[VERSION_KEY] ?? 1}`;
+    const isNewType = !types.has(type) && types.size < TYPES_MAX;
     if (isFull && !isNewType) continue;
-    if (isNewType) types.add(event.type);
+    if (isNewType) types.add(type);
     const json = JSON.stringify(event);
     isFull ||= charactersOf(first) + json.length > FIRST_CHARACTERS_MAX;
     if (!isFull) first.push(json);
@@ -77,11 +85,12 @@ export function charactersOf(texts: readonly string[]): number {
   return texts.reduce((sum, text) => sum + text.length, 0);
 }
 
-function resultOf({ model, initialJson }: Identity, first: readonly string[], later: readonly string[]): string {
+function resultOf(identity: Identity, first: readonly string[], later: readonly string[]): string {
+  const { model, declarations, initialJson } = identity;
   let state = decodeState(model, initialJson);
   const results = [first, ...later.map((event) => [event])].map((events) => {
     try {
-      for (const event of events) state = model.apply(state, JSON.parse(event));
+      for (const event of events) state = model.apply(state, declarations.decode(JSON.parse(event)));
       return encodeState(model, state);
     } catch {
       // A later event lacks those before it, and only the last state of a fold must be JSON.
@@ -94,17 +103,4 @@ function resultOf({ model, initialJson }: Identity, first: readonly string[], la
 /** A capacity needs no data, so an erased event is no error for it. */
 function defaultForErased(model: AnyModel, { erased = "error" }: Options<"deliver">): Identity["erased"] {
   return erased === "error" && isCapacity(model) ? "deliver" : erased;
-}
-
-/** 24 hexadecimal digits. Browsers have `crypto.subtle` only on secure pages, and nobody gains by a collision. */
-export function hash(text: string): string {
-  const parts = MULTIPLIERS.map((multiplier) => {
-    let part = text.length;
-    for (let index = 0; index < text.length; index++) {
-      part = Math.imul(part ^ text.charCodeAt(index), multiplier);
-      part ^= part >>> 15;
-    }
-    return (part >>> 0).toString(16).padStart(8, "0");
-  });
-  return parts.join("");
 }

@@ -1,17 +1,13 @@
 // Asks Leat for a link that reads only the events of a query.
 
 import { fromBase64 } from "./bytes.js";
-import type { Connection } from "./connection.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, LeatError } from "./errors.js";
+import type { Client } from "./folds.js";
 import { matchesEverything } from "./models.js";
-import type { Link, LinkOptions, Options, Query } from "./types.js";
+import type { Link, LinkOptions, Query } from "./types.js";
 
-export async function createLink(
-  connection: Connection,
-  client: Options<"deliver">,
-  query: Query,
-  options: LinkOptions,
-): Promise<Link> {
+export async function createLink(client: Client, query: Query, options: LinkOptions): Promise<Link> {
+  const { connection, declarations } = client;
   checkArray(query, "The query of a link");
   checkOptions("link", options, ["expiresIn", "signal"]);
   // JSON turns NaN into null, which would mean an hour.
@@ -19,11 +15,13 @@ export async function createLink(
   if (matchesEverything(query)) {
     throw new TypeError("Each item in the query of a link needs a type or a tag, or the link would read all events.");
   }
-  const { url, basin, stream } = client;
-  const body = JSON.stringify({ basin, stream, query, expires_in: options.expiresIn });
+  const { url, basin, stream } = client.options;
+  const body = JSON.stringify({ basin, stream, query: declarations.expand(query), expires_in: options.expiresIn });
   const answer = await connection
     .call<{ link: string; expires_at: string }>({ path: "links", body, expects: "link", signal: options.signal })
-    .catch((error: unknown) => Promise.reject(explainOldRelease(error, "query", "limit a link to a query")));
+    .catch((error: unknown) => {
+      throw explainOldRelease(declarations.explainDenial(error, query), "query", "limit a link to a query");
+    });
   const { link, expires_at } = answer.body;
   if (!queryOfLink(link)) {
     throw new LeatError(

@@ -1,5 +1,6 @@
 // Checks models, and compares queries.
 
+import { utf8 } from "./bytes.js";
 import { hasCopiedTag, withoutCopiedTag } from "./tags.js";
 import type { Fold, NewEvent, Query, QueryItem } from "./types.js";
 
@@ -16,6 +17,10 @@ type Capacity<Type extends string> = Fold<number, Type, unknown>;
 /**
  * A model of a resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes
  * one unit. The state is the number of units that are left. A decision may only ask whether that is enough.
+ *
+ * @example
+ * const seats = capacity({ types: ["booked"], tags: ["show:1"] }, 200);
+ * @throws {TypeError} unless `units` is a whole number of at least 0.
  */
 export function capacity<const Type extends string = never>(uses: QueryItem<Type>, units: number): Capacity<Type>;
 /** Takes the arguments in the other order, as all clients do. */
@@ -55,7 +60,7 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
   }
   const model = value as AnyModel;
   const { name, query, conflictsWith = query, counts, codec, erased, from } = model;
-  if (typeof name !== "string" || name === "" || new Blob([name]).size > NAME_BYTES_MAX) {
+  if (typeof name !== "string" || name === "" || utf8(name).length > NAME_BYTES_MAX) {
     throw new TypeError(`The name of a model must have 1 to ${NAME_BYTES_MAX} bytes, but is ${JSON.stringify(name)}.`);
   }
   const invalid = (rule: string) => new TypeError(`In the model ${JSON.stringify(name)}, ${rule}.`);
@@ -79,14 +84,18 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
       throw invalid("counts.uses must be an item of query, and of conflictsWith if that is set");
     }
   }
-  if (![...query, ...conflictsWith].some(hasCopiedTag)) return model;
-  return {
-    ...model,
-    apply: model.apply,
-    query: query.map(withoutCopiedTag),
-    conflictsWith: model.conflictsWith?.map(withoutCopiedTag),
-    counts: counts && { ...counts, uses: withoutCopiedTag(counts.uses) },
-  };
+  return [...query, ...conflictsWith].some(hasCopiedTag) ? withItems(model, withoutCopiedTag) : model;
+}
+
+/** Returns a copy of the model in which each item of a query is changed. */
+export function withItems(model: AnyModel, change: (item: QueryItem) => QueryItem): AnyModel {
+  const { query, conflictsWith, counts } = model;
+  // The model can be an instance of a class, whose methods and getters a spread would lose.
+  return Object.create(model, {
+    query: { value: query.map(change) },
+    conflictsWith: { value: conflictsWith?.map(change) },
+    counts: { value: counts && Object.create(counts, { uses: { value: change(counts.uses) } }) },
+  });
 }
 
 /** The items of a model's condition, which tolerate nothing. */

@@ -3,7 +3,7 @@
 import type { Call } from "./calls.js";
 import { isTemporary } from "./connection.js";
 import type { HandlerOptions, HandlerReactions, SqsRecord, WebhookRequest } from "./deliveries.js";
-import { LeatError, UnknownOutcomeError } from "./errors.js";
+import { hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
 import { timeoutMsOf } from "./incoming.js";
 import { complete, withHidden } from "./receiver.js";
 import type { Envelope, Receiver } from "./receiver.js";
@@ -101,7 +101,7 @@ export class Reactor {
         return true;
       } catch (error) {
         unfinished.errors.push(error);
-        if (error instanceof UnavailableError) unavailable.add(subscription);
+        if (isUnavailable(error)) unavailable.add(subscription);
         // Without Leat, each further message would wait for the whole time limit.
         hasStopped = call.hasEnded || isOutageOfLeat(error);
         return false;
@@ -169,7 +169,12 @@ function messageOf(error: unknown): string {
 }
 
 function isOutage(error: unknown): boolean {
-  return error instanceof UnavailableError || isOutageOfLeat(error);
+  return isUnavailable(error) || isOutageOfLeat(error);
+}
+
+/** An event of an unknown version is not at fault, because another release of the receiver can read it. */
+function isUnavailable(error: unknown): boolean {
+  return error instanceof UnavailableError || hasCode(error, "unknown_version");
 }
 
 /** Whether the client could not use Leat, so that the event is not at fault. */

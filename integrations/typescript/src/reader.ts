@@ -1,20 +1,21 @@
 // Reads pages of events, and checks that they leave no gap.
 
-import { isAbort } from "./connection.js";
+import { isAbort, namespaceOf } from "./connection.js";
 import type { Connection, Limits, Request } from "./connection.js";
-import { checkWholeNumber, LeatError } from "./errors.js";
+import { withWholeCharacters } from "./data.js";
+import type { Declarations } from "./declarations.js";
+import { LeatError } from "./errors.js";
 import { queryOfLink } from "./links.js";
-import { unmark } from "./tags.js";
-import type { AnyEvent, BackwardsOptions, Cursor, Options, Query, StoredEvent } from "./types.js";
+import type { AnyEvent, Cursor, Options, Query, RangeOptions, StoredEvent } from "./types.js";
 
 export const START: Cursor = { position: null, history: null };
-const PAGE_EVENTS_MAX = 1_000;
+export const PAGE_EVENTS_MAX = 1_000;
 /** Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page. */
 export const LARGE_PAGE_EVENTS = 10_000;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
 
-export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true };
+export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true; reference?: true };
 /** A batch with its erased and lost events. */
 type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
 
@@ -32,6 +33,8 @@ export type Page<E extends AnyEvent = AnyEvent> = {
   /** The ranges of positions in which events may have been erased after the mark `since`. */
   erased?: [first: number, last: number][];
   warning?: string;
+  /** Stands for the prefix that the token puts before the names of streams. */
+  namespace?: string;
 };
 
 export type PageOptions = Limits & {
@@ -45,20 +48,25 @@ export type PageOptions = Limits & {
   /** The mark of an earlier page. */
   since?: string;
   before?: number;
+  /** Only events whose timestamp is below this one are read. */
+  until?: number;
   backwards?: true;
   limit?: number;
 };
 
+/** Its events are in their stored form, apart from those of `backwards` and `delivered`. */
 export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #connection: Connection;
+  readonly #declarations: Declarations;
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
   /** Stands for an empty query, because a server without a root token ignores links, and would send all events. */
   readonly #queryOfLink: Query;
 
-  constructor(connection: Connection, options: Options<"deliver">, path: string) {
+  constructor(connection: Connection, options: Options<"deliver">, path: string, declarations: Declarations) {
     this.#connection = connection;
+    this.#declarations = declarations;
     this.#options = options;
     this.#path = path;
     this.#name = JSON.stringify(options.stream);
@@ -109,9 +117,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Returns the newest matches that the user accepts, the newest first. */
-  async backwards(query: Query, { after, before, limit, signal }: BackwardsOptions): Promise<FoundBatch<E>> {
-    checkWholeNumber("limit", limit, 1);
-    checkWholeNumber("before", before, 0);
+  async backwards(query: Query, { after, before, limit, signal }: RangeOptions): Promise<FoundBatch<E>> {
     const start = checkCursor(after);
     const events: Found<E>[] = [];
     let cursor: Cursor | undefined;
@@ -124,7 +130,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
         { backwards: true, before: bound, limit: missing, signal },
       );
       cursor ??= { position: page.head, history: page.history };
-      events.push(...this.accepted(page.events));
+      events.push(...this.delivered(page.events));
       if (events.length === limit) return { events, cursor };
       if (!page.has_more) {
         // With a bound, the head of a page is not the end of the stream.
@@ -140,22 +146,33 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return events.filter((event) => this.#accepts(event, onErased));
   }
 
-  async #fetchPage(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+  /** The accepted events, as the code knows them. */
+  delivered(events: Found<E>[]): Found<E>[] {
+    return this.accepted(events).map((event) => this.#declarations.decode(event) as Found<E>);
+  }
+
+  async #fetchPage(given: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    const query = this.#declarations.expand(given?.length === 0 ? this.#queryOfLink : given);
     const request = this.#request(query, cursor, options);
     const answer = await this.#connection.call<Page<E>>(request).catch((error: unknown) => {
-      throw isAbort(error, options.signal) ? error : this.#explain(error, cursor);
+      if (isAbort(error, options.signal)) throw error;
+      throw this.#explain(this.#declarations.explainDenial(error, query), cursor);
     });
-    answer.body.events.forEach(unmark);
-    return answer.body;
+    const page = answer.body;
+    // A saved state stays as it is.
+    const mended = withWholeCharacters(answer.text);
+    if (mended !== answer.text) page.events = JSON.parse(mended).events;
+    for (const event of page.events) this.#declarations.unmark(event);
+    page.namespace = namespaceOf(answer.headers);
+    return page;
   }
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
-  #request(given: Query, { position, history }: Cursor, options: PageOptions): Request {
-    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, backwards, limit } = options;
-    const range = { after: position, history, before, backwards: backwards && "true", limit };
+  #request(query: Query, { position, history }: Cursor, options: PageOptions): Request {
+    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
+    const range = { after: position, history, before, until, backwards: backwards && "true", limit };
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state, since };
     const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs };
-    const query = given?.length === 0 ? this.#queryOfLink : given;
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
@@ -235,12 +252,12 @@ function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Gen
 }
 
 /** Anything else would silently count as the start. */
-export function checkCursor(after: Cursor | undefined): Cursor {
+export function checkCursor(after: Cursor | undefined, name = "after"): Cursor {
   const { position, history } = after ?? START;
   if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string")) {
     return { position, history };
   }
   throw new TypeError(
-    `after must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`,
+    `${name} must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`,
   );
 }

@@ -1,15 +1,16 @@
 // Turns the calls and messages of subscriptions into events.
 
 import { CallOrder } from "./calls.js";
-import type { Connection } from "./connection.js";
+import { withWholeCharacters } from "./data.js";
+import type { Declarations } from "./declarations.js";
 import type { Delivery, HandlerOptions, ReceiveOptions, SqsMessage, WebhookRequest } from "./deliveries.js";
 import { checkOptions, hasCode, LeatError } from "./errors.js";
+import type { Client } from "./folds.js";
 import type { Found, Reader } from "./reader.js";
 import { Signatures } from "./signatures.js";
-import { unmark } from "./tags.js";
 import type { Options } from "./types.js";
 
-type Sent = Found & { reference?: true; expired?: number };
+type Sent = Found & { expired?: number };
 
 /** The body of a call or message. */
 export type Envelope = {
@@ -24,11 +25,13 @@ export type Envelope = {
 
 export class Receiver {
   readonly #reader: Reader;
+  readonly #declarations: Declarations;
   readonly #signatures: Signatures;
   readonly #options: Options<"deliver">;
   readonly #orders = new Map<string, CallOrder>();
 
-  constructor(connection: Connection, reader: Reader, options: Options<"deliver">) {
+  constructor({ connection, declarations, reader, options }: Client) {
+    this.#declarations = declarations;
     this.#reader = reader;
     this.#signatures = new Signatures(connection);
     this.#options = options;
@@ -66,7 +69,7 @@ export class Receiver {
     for (const element of sent) {
       const event = element.reference ? await this.#read(element) : element;
       if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
-      else if (this.#accepts(event, options)) events.push(event);
+      else if (this.#accepts(event, options)) events.push(this.#declarations.decode(event));
     }
     return withHidden({ subscription, events, isResent: resent === true }, { history });
   }
@@ -88,7 +91,7 @@ export class Receiver {
         `The subscription ${name} does not have the format "events". Delete it, and create it with subscribe.`,
       );
     }
-    envelope.events.forEach(unmark);
+    for (const event of envelope.events) this.#declarations.unmark(event);
     return envelope;
   }
 
@@ -169,7 +172,7 @@ async function reportExpired(
 
 function parseEnvelope(text: string): Envelope {
   try {
-    const envelope = JSON.parse(text);
+    const envelope = JSON.parse(withWholeCharacters(text));
     if (typeof envelope.subscription_id === "string" && Array.isArray(envelope.events)) return envelope;
   } catch {
     // The error of the parser would quote the body, which can have personal data.

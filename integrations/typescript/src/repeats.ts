@@ -1,7 +1,8 @@
 // Recognises repeated commands, and reports repeats.
 
-import { fromBase64 } from "./bytes.js";
 import { isAbort } from "./connection.js";
+import { canonicalData } from "./data.js";
+import type { Declarations } from "./declarations.js";
 import { LeatError } from "./errors.js";
 import { COMMAND_PREFIX, withCommandTag } from "./tags.js";
 import type { AnyEvent, Appended, NewEvent, QueryItem, StoredEvent } from "./types.js";
@@ -31,14 +32,16 @@ export class CommandId {
   readonly #id: string;
   readonly #tag: string;
   readonly #streamName: string;
+  readonly #declarations: Declarations;
 
-  constructor(id: string, streamName: string) {
+  constructor(id: string, streamName: string, declarations: Declarations) {
     if (typeof id !== "string" || id === "") {
       throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
     }
     this.#id = id;
     this.#tag = COMMAND_PREFIX + id;
-    this.#streamName = streamName;
+    this.#streamName = JSON.stringify(streamName);
+    this.#declarations = declarations;
     this.item = { tags: [this.#tag] };
   }
 
@@ -55,10 +58,24 @@ export class CommandId {
       const decided = await decision.catch((cause: unknown) => {
         throw isAbort(cause, signal) ? cause : this.#inUse(first, { cause });
       });
-      if (!areSameEvents(decided, stored)) throw this.#inUse(first);
+      if (!this.#areSame(decided, stored)) throw this.#inUse(first);
       return appended(first, first + stored.length - 1, "repeat");
     };
     return { first, confirm };
+  }
+
+  /**
+   * Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no
+   * data to compare.
+   */
+  #areSame(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
+    const isStored = (event: NewEvent, index: number) => {
+      const earlier = withoutCopies(stored[index]!, event);
+      return this.#declarations.has(event.type)
+        ? this.#declarations.isRepeat(event, earlier)
+        : isSameEvent(event, earlier);
+    };
+    return decided.length === stored.length && decided.every(isStored);
   }
 
   #inUse(position: number, details: { cause?: unknown } = {}): LeatError {
@@ -85,15 +102,6 @@ function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
   );
 }
 
-/**
- * Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no data
- * to compare.
- */
-function areSameEvents(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
-  const isStored = (event: NewEvent, index: number) => isSameEvent(event, withoutCopies(stored[index]!, event));
-  return decided.length === stored.length && decided.every(isStored);
-}
-
 /** Releases up to 0.1.4 have stored the tags of other commands that a decision had copied. */
 function withoutCopies(stored: Stored, { tags = [] }: NewEvent): Stored {
   const isFromEarlierRelease = stored.tags[0] === tags.at(-1);
@@ -103,32 +111,9 @@ function withoutCopies(stored: Stored, { tags = [] }: NewEvent): Stored {
 
 export function isSameEvent(decided: NewEvent, stored: Stored): boolean {
   if (decided.type !== stored.type || tagsOf(decided) !== tagsOf(stored)) return false;
-  return stored.erased === true || dataOf(decided) === dataOf(stored);
+  return stored.erased === true || canonicalData(decided) === canonicalData(stored);
 }
 
 function tagsOf({ tags }: NewEvent): string {
   return JSON.stringify([...new Set(tags)].sort());
-}
-
-/**
- * A text that is equal for equal data. Leat returns bytes that are JSON as `data`, also if they were sent as
- * `data_base64`.
- */
-function dataOf({ data, data_base64 }: AnyEvent): string {
-  const json = JSON.stringify(data);
-  if (json !== undefined) return sortedJson(json);
-  const bytes = fromBase64(data_base64 ?? "");
-  try {
-    return sortedJson(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes));
-  } catch {
-    return `bytes ${bytes.join()}`;
-  }
-}
-
-function sortedJson(json: string): string {
-  const sortFields = (_name: string, value: unknown) => {
-    if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
-    return Object.fromEntries(Object.entries(value).sort(([one], [other]) => (one < other ? -1 : 1)));
-  };
-  return JSON.stringify(JSON.parse(json, sortFields));
 }

@@ -1,4 +1,4 @@
-// The rules for retries.
+// The rules for retries and caches.
 //
 // `leat-events` and `leat-emmett` each have this file, so that neither depends on the other. It imports nothing.
 // Change both copies: `.ci/lint` compares them.
@@ -26,6 +26,30 @@ export type RetryOptions = {
   /** Ends a pause early. Unlike `stop`, it leaves the choice of the error to the operation. */
   wake?: AbortSignal;
 };
+
+let cacheOption: { cache?: "no-store" } | undefined;
+
+/** Keeps answers out of the caches of browsers and frameworks. Workers from before November 2024 refuse it. */
+export function withoutCache(): { cache?: "no-store" } {
+  if (cacheOption) return cacheOption;
+  try {
+    cacheOption = { cache: "no-store" };
+    new Request("http://localhost/", { method: "GET", ...cacheOption });
+  } catch {
+    cacheOption = {};
+  }
+  return cacheOption;
+}
+
+/**
+ * Whether Next.js has thrown this from its `fetch`, to leave a page that it renders ahead of time. It has sent no
+ * request, and must get the very same error back.
+ */
+export function isFrameworkSignal(error: unknown): boolean {
+  if (typeof error !== "object" || error === null) return false;
+  const { digest, code } = error as { digest?: unknown; code?: unknown };
+  return typeof digest === "string" || code === "NEXT_STATIC_GEN_BAILOUT" || "$$typeof" in error;
+}
 
 /** Whether the same request may succeed later. */
 export function isTemporaryFailure({ status, code }: Failure): boolean {

@@ -1,173 +1,169 @@
-// One stream of events: reads, appends, commands, views, subscriptions and erasures.
+// The client of one stream, whose methods call the other modules.
 
-import { Command } from "./command.js";
+import type { CommandClient } from "./command.js";
 import { Connection } from "./connection.js";
+import { decide } from "./decisions.js";
+import { Declarations } from "./declarations.js";
 import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHandler } from "./deliveries.js";
 import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./deliveries.js";
 import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
 import { erase } from "./erasure.js";
-import { checkArray, checkOptions, checkWholeNumber, hasCode } from "./errors.js";
-import type { LeatError } from "./errors.js";
+import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
+import type { DeclaredEvents } from "./events.js";
 import { Folds } from "./folds.js";
 import { sqsHandler, WebhookHandlers } from "./handlers.js";
 import { createLink } from "./links.js";
-import { checkModel, isModel } from "./models.js";
-import { Reader, START } from "./reader.js";
-import type { Found, Page } from "./reader.js";
+import { checkClientOptions, conditionOf, warnAboutUnknown } from "./options.js";
+import type { LenientMethod } from "./options.js";
+import { Reader } from "./reader.js";
+import { Reads } from "./reads.js";
 import { Receiver, subscriptionsOf } from "./receiver.js";
-import { CommandId } from "./repeats.js";
-import { untilAborted } from "./signals.js";
+import { setUp } from "./setup.js";
 import { Subscriptions } from "./subscriptions.js";
-import { hasCopiedTag, itemForRead, withoutCopiedTag, withoutCopiedTags } from "./tags.js";
 import { Turns } from "./turns.js";
-import type { AnyEvent, Appended, AppendOptions, BackwardsOptions, Batch, Condition, Cursor } from "./types.js";
-import type { DecideOptions, Decision, EraseOptions, Erasure, Link, LinkOptions, Model, Models } from "./types.js";
-import type { NewEvent, Options, Query, ReadEvent, ReadOptions } from "./types.js";
+import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./types.js";
+import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
+import type { RangeOptions, ReadEvent, ReadOptions, StateOptions } from "./types.js";
 import { checkNotNested, OpenViews } from "./view.js";
 import type { SelectOptions, View } from "./view.js";
 import { Warnings } from "./warnings.js";
 import { withFirstId, Writer } from "./writer.js";
 
-const FOREVER = { retention_policy: { infinite: {} } };
 /** Gateways end a request after about 30 seconds. */
 const WAIT_SECS = 20;
-/** The retention of a stream for which nobody has chosen one. */
-const BUILT_IN_RETENTION_SECS = 604_800;
-/** The codes for a stream that is missing, or that the token may not read. */
-const UNREADABLE = ["basin_not_found", "stream_not_found", "permission_denied"];
 
-/** A client of one stream, whose events have the type `E`. It keeps the states of models, and has nothing to close. */
-export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> {
-  readonly #connection: Connection;
-  readonly #options: Options<"deliver">;
-  readonly #path: string;
-  readonly #reader: Reader<E>;
-  readonly #writer: Writer;
-  readonly #folds: Folds;
+/**
+ * A client of one stream, which reads events of the type `E`, and writes those of the type `In`. Both follow from the
+ * option `events`. It keeps the states of models and the tables of views, so create it once.
+ *
+ * Each method that sends a request can throw a `LeatError` such as `permission_denied` or `no_answer`, the reason of
+ * its signal, and a `TypeError` for a wrong argument.
+ */
+export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never, In extends AnyEvent = E> {
+  readonly #client: CommandClient;
+  readonly #reads: Reads;
   readonly #views: OpenViews;
   readonly #subscriptions: Subscriptions;
   readonly #receiver: Receiver;
-  readonly #turns: Turns;
-  readonly #warnings = new Warnings();
 
-  constructor(options: Options<OnErased>) {
-    const { basin, stream, erased = "error", lost = "error", codeVersion = "" } = options;
-    for (const [name, value] of Object.entries({ basin, stream })) {
-      // A URL cannot have dots as a part of its path.
-      if (typeof value !== "string" || /^\.{0,2}$/.test(value)) {
-        throw new TypeError(`${JSON.stringify(value)} cannot be the name of a ${name}.`);
-      }
-    }
-    if (!["error", "deliver", "skip"].includes(erased)) {
-      throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
-    }
-    if (!["error", "skip"].includes(lost)) {
-      throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
-    }
-    if (typeof codeVersion !== "string") {
-      throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
-    }
-    this.#connection = new Connection(options);
-    this.#options = { ...options };
-    this.#path = `streams/${encodeURIComponent(stream)}`;
-    this.#reader = new Reader(this.#connection, this.#options, this.#path);
-    this.#writer = new Writer(this.#connection, this.#warnings, this.#options, this.#path);
-    const parts = {
-      connection: this.#connection,
-      reader: this.#reader,
-      warnings: this.#warnings,
-      options: this.#options,
-      path: this.#path,
-    };
-    this.#folds = new Folds(parts);
+  /**
+   * Sends no request.
+   *
+   * @example
+   * const shop = new EventStream({ url: "http://127.0.0.1:4437", basin: "shop-events", stream: "shop", events });
+   * @throws {TypeError} if an option is wrong.
+   */
+  constructor(given: Options<OnErased> & { events?: DeclaredEvents<E, In> }) {
+    checkClientOptions(given);
+    const options = { ...given };
+    const warnings = new Warnings();
+    const connection = new Connection(given);
+    const declarations = new Declarations(given.events, warnings);
+    const path = `streams/${encodeURIComponent(given.stream)}`;
+    const reader = new Reader(connection, options, path, declarations);
+    const parts = { connection, declarations, reader, warnings, options, path };
+    const turns = new Turns(connection.timeoutMs);
+    this.#client = { ...parts, writer: new Writer(parts), folds: new Folds(parts), turns };
+    this.#reads = new Reads(parts);
     this.#views = new OpenViews(parts);
-    this.#turns = new Turns(this.#connection.timeoutMs);
-    this.#subscriptions = new Subscriptions(this.#connection, this.#options);
-    this.#receiver = new Receiver(this.#connection, this.#reader, this.#options);
+    this.#subscriptions = new Subscriptions(parts);
+    this.#receiver = new Receiver(parts);
+    this.#warnAboutUnknown("EventStream", given);
   }
 
   /**
    * Creates the basin and the stream with infinite retention, as far as they are missing. Warns if the stream will
    * delete events. For a token that may not create them, it is enough that the stream can be read.
+   *
+   * @throws {LeatError} `permission_denied` if the token can neither create nor read the stream.
    */
-  async setUp(): Promise<void> {
-    try {
-      await this.#create();
-    } catch (error) {
-      if (!hasCode(error, "permission_denied") || !(await this.#isReadable())) throw error;
-    }
+  setUp(): Promise<void>;
+  setUp(options?: object): Promise<void> {
+    this.#warnAboutUnknown("setUp", options);
+    return setUp(this.#client);
   }
 
-  async #create(): Promise<void> {
-    const { basin, stream } = this.#options;
-    const create = (path: string, body: object, parameters = {}) =>
-      this.#connection.call({ path, parameters, body: JSON.stringify(body) }).catch((error: unknown) => {
-        if (!hasCode(error, "resource_already_exists")) throw error;
-      });
-    await create("basins", { basin, config: { default_stream_config: FOREVER } }).catch((error: unknown) => {
-      // The token may be for the streams of a basin that exists.
-      if (!hasCode(error, "permission_denied")) throw error;
-    });
-    await create("streams", { stream, config: FOREVER }, { basin });
-    const config = await this.#connection.call<{ retention_policy: { age?: number } }>({
-      path: this.#path,
-      parameters: { basin },
-    });
-    const { age } = config.body.retention_policy;
-    if (!age || (age === BUILT_IN_RETENTION_SECS && (await this.#awaitsFirstEvent()))) return;
-    const remedy = 'set its retention_policy to {"infinite":{}}';
-    this.#warnings.once("retention", `The stream ${this.#name} deletes events after ${age} seconds: ${remedy}.`);
+  /**
+   * Returns the events that match, and the cursor for a condition or for the next read.
+   *
+   * @example
+   * const { events, cursor } = await shop.read([{ tags: ["show:1"] }], { limit: 50 });
+   * const next = await shop.read([{ tags: ["show:1"] }], { after: cursor, limit: 50 });
+   * @throws {LeatError} `event_erased`, `event_lost`, `bad_event` or `unknown_version` at an event that cannot be read,
+   * `events_gone` if the read would miss events, and `other_history` or `beyond_end` if `after` or `asOf` does not fit.
+   */
+  async read(query: Query<E["type"]> = [], options: RangeOptions = {}): Promise<Batch<E, OnErased>> {
+    this.#warnAboutUnknown("read", options);
+    return (await this.#reads.forwards(query, options)) as Batch<E, OnErased>;
   }
 
-  async #isReadable(): Promise<boolean> {
-    const parameters = { basin: this.#options.basin, limit: 1 };
-    try {
-      await this.#connection.call({ path: `${this.#path}/events`, parameters, expects: "events" });
-      return true;
-    } catch (error) {
-      if (UNREADABLE.some((code) => hasCode(error, code))) return false;
-      throw error;
-    }
+  /**
+   * Returns the newest `limit` events that match, the newest first, and the cursor for a condition.
+   *
+   * @throws {LeatError} with the codes of {@link read}.
+   */
+  async readBackwards(query: Query<E["type"]> = [], options: RangeOptions = {}): Promise<Batch<E, OnErased>> {
+    this.#warnAboutUnknown("readBackwards", options);
+    return (await this.#reads.backwards(query, options)) as Batch<E, OnErased>;
   }
 
-  /** Returns all events that match, and the cursor for a condition or for the next read. */
-  async read(query: Query<E["type"]> = [], options: ReadOptions = {}): Promise<Batch<E, OnErased>> {
-    const { events, cursor } = await this.#reader.all(this.#forRead(query), options.after, { signal: options.signal });
-    return { events: this.#accepted(events), cursor };
-  }
-
-  /** Returns the newest `limit` events that match, the newest first, and the cursor for a condition. */
-  async readBackwards(query: Query<E["type"]> = [], options: BackwardsOptions = {}): Promise<Batch<E, OnErased>> {
-    const { events, cursor } = await this.#reader.backwards(this.#forRead(query), options);
-    return { events: events as ReadEvent<E, OnErased>[], cursor };
-  }
-
-  /** Returns the newest event that matches, if there is one, and the cursor for a condition. */
+  /**
+   * Returns the newest event that matches, if there is one, and the cursor for a condition.
+   *
+   * @throws {LeatError} with the codes of {@link read}.
+   */
   async last(
     query: Query<E["type"]> = [],
-    options: ReadOptions = {},
+    options: Omit<RangeOptions, "limit"> = {},
   ): Promise<{ event: ReadEvent<E, OnErased> | undefined; cursor: Cursor }> {
-    const { events, cursor } = await this.readBackwards(query, { ...options, limit: 1 });
-    return { event: events[0], cursor };
+    this.#warnAboutUnknown("last", options);
+    const { events, cursor } = await this.#reads.backwards(query, { ...options, limit: 1 });
+    return { event: events[0] as ReadEvent<E, OnErased> | undefined, cursor };
   }
 
   /**
    * Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has
-   * saved.
+   * saved. With `asOf`, it folds a state of the past from the first event, and does not keep it.
+   *
+   * @example
+   * const cents = await bank.state(wallet("ann"));
+   * const endOfMarch = await bank.state(wallet("ann"), { asOf: new Date("2026-03-31T23:59:59.999Z") });
+   * @throws {LeatError} with the codes of {@link read}, or `other_edition` if erasures keep changing its events.
+   * @throws {TypeError} if the model is wrong, or its state does not survive JSON. An error of `apply` passes through.
    */
-  async state<State>(model: Model<State, E, OnErased>, options: { signal?: AbortSignal } = {}): Promise<State> {
-    this.#checkOptions("state", options, ["signal"]);
-    const folded = await this.#folds.read(checkModel(model), { signal: options.signal });
-    await this.#folds.keep(folded, options.signal);
+  async state<State>(model: Model<State, E, OnErased>, options: StateOptions = {}): Promise<State> {
+    this.#warnAboutUnknown("state", options);
+    const { folds } = this.#client;
+    const { asOf, signal } = options;
+    const checked = folds.check(model);
+    if (asOf !== undefined) {
+      const cursor = await this.#reads.cursorAsOf(checked.query, asOf, signal);
+      return (await folds.readPast(checked, cursor, { signal })).state() as State;
+    }
+    const folded = await folds.read(checked, { signal });
+    await folds.keep(folded, signal);
     return folded.state() as State;
   }
 
-  /** Drops all saved states of the stream. Each client then folds its models again, beginning with its next read. */
-  dropStates({ signal }: { signal?: AbortSignal } = {}): Promise<void> {
-    return this.#folds.drop(signal);
+  /**
+   * Drops all saved states of the stream. Each client then folds its models again, beginning with its next read.
+   *
+   * @throws {LeatError} `not_supported` before Leat 0.1.5.
+   */
+  dropStates(options: { signal?: AbortSignal } = {}): Promise<void> {
+    this.#warnAboutUnknown("dropStates", options);
+    return this.#client.folds.drop(options.signal);
   }
 
-  /** Brings a view up to date, and returns the result of `read`, which sees one snapshot of its tables. */
+  /**
+   * Brings a view up to date, and returns the result of `read`, which sees one snapshot of its tables.
+   *
+   * @example
+   * const rows = await shop.select(sales, (db) => db.prepare("SELECT * FROM sales").all());
+   * @throws {LeatError} `view_stopped`, `bad_event`, `unknown_version` or `event_lost` at an event that the view cannot
+   * apply, and `events_gone`, `erase_needed`, `no_index` or `timed_out`. Errors of `read` and the driver pass through.
+   * @throws {TypeError} if the schema of the view fails, at an unknown option, or inside a function of a view.
+   */
   async select<Db, Result>(
     view: View<E, Db>,
     read: (db: Db) => Result | PromiseLike<Result>,
@@ -179,7 +175,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return this.#views.open("select", view).select(read, options);
   }
 
-  /** Keeps a view up to date, so that reads find little to do. It outlasts outages, and ends with the signal. */
+  /**
+   * Keeps a view up to date, so that reads find little to do. It outlasts outages, and ends with the signal.
+   *
+   * @throws {LeatError} with the codes of {@link select}, apart from `unknown_version` and `timed_out`.
+   */
   async followView<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
     checkOptions("followView", options, ["signal"]);
     try {
@@ -189,27 +189,47 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     }
   }
 
-  /** Drops the tables of a view, and builds them from the first event. */
+  /**
+   * Drops the tables of a view, and builds them from the first event.
+   *
+   * @throws {LeatError} with the codes of {@link select}.
+   */
   async rebuild<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
     checkOptions("rebuild", options, ["signal"]);
     await this.#views.open("rebuild", view).rebuild(options.signal);
   }
 
-  /** Fails with `view_differs` unless the tables of a view equal those of a new build. It holds both in memory. */
+  /**
+   * Compares the tables of a view with those of a new build. It holds both in memory.
+   *
+   * @throws {LeatError} `view_differs` unless they are equal, and the codes of {@link select}.
+   */
   async checkView<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
     checkOptions("checkView", options, ["signal"]);
     await this.#views.open("checkView", view).check(options.signal);
   }
 
-  /** Yields the events that match in batches of up to 1,000, and ends at the end of the stream. */
+  /**
+   * Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+   *
+   * @throws {LeatError} with the codes of {@link read}.
+   */
   catchUp(query: Query<E["type"]> = [], options: ReadOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
-    return this.#batches(query, options, undefined);
+    this.#warnAboutUnknown("catchUp", options);
+    return this.#reads.batches(query, options) as AsyncGenerator<Batch<E, OnErased>, void>;
   }
 
-  /** Yields the events that match in batches of up to 1,000, and waits for more. It ends when the signal aborts. */
+  /**
+   * Yields the events that match in batches of up to 1,000, and waits for more. It ends when the signal aborts.
+   *
+   * @example
+   * for await (const { events } of shop.follow([{ tags: ["show:1"] }], { signal })) show(events);
+   * @throws {LeatError} with the codes of {@link read}. After `no_answer`, continue after the last cursor.
+   */
   async *follow(query: Query<E["type"]> = [], options: ReadOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
+    this.#warnAboutUnknown("follow", options);
     try {
-      yield* this.#batches(query, options, WAIT_SECS);
+      yield* this.#reads.batches(query, options, WAIT_SECS) as AsyncGenerator<Batch<E, OnErased>, void>;
     } catch (error) {
       if (!options.signal?.aborted) throw error;
     }
@@ -218,102 +238,123 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Stores all events or none, and at most once, however often the request has to be sent.
    *
-   * If the signal aborts after a request was sent, the call fails with an `UnknownOutcomeError`.
+   * @example
+   * await shop.append([{ type: "registered", tags, data }], { failIfEventsMatch: [{ tags }] });
+   * @throws {UnknownOutcomeError} if the events may be stored, as when the signal aborts after a request was sent.
+   * @throws {LeatError} `condition_failed`, `id_in_use` or `invalid`. Nothing was stored.
+   * @throws {TypeError} if an event does not fit its declaration, or does not survive JSON. Nothing was stored.
    */
-  async append(events: readonly NewEvent<E>[], options?: AppendOptions<E["type"]>): Promise<Appended> {
+  async append(events: readonly NewEvent<In>[], options?: AppendOptions<E["type"]>): Promise<Appended> {
     checkNotNested("append", ["apply"]);
     checkArray(events, "events");
+    const { writer } = this.#client;
     const condition = conditionOf(options);
-    const identified = withFirstId(events.map((event) => withoutCopiedTags(event, condition?.failIfEventsMatch ?? [])));
-    return this.#writer.append(identified, condition, { signal: options?.signal });
+    this.#warnAboutUnknown("append", options);
+    const prepared = writer.prepare(events, condition?.failIfEventsMatch ?? [], writer.metadataOfCall());
+    return writer.append(withFirstId(prepared), condition, { signal: options?.signal });
   }
 
   /**
    * Appends the events that `decision` returns for the state of a model, unless a conflicting event has come meanwhile.
    *
    * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are
-   * no new events.
+   * no new events. If the `commandId` was used before, `decision` gets the state from before that command.
    *
-   * If the `commandId` was used before, `decision` gets the state from before that command. It must then return the
-   * same types, tags and data, or the call fails with `id_in_use`.
+   * @example
+   * await bank.decide(wallet("ann"), (cents) => (cents >= 900 ? [{ type: "paid", tags, data: { cents: 900 } }] : []));
+   * @throws {UnknownOutcomeError} if the events may be stored. Repeat the command with its `commandId`.
+   * @throws {LeatError} `id_in_use` if a repeat decides other events, `condition_failed` or `timed_out` if conflicts
+   * outlast `timeoutMs`, and the codes of {@link state}. An error of `decision` passes through.
+   * @throws {TypeError} if an event does not fit its declaration or JSON, or a model cannot apply it.
    */
   decide<State>(
     model: Model<State, E, OnErased>,
-    decision: Decision<State, E>,
+    decision: Decision<State, In>,
     options?: DecideOptions,
   ): Promise<Appended | undefined>;
   /**
    * Decides on several models at once, and appends on one condition. `decision` gets each state under the key of its
    * model.
+   *
+   * @example
+   * await shop.decide({ free: seats, cents: wallet }, ({ free, cents }) => (free > 0 && cents >= 900 ? [booked] : []));
+   * @throws {UnknownOutcomeError} if the events may be stored. Repeat the command with its `commandId`.
+   * @throws {LeatError} `id_in_use`, `condition_failed`, `timed_out`, and the codes of {@link state}.
+   * @throws {TypeError} if an event does not fit its declaration or JSON, or a model cannot apply it.
    */
   decide<States extends Record<string, unknown>>(
     models: Models<States, E, OnErased>,
-    decision: Decision<States, E>,
+    decision: Decision<States, In>,
     options?: DecideOptions,
   ): Promise<Appended | undefined>;
   /**
    * Reads the events that match, and appends those that `decision` returns, unless another match has come meanwhile.
    *
    * In that case it calls `decision` again, which therefore must have no other effect. It returns nothing if there are
-   * no new events.
+   * no new events. If the `commandId` was used before, `decision` gets the events from before that command.
    *
-   * If the `commandId` was used before, `decision` gets the events from before that command. It must then return the
-   * same types, tags and data, or the call fails with `id_in_use`.
+   * @throws {UnknownOutcomeError} if the events may be stored. Repeat the command with its `commandId`.
+   * @throws {LeatError} `id_in_use`, `condition_failed`, and the codes of {@link read}.
+   * @throws {TypeError} if an event does not fit its declaration, or does not survive JSON.
    */
   decide(
     query: Query<E["type"]>,
-    decision: Decision<ReadEvent<E, OnErased>[], E>,
+    decision: Decision<ReadEvent<E, OnErased>[], In>,
     options?: DecideOptions,
   ): Promise<Appended | undefined>;
   async decide(
     subject: unknown,
-    decision: Decision<never, E>,
+    decision: Decision<never, In>,
     options: DecideOptions = {},
   ): Promise<Appended | undefined> {
     checkNotNested("decide", ["apply"]);
-    this.#checkOptions("decide", options, ["commandId", "signal"]);
-    const { commandId, signal } = options;
-    const id = commandId === undefined ? undefined : new CommandId(commandId, this.#name);
-    const decideOn = async (input: unknown, query: Query) => {
-      const decided = await untilAborted(decision(input as never), signal);
-      checkArray(decided, "The result of a decision");
-      const events = decided.map((event) => withoutCopiedTags(event, query));
-      return id ? id.tagged(events) : events;
-    };
-    if (Array.isArray(subject)) return this.#decideOnEvents(subject.map(withoutCopiedTag), decideOn, id, signal);
-    const client = {
-      connection: this.#connection,
-      reader: this.#reader,
-      writer: this.#writer,
-      folds: this.#folds,
-      turns: this.#turns,
-    };
-    return new Command(client, { subject, decideOn, id, signal }).run();
+    this.#warnAboutUnknown("decide", options);
+    return decide(this.#client, subject, decision, options);
   }
 
   /**
    * Lets Leat send the events that match to a URL or queue, at least once.
    *
    * Call it at each start. An existing subscription keeps its position, and gets a changed receiver, delay or limit. If
-   * its query differs, the call fails with `other_subscription`. If it is paused, as after a restore, it stays so, and
-   * the call logs a warning.
+   * it is paused, as after a restore, it stays so, and the call logs a warning.
+   *
+   * @example
+   * await shop.subscribe("mails", { url: "https://example.com/hook", query: [{ types: ["paid"] }] });
+   * @throws {LeatError} `other_subscription` if it has another query and `changeQuery` is not set, or differs in a
+   * setting that cannot change. `not_supported` if Leat is too old for an option.
+   * @throws {TypeError} at an unknown option.
    */
   subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
     return this.#subscriptions.subscribe(name, options);
   }
 
-  /** Deletes a subscription of this stream if it exists. The events that still wait are not sent. */
-  unsubscribe(name: string, { signal }: { signal?: AbortSignal } = {}): Promise<void> {
-    return this.#subscriptions.unsubscribe(name, signal);
+  /**
+   * Deletes a subscription of this stream if it exists. The events that still wait, or are parked, are not sent.
+   *
+   * @throws {LeatError} `other_subscription` if it follows another stream.
+   */
+  unsubscribe(name: string, options: { signal?: AbortSignal } = {}): Promise<void> {
+    this.#warnAboutUnknown("unsubscribe", options);
+    return this.#subscriptions.unsubscribe(name, options.signal);
   }
 
-  /** Returns the events in the request of a webhook, if Leat has signed it for one of the named subscriptions. */
+  /**
+   * Returns the events in the request of a webhook, if Leat has signed it for one of the named subscriptions.
+   *
+   * @throws {LeatError} `bad_signature`, `bad_delivery`, `too_large` or `other_subscription` for another request.
+   * `event_erased`, `event_lost`, `events_gone` or `bad_event` at an event that cannot be read. After
+   * `unknown_version`, answer 503, so that Leat parks nothing.
+   */
   async receive(request: WebhookRequest, options: ReceiveOptions): Promise<Delivery<E, OnErased>> {
     const envelope = await this.#receiver.openRequest(request, subscriptionsOf("receive", options));
     return (await this.#receiver.resolve(envelope, options)) as Delivery<E, OnErased>;
   }
 
-  /** Returns the event in a message of SQS, if it is from one of the named subscriptions. */
+  /**
+   * Returns the event in a message of SQS, if it is from one of the named subscriptions.
+   *
+   * @throws {LeatError} with the codes of {@link receive}.
+   */
   async receiveSqs(message: SqsMessage, options: ReceiveOptions): Promise<Delivery<E, OnErased>> {
     const envelope = this.#receiver.openMessage(message, subscriptionsOf("receiveSqs", options));
     return (await this.#receiver.resolve(envelope, options)) as Delivery<E, OnErased>;
@@ -323,27 +364,47 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * Returns a webhook for a `Request`, which calls the reaction of a subscription for each event, one after the other.
    *
    * If a reaction throws, the handler logs the error and answers so that Leat sends the events again.
+   *
+   * @example
+   * export const POST = shop.fetchHandler({ mails: (event) => sendMail(event) });
+   * @throws {TypeError} without a reaction, or at an unknown option. The webhook throws it on another platform.
    */
   fetchHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): FetchHandler {
     return new WebhookHandlers(this.#receiver, reactions, options).fetch;
   }
 
-  /** Returns a webhook like that of `fetchHandler` for the request and the response of `node:http`. */
+  /**
+   * Returns a webhook like that of `fetchHandler` for the request and the response of `node:http`.
+   *
+   * @throws {TypeError} as {@link fetchHandler} does.
+   */
   nodeHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): NodeHandler {
     return new WebhookHandlers(this.#receiver, reactions, options).node;
   }
 
-  /** Returns a webhook like that of `fetchHandler` for a Lambda function behind a URL, gateway or load balancer. */
+  /**
+   * Returns a webhook like that of `fetchHandler` for a Lambda function behind a URL, gateway or load balancer.
+   *
+   * @throws {TypeError} as {@link fetchHandler} does.
+   */
   lambdaHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): LambdaHandler {
     return new WebhookHandlers(this.#receiver, reactions, options).lambda;
   }
 
-  /** Returns a webhook that acts as `fetchHandler`, `nodeHandler` or `lambdaHandler`, depending on its arguments. */
+  /**
+   * Returns a webhook that acts as `fetchHandler`, `nodeHandler` or `lambdaHandler`, depending on its arguments.
+   *
+   * @throws {TypeError} as {@link fetchHandler} does.
+   */
   webhookHandler(reactions: HandlerReactions<E, OnErased>, options: HandlerOptions = {}): WebhookHandler {
     return new WebhookHandlers(this.#receiver, reactions, options).any;
   }
 
-  /** Returns a Lambda handler for a queue. If a reaction throws, it tries the other messages, and then fails. */
+  /**
+   * Returns a Lambda handler for a queue. If a reaction throws, it tries the other messages, and then fails.
+   *
+   * @throws {TypeError} as {@link fetchHandler} does.
+   */
   sqsHandler<Reports extends boolean = false>(
     reactions: HandlerReactions<E, OnErased>,
     options: SqsOptions<Reports> = {},
@@ -351,122 +412,32 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     return sqsHandler(this.#receiver, reactions, options) as SqsHandler<Reports>;
   }
 
-  /** Removes the data and metadata of the events that match, for good. It returns when no read has them any more. */
+  /**
+   * Removes the data and metadata of the events that match, for good. It returns when no read has them any more.
+   *
+   * @example
+   * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);
+   * @throws {LeatError} `erasure_incomplete` if the erasure may have begun: call it again. `invalid` for a query that
+   * matches every event, unless `confirmAll` is set.
+   * @throws {TypeError} at an unknown option.
+   */
   erase(query: Query<E["type"]>, options: EraseOptions = {}): Promise<Erasure> {
-    this.#checkTags(query);
-    return erase(this.#connection, { path: this.#path, basin: this.#options.basin }, query, options);
+    this.#reads.checkTags(query);
+    return erase(this.#client, query, options);
   }
 
   /**
    * Returns the options of a client that can read and follow only the events of this query. Send them to a browser as
    * JSON.
+   *
+   * @throws {TypeError} if the query matches every event, or at an unknown option.
+   * @throws {LeatError} `not_supported` if Leat cannot limit a link to a query.
    */
   link(query: Query<E["type"]>, options: LinkOptions = {}): Promise<Link> {
-    return createLink(this.#connection, this.#options, query, options);
+    return createLink(this.#client, query, options);
   }
 
-  async #decideOnEvents(
-    query: Query,
-    decision: (events: ReadEvent<E, OnErased>[], query: Query) => Promise<readonly NewEvent<E>[]>,
-    id: CommandId | undefined,
-    signal: AbortSignal | undefined,
-  ): Promise<Appended | undefined> {
-    if (query.some(isModel)) {
-      throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
-    }
-    const boundary = id && query.length > 0 ? [...query, id.item] : query;
-    // A decision that changes its argument must not change that of the next attempt.
-    const decideOn = (events: ReadEvent<E, OnErased>[]) => decision(structuredClone(events), query);
-    let known = { events: [] as Found<E>[], cursor: START };
-    const adviseModel = (error: unknown) => {
-      const oldest = hasCode(error, "events_gone") ? (error as LeatError).oldest : undefined;
-      if (oldest === undefined) throw error;
-      throw this.#reader.eventsGone(oldest, 'To decide without them, use a model that has the field from: "oldest".');
-    };
-    const attempt = async () => {
-      const { events, cursor } = await this.#reader.all(boundary, known.cursor, { signal }).catch(adviseModel);
-      known = { events: known.events.concat(events), cursor };
-      const earlier = id?.findIn(events);
-      if (earlier) {
-        // The condition of the earlier command has ensured that it has seen exactly these events.
-        const before = this.#accepted(known.events.filter(({ position }) => position < earlier.first));
-        return earlier.confirm(decideOn(before), signal);
-      }
-      const decided = await decideOn(this.#accepted(known.events));
-      if (decided.length === 0) return undefined;
-      const condition = { failIfEventsMatch: boundary, after: cursor };
-      return this.#writer.appendDecided(withFirstId(decided), condition, 0, { signal });
-    };
-    return this.#connection.retry(attempt, (error) => hasCode(error, "condition_failed"), signal);
+  #warnAboutUnknown(method: LenientMethod, options: object | undefined): void {
+    warnAboutUnknown(this.#client.warnings, method, options);
   }
-
-  #accepted(events: Found<E>[]): ReadEvent<E, OnErased>[] {
-    return this.#reader.accepted(events) as ReadEvent<E, OnErased>[];
-  }
-
-  get #name(): string {
-    return JSON.stringify(this.#options.stream);
-  }
-
-  /**
-   * Whether the stream is empty, on a Leat that has warnings. Its first event then makes the retention infinite, unless
-   * somebody has chosen it. In that case, the answer to that append has the warning.
-   */
-  async #awaitsFirstEvent(): Promise<boolean> {
-    const request = {
-      path: `${this.#path}/events`,
-      parameters: { basin: this.#options.basin, limit: 1 },
-      expects: "events",
-    };
-    // A token that sets streams up need not be allowed to read them.
-    const page = await this.#connection.call<Page<E>>(request).catch(() => undefined);
-    return page?.body.head === null && page.body.warning !== undefined;
-  }
-
-  /** Releases up to 0.1.4 have ignored other options, so they are no error. */
-  #checkOptions(method: string, options: object, known: readonly string[]): void {
-    const unknown = Object.keys(options).find((name) => !known.includes(name));
-    if (unknown === undefined) return;
-    const message = `${method} ignores the option ${JSON.stringify(unknown)}. It has only ${known.join(" and ")}.`;
-    this.#warnings.once("unknown option", message);
-  }
-
-  #forRead(given: Query): Query {
-    const query = Array.isArray(given) ? given.map(itemForRead) : given;
-    this.#checkTags(query);
-    return query;
-  }
-
-  /** Unlike a decision, a read or an erasure can mean the events of one command on one entity. */
-  #checkTags(query: Query): void {
-    const item = Array.isArray(query) ? query.find(hasCopiedTag) : undefined;
-    if (!item) return;
-    const fact = `The query ${JSON.stringify(item)} matches only the events of one command.`;
-    this.#warnings.once("copied tag", `${fact} If you have copied the tags of an event, leave its last one out.`);
-  }
-
-  /** Yields only batches that advance. */
-  async *#batches(
-    query: Query,
-    options: ReadOptions,
-    waitSecs: number | undefined,
-  ): AsyncGenerator<Batch<E, OnErased>, void> {
-    const { after, signal } = options;
-    let position = after?.position ?? null;
-    for await (const { events, cursor } of this.#reader.batches(this.#forRead(query), after, { signal, waitSecs })) {
-      if (cursor.position === position) continue;
-      position = cursor.position;
-      yield { events: this.#accepted(events), cursor };
-    }
-  }
-}
-
-/**
- * The condition among the options of an append. Only a signal may stand alone, so that a misspelt condition is noticed.
- */
-function conditionOf(options: AppendOptions | undefined): Condition | undefined {
-  if (options === undefined || Object.keys(options).join() === "signal") return undefined;
-  checkArray(options.failIfEventsMatch, "failIfEventsMatch");
-  const condition = options as Condition;
-  return { after: condition.after, failIfEventsMatch: condition.failIfEventsMatch.map(withoutCopiedTag) };
 }

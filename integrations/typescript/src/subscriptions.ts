@@ -1,16 +1,19 @@
 // Creates, changes and deletes the subscriptions of a stream.
 
 import type { Connection } from "./connection.js";
+import type { Declarations } from "./declarations.js";
 import type { SubscribeOptions } from "./deliveries.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode, LeatError } from "./errors.js";
+import type { Client } from "./folds.js";
 import { canonicalQuery } from "./models.js";
-import type { Options, Query } from "./types.js";
+import type { Query } from "./types.js";
 
 const OPTIONS = [
   "url",
   "queue",
   "groupByTag",
   "query",
+  "changeQuery",
   "delayMs",
   "from",
   "parkAfter",
@@ -33,17 +36,20 @@ type Shown = Record<string, unknown> & {
 
 export class Subscriptions {
   readonly #connection: Connection;
+  readonly #declarations: Declarations;
   readonly #basin: string;
   readonly #stream: string;
 
-  constructor(connection: Connection, { basin, stream }: Options<"deliver">) {
+  constructor({ connection, declarations, options: { basin, stream } }: Client) {
+    this.#declarations = declarations;
     this.#connection = connection;
     this.#basin = basin;
     this.#stream = stream;
   }
 
-  async subscribe(name: string, options: SubscribeOptions): Promise<void> {
-    checkSubscribeOptions(options);
+  async subscribe(name: string, given: SubscribeOptions): Promise<void> {
+    checkSubscribeOptions(given);
+    const options = { ...given, query: given.query && this.#declarations.expand(given.query) };
     const ensure = async () => {
       const found = await this.#find(name, options.signal);
       return found ? this.#change(name, found, options) : this.#create(name, options);
@@ -89,10 +95,11 @@ export class Subscriptions {
     if (fixed) {
       const remedy =
         `Choose a new name, or call unsubscribe and then subscribe with from: ${found.position}, ` +
-        "which is its position now.";
+        "which is its position now. unsubscribe drops its parked events, so resend those first.";
       const fact = `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed.`;
       throw new LeatError("other_subscription", `${fact} ${remedy}`, { position: found.position });
     }
+    if (hasOtherQuery(found, options) && !options.changeQuery) throw otherQuery(name, found, options);
     // Resuming would let a trial restore call the real receivers, and would overrule an operator.
     if (found.status === "paused") {
       console.warn(
@@ -103,13 +110,11 @@ export class Subscriptions {
     const changes = changesTo(found, options);
     if (changes.length === 0) return;
     const body = JSON.stringify(Object.fromEntries(changes));
-    await this.#connection.call({
-      method: "PATCH",
-      path: this.#pathOf(name),
-      body,
-      expects: "position",
-      signal: options.signal,
-    });
+    await this.#connection
+      .call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal: options.signal })
+      .catch((error: unknown) => {
+        throw explainOldRelease(error, "query", "change the query of a subscription", "0.1.6");
+      });
   }
 
   /** All streams of a basin share the names of subscriptions. */
@@ -162,18 +167,30 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
   const wanted: Record<string, unknown> = { ...settingsOf(options), delay_ms: options.delayMs || null };
   // Leat shows the URL of a queue that was given by its name.
   if (found.queue?.endsWith(`/${options.queue}`)) delete wanted.queue;
+  if (hasOtherQuery(found, options)) wanted.query = options.query ?? [];
   return Object.entries(wanted).filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
 }
 
+function hasOtherQuery(found: Shown, { query = [] }: SubscribeOptions): boolean {
+  return canonicalQuery(found.query ?? []) !== canonicalQuery(query);
+}
+
+function otherQuery(name: string, found: Shown, { query = [] }: SubscribeOptions): LeatError {
+  const fact =
+    `The subscription ${JSON.stringify(name)} has the query ${JSON.stringify(found.query ?? [])}, ` +
+    `and this call needs ${JSON.stringify(query)}, which has all stored names of its types.`;
+  const remedy =
+    "Pass changeQuery: true, with which it keeps its position and its parked events. Before Leat 0.1.6, resend the " +
+    `parked events, because unsubscribe drops them, and then subscribe anew with from: ${found.position}.`;
+  return new LeatError("other_subscription", `${fact} ${remedy}`, { position: found.position });
+}
+
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
-function fixedDifference(found: Shown, { url, query = [], groupByTag }: SubscribeOptions): string | undefined {
+function fixedDifference(found: Shown, { url, groupByTag }: SubscribeOptions): string | undefined {
   if (Boolean(found.url) !== (url !== undefined)) {
     return found.url ? "a url instead of a queue" : "a queue instead of a url";
   }
   if (found.format !== "events") return 'the format "records"';
-  if (canonicalQuery(found.query ?? []) !== canonicalQuery(query)) {
-    return `the query ${JSON.stringify(found.query ?? [])}`;
-  }
   if ((found.group_by_tag ?? undefined) !== groupByTag) {
     return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
   }
@@ -182,9 +199,10 @@ function fixedDifference(found: Shown, { url, query = [], groupByTag }: Subscrib
 
 function checkSubscribeOptions(options: SubscribeOptions): void {
   checkOptions("subscribe", options, OPTIONS);
-  const { url, queue, query = [] } = options;
+  const { url, queue, query = [], changeQuery = false } = options;
   if ((url === undefined) === (queue === undefined)) throw new TypeError("subscribe needs either a url or a queue.");
   checkArray(query, "query");
+  if (typeof changeQuery !== "boolean") throw new TypeError("changeQuery must be true or false.");
   startOf(options);
   // JSON turns NaN into null, which would remove the setting.
   for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) {

@@ -6,7 +6,7 @@
 import type { AnyEvent, NewEvent, Query, QueryItem } from "./types.js";
 
 export const COMMAND_PREFIX = "command:";
-const MARK = "client-tag";
+export const MARK = "client-tag";
 const REMEMBERED_TAGS_MAX = 10_000;
 
 /** All clients share these, because a program can copy tags from one stream to another. The oldest comes first. */
@@ -19,14 +19,21 @@ export function withCommandTag<E extends AnyEvent>(event: NewEvent<E>, tag: stri
   return { ...event, tags: [event.tags ?? [], tag].flat(), metadata: { ...event.metadata, [MARK]: tag } };
 }
 
-/** Takes the mark out of an event that Leat has sent. Any writer can set it, so it counts only for tags of commands. */
+/** The tag that the mark of an event names. Any writer can set the mark, so it counts only for tags of commands. */
+export function markedTag({ tags, metadata }: NewEvent): string | undefined {
+  const tag = metadata?.[MARK];
+  return tag?.startsWith(COMMAND_PREFIX) && tags?.includes(tag) ? tag : undefined;
+}
+
+/** Takes the mark out of an event that Leat has sent. */
 export function unmark(event: NewEvent): void {
-  if (!event.metadata) return;
-  const { [MARK]: tag, ...metadata } = event.metadata;
-  if (!tag?.startsWith(COMMAND_PREFIX) || !event.tags?.includes(tag)) return;
+  const tag = markedTag(event);
+  if (tag === undefined) return;
+  const metadata = { ...event.metadata };
+  delete metadata[MARK];
   if (Object.keys(metadata).length > 0) event.metadata = metadata;
   else delete event.metadata;
-  markedLists.add(event.tags);
+  markedLists.add(event.tags!);
   remembered.delete(tag);
   remembered.add(tag);
   const [oldest = ""] = remembered;

@@ -1,11 +1,11 @@
 // Tries the events of a command on its states, and derives its condition.
 
 import { fromBase64 } from "./bytes.js";
+import type { Declarations } from "./declarations.js";
 import { decodeState, describe, encodeState } from "./encoding.js";
 import type { Folded } from "./fold.js";
 import { isSameItem, matches, matchesQuery, strictItems } from "./models.js";
 import type { AnyModel, ConditionItem } from "./models.js";
-import { unmark } from "./tags.js";
 import type { NewEvent, StoredEvent } from "./types.js";
 
 /** The sum of all tolerances that Leat allows in a condition. */
@@ -18,14 +18,19 @@ const ROUNDING_UNITS = 1e-6;
  *
  * It throws if a model could not go on after these events, or if they take more units than other commands expect.
  */
-export function tryEvents(states: readonly Folded[], events: readonly NewEvent[]): ConditionItem[] {
+export function tryEvents(
+  states: readonly Folded[],
+  events: readonly NewEvent[],
+  declarations: Declarations,
+): ConditionItem[] {
   const first = Math.max(...states.map(({ cursor }) => cursor.position ?? -1)) + 1;
   // The clock of this process can be behind that of Leat.
   const timestamp = Math.max(Date.now(), ...states.map((folded) => folded.timestamp));
   const spares = states.flatMap(({ identity: { model }, json, flaw }) => {
     // Each model gets its own copy, because `apply` may change an event.
     const stored = events.map((event, index) => asStored(event, first + index, timestamp));
-    const spare = spareAfter(model, json, stored);
+    for (const event of stored) declarations.unmark(event);
+    const spare = spareAfter(model, json, stored, declarations);
     // What a codec loses can be a part of the count.
     const counts = flaw === "lossy codec" ? undefined : model.counts;
     return strictItems(model).map((item) => ({ item, spare: counts && isSameItem(item, counts.uses) ? spare : 0 }));
@@ -35,7 +40,7 @@ export function tryEvents(states: readonly Folded[], events: readonly NewEvent[]
 }
 
 /** Applies the events to a state, and returns the units that others may take before them. */
-function spareAfter(model: AnyModel, json: string, events: readonly StoredEvent[]): number {
+function spareAfter(model: AnyModel, json: string, events: readonly StoredEvent[], declarations: Declarations): number {
   const own = events.filter((event) => matchesQuery(model.query, event));
   if (own.length === 0) return 0;
   const { counts } = model;
@@ -45,7 +50,7 @@ function spareAfter(model: AnyModel, json: string, events: readonly StoredEvent[
   let left = leftBefore;
   for (const event of own) {
     const fewestLeft = left - unitsAllowed(model, event);
-    state = applyOnTrial(model, state, event);
+    state = applyOnTrial(model, state, declarations.decode(event));
     const leftAfter = unitsLeft(model, state);
     if (leftAfter < fewestLeft - ROUNDING_UNITS) throw takesTooMuch(model, event, left - leftAfter);
     left = leftAfter;
@@ -90,9 +95,7 @@ function takesTooMuch(model: AnyModel, event: NewEvent, units: number): TypeErro
 /** The event as a read would return it. Its position and time are provisional. */
 function asStored(event: NewEvent, position: number, timestamp: number): StoredEvent {
   const { data_base64: base64, ...sent }: NewEvent = JSON.parse(JSON.stringify({ ...event }));
-  const stored = { ...sent, ...contentOf(base64), tags: sent.tags ?? [], position, timestamp };
-  unmark(stored);
-  return stored;
+  return { ...sent, ...contentOf(base64), tags: sent.tags ?? [], position, timestamp };
 }
 
 /** Leat returns bytes that are JSON as `data`. */

@@ -110,12 +110,29 @@ export type Appended = {
 
 export type ReadOptions = { after?: Cursor; signal?: AbortSignal };
 
-export type BackwardsOptions = ReadOptions & {
+/** A moment in the past of a stream: a position, the cursor of a read, or a time. The events at that moment count. */
+export type AsOf = number | Cursor | Date;
+
+/** The options of `read` and `readBackwards`. */
+export type RangeOptions = ReadOptions & {
   /** The largest number of events to return. Default: all. */
   limit?: number;
-  /** Only events below this position are read. To continue a read, pass the position of its last event. */
+  /** Only events below this position are read. To continue backwards, pass the position of the last event. */
   before?: number;
+  /** Only the events up to this moment are read. */
+  asOf?: AsOf;
 };
+
+export type BackwardsOptions = RangeOptions;
+
+export type StateOptions = {
+  /** Gives the state at this moment, which is folded from the first event. Default: now. */
+  asOf?: AsOf;
+  signal?: AbortSignal;
+};
+
+/** A field that is `undefined` is left out. */
+export type Metadata = Record<string, string | undefined>;
 
 export type DecideOptions = {
   /**
@@ -141,6 +158,11 @@ export type Options<OnErased extends "deliver" = never> = {
    * waited for others counts. Default: 30,000.
    */
   timeoutMs?: number;
+  /**
+   * Metadata for every new event, whose own keys win. A function is called once for each append or command, in the
+   * context of its caller.
+   */
+  metadata?: Metadata | (() => Metadata | undefined);
   /** Stands for the code that models call, such as the id of a deployment. States of another version are not used. */
   codeVersion?: string;
   /**

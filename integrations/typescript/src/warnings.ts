@@ -1,20 +1,9 @@
 // Logs each kind of warning of a client once.
 
-type Kind =
-  | "retention"
-  | "other results"
-  | "lossy codec"
-  | "lossy initial"
-  | "shared initial"
-  | "skipped unit"
-  | "copied tag"
-  | "unknown option"
-  | `${"no copy" | "same version" | "cleanup" | "outage"} of ${string}`;
-
 export class Warnings {
-  readonly #logged = new Set<Kind>();
+  readonly #logged = new Set<string>();
 
-  once(kind: Kind, message: string): void {
+  once(kind: string, message: string): void {
     if (!this.#logged.has(kind)) console.warn(message);
     this.#logged.add(kind);
   }

@@ -1,11 +1,17 @@
 // Appends events at most once, and reports an unknown outcome as unknown.
 
+import { utf8 } from "./bytes.js";
 import { isAbort, isIndefinite } from "./connection.js";
 import type { Connection, Limits } from "./connection.js";
+import { VERSION_KEY } from "./declarations.js";
+import type { Declarations } from "./declarations.js";
 import { hasCode, LeatError, UnknownOutcomeError } from "./errors.js";
+import type { Client } from "./folds.js";
+import { checkMetadata } from "./options.js";
 import { checkCursor } from "./reader.js";
 import { appended } from "./repeats.js";
-import type { Appended, Condition, Cursor, NewEvent, Options } from "./types.js";
+import { MARK, withoutCopiedTags } from "./tags.js";
+import type { Appended, Condition, Cursor, NewEvent, Options, Query } from "./types.js";
 import type { Warnings } from "./warnings.js";
 
 const REQUEST_BYTES_MAX = 2 << 20;
@@ -21,25 +27,45 @@ export type Identified = {
 
 export class Writer {
   readonly #connection: Connection;
+  readonly #declarations: Declarations;
   readonly #warnings: Warnings;
   readonly #options: Options<"deliver">;
   readonly #path: string;
 
-  constructor(connection: Connection, warnings: Warnings, options: Options<"deliver">, path: string) {
+  constructor({ connection, declarations, warnings, options, path }: Client) {
+    this.#declarations = declarations;
     this.#connection = connection;
     this.#warnings = warnings;
     this.#options = options;
     this.#path = path;
   }
 
+  /** What the option `metadata` gives to the events of the current call. */
+  metadataOfCall(): Record<string, string> | undefined {
+    const { metadata } = this.#options;
+    const given = typeof metadata === "function" ? metadata() : metadata;
+    if (given === undefined) return undefined;
+    // A function can pass on the metadata of another event, whose version and command are not those of these.
+    return Object.fromEntries(checkMetadata(given).filter(([name]) => name !== VERSION_KEY && name !== MARK));
+  }
+
+  /** Checks the new events of a call, and returns their stored form. `query` is that of its condition. */
+  prepare(events: readonly NewEvent[], query: Query, metadata: Record<string, string> | undefined): NewEvent[] {
+    return events.map((given) => {
+      const event = this.#declarations.encode(withoutCopiedTags(given, query));
+      return metadata ? { ...event, metadata: { ...metadata, ...event.metadata } } : event;
+    });
+  }
+
   async append({ events, hasOwnId }: Identified, condition: Condition | undefined, limits: Limits): Promise<Appended> {
     const { position, history } = checkCursor(condition?.after);
+    const query = this.#declarations.expand(condition?.failIfEventsMatch ?? []);
     const body = JSON.stringify({
       events,
-      condition: condition && { fail_if_events_match: condition.failIfEventsMatch, after: position, history },
+      condition: condition && { fail_if_events_match: query, after: position, history },
     });
     // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
-    if (new Blob([body]).size > REQUEST_BYTES_MAX) {
+    if (utf8(body).length > REQUEST_BYTES_MAX) {
       throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
     }
     let mayBeStored = false;
@@ -53,7 +79,7 @@ export class Writer {
     const send = async ({ signal, waitedMs }: Limits): Promise<Appended> => {
       const answer = this.#connection.call<Receipt>({ ...request, signal, waitedMs }, (error) => note(error, signal));
       const { body: receipt, headers } = await answer.catch((error: unknown) => {
-        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : error;
+        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : this.#explain(error, events, query);
       });
       const { first, last, warning } = receipt;
       const name = JSON.stringify(stream);
@@ -87,6 +113,18 @@ export class Writer {
       }
     }
     return this.append(identified, condition, limits);
+  }
+
+  /** Leat compares the stored form, and its advice to choose another id would store the events of a repeat twice. */
+  #explain(error: unknown, events: readonly NewEvent[], query: Query): unknown {
+    if (!hasCode(error, "id_in_use") || !events.some(({ type }) => this.#declarations.has(type))) {
+      return this.#declarations.explainDenial(error, query);
+    }
+    const { status, position } = error as LeatError;
+    const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;
+    const cause = "If a release with other declarations has made this append, its events are stored already.";
+    const remedy = "Keep the id, and read that event to compare it. A commandId recognises such repeats.";
+    return new LeatError("id_in_use", `${fact} ${cause} ${remedy}`, { status, position });
   }
 }
 

@@ -2,6 +2,7 @@
 
 import { toBase64Url, utf8 } from "../bytes.js";
 import type { SqsAnswer, SqsEvent } from "../deliveries.js";
+import type { DeclaredEvents } from "../events.js";
 import { EventStream } from "../stream.js";
 import type { AnyEvent, Options } from "../types.js";
 import { attempt, malformed, Refusal } from "./checks.js";
@@ -39,17 +40,27 @@ export class MemoryStore {
     }
   };
 
-  /** Returns a client of a stream in this store, and creates the stream if it is missing. */
-  open<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never>(
-    options: Partial<Options<OnErased>> = {},
-  ): EventStream<E, OnErased> {
+  /**
+   * Returns a client of a stream in this store, and creates the stream if it is missing.
+   *
+   * @example
+   * const shop = new MemoryStore().open({ events });
+   * @throws {TypeError} if an option is wrong.
+   */
+  open<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never, In extends AnyEvent = E>(
+    options: Partial<Options<OnErased>> & { events?: DeclaredEvents<E, In> } = {},
+  ): EventStream<E, OnErased, In> {
     const { url = "http://memory.invalid", basin = "unit-tests", stream = "events" } = options;
-    const client = new EventStream<E, OnErased>({ ...options, url, basin, stream, fetch: this.fetch });
+    const client = new EventStream<E, OnErased, In>({ ...options, url, basin, stream, fetch: this.fetch });
     this.#routes.ensureStream(basin, stream);
     return client;
   }
 
-  /** Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise. */
+  /**
+   * Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise.
+   *
+   * @throws {TypeError} unless the duration is a whole number of at least 0.
+   */
   advance(durationMs: number): void {
     if (!Number.isSafeInteger(durationMs) || durationMs < 0) {
       throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
@@ -62,8 +73,9 @@ export class MemoryStore {
    * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the
    * handler appends.
    *
-   * An event that the handler refuses as bad is parked. At any other failure it throws, and the next call sends these
-   * events again.
+   * An event that the handler refuses as bad is parked.
+   *
+   * @throws {Error} if no subscription has a URL, or at any other failure. The next call sends these events again.
    */
   deliver(handler: (request: Request) => Response | Promise<Response>): Promise<void> {
     return this.#deliver("url", async ({ name, settings, parked }, { body, positions, nextPosition }) => {
@@ -88,7 +100,7 @@ export class MemoryStore {
   /**
    * Sends a Lambda event for each due event of the subscriptions with a queue.
    *
-   * It throws if the handler throws, or reports the message as failed. The next call then sends it again.
+   * @throws {Error} if no subscription has a queue, or the message fails. The next call then sends it again.
    */
   deliverSqs(handler: (event: SqsEvent) => Promise<SqsAnswer | void>): Promise<void> {
     return this.#deliver("queue", async ({ name }, { body, nextPosition }) => {
@@ -98,7 +110,11 @@ export class MemoryStore {
     });
   }
 
-  /** Returns the positions of the events that a subscription has parked. */
+  /**
+   * Returns the positions of the events that a subscription has parked.
+   *
+   * @throws {Error} if there is no such subscription.
+   */
   parked(name: string): number[] {
     const named = this.#routes.subscriptions.filter((subscription) => subscription.name === name);
     // A test that expects no parked event would pass.

@@ -23,6 +23,7 @@ export type Read = {
   query: Query;
   after?: number;
   before?: number;
+  until?: number;
   history?: string;
   isBackwards: boolean;
   limit?: number;
@@ -164,14 +165,16 @@ export class Log {
     this.wakeFollowers();
   }
 
-  #page({ query, after, before = Infinity, isBackwards, limit: wanted, state: stateName, since }: Read): Page {
+  #page(read: Read): Page {
+    const { query, after, before = Infinity, until, isBackwards, limit: wanted, state: stateName, since } = read;
     const limit = Math.min(wanted ?? BATCH_EVENTS_MAX, LARGE_PAGE_EVENTS_MAX);
     const bytesMax = limit > BATCH_EVENTS_MAX ? LARGE_PAGE_BYTES_MAX : BATCH_BYTES_MAX;
     const mark = this.#edition && this.#marks.current;
     const erased = since === undefined ? undefined : this.#marks.erasedSince(since);
     const state = stateName === undefined ? undefined : this.#states.get(stateKey(stateName, query));
     const from = (state?.position ?? after ?? -1) + 1;
-    const end = Math.min(before, this.tail);
+    const late = until === undefined ? undefined : this.#entries.find(({ event }) => event.timestamp >= until);
+    const end = Math.min(before, late?.event.position ?? this.tail);
     const found = this.matching(query, from, end);
     const events = firstBatch(isBackwards ? found.reverse() : found, limit, bytesMax).map(({ event }) => event);
     // A full page ends at its last event. Any other has searched its whole range.

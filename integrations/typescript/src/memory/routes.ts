@@ -8,7 +8,7 @@ import type { Read } from "./log.js";
 import { isMark } from "./marks.js";
 import { Subscription } from "./subscription.js";
 
-const RANGE_PARAMETERS = ["after", "before", "history", "backwards", "limit"];
+const RANGE_PARAMETERS = ["after", "before", "until", "history", "backwards", "limit"];
 const READ_PARAMETERS = ["basin", "link", "query", ...RANGE_PARAMETERS, "wait", "max_age_ms", "state", "since"];
 
 type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
@@ -169,7 +169,7 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
   for (const name of parameters.keys()) {
     if (!READ_PARAMETERS.includes(name)) throw badParameter(`a store in memory lacks the query parameter \`${name}\``);
   }
-  const [after, before, limit, waitSecs] = ["after", "before", "limit", "wait"].map((name) =>
+  const [after, before, until, limit, waitSecs] = ["after", "before", "until", "limit", "wait"].map((name) =>
     numberIn(parameters, name),
   );
   const isBackwards = parameters.get("backwards") === "true";
@@ -178,11 +178,14 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
   if (state !== undefined && (isBackwards || (after ?? before ?? waitSecs) !== undefined)) {
     throw invalid("`state` cannot be combined with `after`, `before`, `backwards` or `wait`");
   }
+  if (until !== undefined && (state ?? waitSecs) !== undefined) {
+    throw invalid("`until` cannot be combined with `state` or `wait`");
+  }
   const since = parameters.get("since") ?? undefined;
   if (since !== undefined && !isMark(since)) throw badParameter(`\`since\` must be a \`mark\`, got \`${since}\``);
   if (since !== undefined && state !== undefined) throw badParameter("`since` cannot be combined with `state`");
   const history = parameters.get("history") || undefined;
-  return { query, after, before, limit, waitSecs, isBackwards, state, since, history };
+  return { query, after, before, until, limit, waitSecs, isBackwards, state, since, history };
 }
 
 function numberIn(parameters: URLSearchParams, name: string): number | undefined {

@@ -63,7 +63,8 @@ export class Subscription {
   }
 
   change(body: unknown): void {
-    const changes = fieldsOf(body, CHANGEABLE);
+    const { query, ...changes } = fieldsOf(body, { ...CHANGEABLE, query: FIXED.query });
+    const nextQuery = query ? parseQuery(query) : this.#fixed.query;
     const isNewUrl = changes.url !== undefined && changes.url !== this.settings.url;
     if (isNewUrl && Object.keys(this.settings.headers ?? {}).length > 0 && !changes.headers) {
       throw invalid("a new `url` needs the `headers` again, or `{}` to remove them");
@@ -75,6 +76,10 @@ export class Subscription {
       { ...this.settings, ...changes, ...Object.fromEntries(removals) },
       this.#fixed.group_by_tag,
     );
+    if (!query) return;
+    // Leat has already passed the events that the former query does not match.
+    this.position = this.#log.matching(this.#fixed.query, this.position)[0]?.event.position ?? this.#log.tail;
+    this.#fixed.query = nextQuery;
   }
 
   describe(): object {
