@@ -2,18 +2,22 @@
 
 import asyncio
 import atexit
+import faulthandler
+import math
 import os
+import sys
 import tempfile
 import time
 import zlib
 from base64 import b64decode
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from unittest.mock import patch
 
 from psycopg.rows import dict_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
-from support import ClientCase, InMemory, OnLoop, add_variant, in_loop
+from support import WAIT_SECONDS, ClientCase, InMemory, OnLoop, add_variant, in_loop
 
 from leat_events import Event, postgres, sqlite
 from leat_events.events import START
@@ -92,10 +96,24 @@ def as_coroutine(function):
     return function and (lambda db, *rest: asyncio.to_thread(function, Awaited(db), *rest))
 
 
+@contextmanager
+def ending_a_hang():
+    """A broken engine can loop or wait in any thread. This prints where, and ends the process."""
+    faulthandler.dump_traceback_later(2 * WAIT_SECONDS, exit=True, file=sys.__stderr__)
+    try:
+        yield
+    finally:
+        faulthandler.cancel_dump_traceback_later()
+
+
 class ViewCase(ClientCase):
     place = "temporary"
 
     def setUp(self):
+        self.enterContext(ending_a_hang())
+        # Otherwise, the number of transactions and requests would depend on the speed of the machine.
+        self.enterContext(patch("leat_events.views.tables.TRANSACTION_SECONDS", math.inf))
+        self.enterContext(patch("leat_events.views.copies.SAVE_AFTER_SECONDS", math.inf))
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.enterContext(patch("tempfile.tempdir", str(self.folder)))
         super().setUp()
@@ -152,6 +170,13 @@ class ViewCase(ClientCase):
             return change(await real(routes, query, after, **options))
 
         return patch.object(Routes, "page", page)
+
+    def held_page(self, view, stream):
+        """The page that a read gets, which it does not apply. `change_pages` can deliver it late."""
+        pages = []
+        with self.change_pages(lambda page: pages.append(page) or 1 / 0):
+            self.assertRaises(ZeroDivisionError, self.names, view, stream)
+        return pages[0]
 
 
 def core_of(stream):

@@ -5,6 +5,7 @@ import logging
 import os
 import select
 import shutil
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -57,6 +58,7 @@ def in_fork(function):
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         child = os.fork()
     if child == 0:
+        signal.alarm(WAIT_SECONDS)
         with suppress(BaseException):
             os._exit(0 if function() else 1)
         os._exit(1)
@@ -355,6 +357,9 @@ class Forks(InMemory, ViewCase):
         for is_open in [True, False]:
             pool = ConnectionPool(min_size=2, open=is_open)
             self.addCleanup(pool.close)
+            if is_open:
+                # A thread that is connecting could hold a lock at the fork.
+                pool.wait(WAIT_SECONDS)
             view = postgres.view("people", version=1, query=QUERY, schema=SCHEMA, apply=join, pool=pool)
             self.assertEqual(in_fork(lambda view=view: self.opened(view)), not is_open)
 
@@ -457,7 +462,7 @@ class Pools(InMemory, ViewCase):
             db.execute("INSERT INTO people VALUES (%s, %s)", [event.position, event.data])
 
         pool = self.enterContext(ConnectionPool(min_size=1, max_size=2))
-        pool.wait()
+        pool.wait(WAIT_SECONDS)
         views = []
         for kind in ["INTEGER", "TEXT"]:
             schema = f"CREATE TABLE people (at BIGINT, name {kind})"

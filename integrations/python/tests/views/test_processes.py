@@ -5,6 +5,7 @@ A seed chooses the faults, and the system the order of the processes. LEAT_TEST_
 
 import multiprocessing
 import os
+import shutil
 import signal
 import subprocess
 import zlib
@@ -12,12 +13,12 @@ from base64 import b64decode
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 from unittest import TestCase, skipUnless
 from uuid import uuid4
 
 import worker
-from places import QUERY, bytes_in
+from places import QUERY, bytes_in, ending_a_hang
 from support import TIMEOUT_SECONDS, TOKEN, WAIT_SECONDS
 
 from leat_events import Event, EventStream
@@ -68,7 +69,7 @@ class World:
         self.case = case
         self.place = place
         self.random = Random(f"{place} {seed}")
-        self.folder = case.enterContext(TemporaryDirectory())
+        self.folder = mkdtemp()
         self.basin = f"test-{uuid4().hex[:8]}"
         url = os.environ["LEAT_TEST_FOLDER_URL"]
         self.stream = EventStream(url, self.basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS, erased="deliver")
@@ -94,10 +95,12 @@ class World:
         self.stream.close()
         for one in self.workers:
             one.stop()
+        shutil.rmtree(self.folder)
 
     def leat(self, *arguments):
         command = [os.environ["LEAT_BINARY"], *arguments, "--store", "./store", self.basin]
-        subprocess.run(command, cwd=os.environ["LEAT_TEST_FOLDER"], env={}, check=True, stdout=subprocess.DEVNULL)
+        folder = os.environ["LEAT_TEST_FOLDER"]
+        subprocess.run(command, cwd=folder, env={}, check=True, stdout=subprocess.DEVNULL, timeout=WAIT_SECONDS)
 
     def new_secret(self):
         self.secrets.append(f"secret{len(self.secrets)}x")
@@ -168,7 +171,7 @@ class Processes(TestCase):
     def run_seeds(self, place):
         first, _, last = os.environ.get("LEAT_TEST_SEEDS", "1").partition("-")
         for seed in range(int(first), int(last or first) + 1):
-            with self.subTest(seed=seed), closing(World(self, place, seed)) as world:
+            with self.subTest(seed=seed), ending_a_hang(), closing(World(self, place, seed)) as world:
                 world.run()
 
     def test_in_temporary_folders(self):

@@ -460,11 +460,46 @@ class Sharing(ViewCase):
             self.assertEqual(self.counts(view), (2, 0))
         self.assertEqual(len(requests), 2)
 
+    def test_a_read_goes_on_if_another_client_has_reached_its_position_without_its_erasures(self):
+        view, slow = self.view(), self.new_stream()
+        self.stream.append(joined("ann"))
+        self.names(view)
+        self.stream.append(joined("bob"))
+        page = self.held_page(view, slow)
+        self.stream.erase(positions=[0])
+
+        def commit_first():
+            with self.change_pages(lambda _: page):
+                self.assertEqual(self.names(view, slow), ["ann", "bob"])
+
+        with recorded_requests(once(lambda sent: "before=" in sent.target, commit_first)):
+            self.assertEqual(self.names(view), ["bob"])
+
+    def test_a_page_that_was_requested_ahead_does_not_fit_other_tables_at_the_same_position(self):
+        self.small_pages()
+        self.stream.append(joined(*"abc"))
+        slow = self.new_stream()
+        first_page = self.held_page(self.view(), slow)
+        self.stream.erase(positions=[0])
+
+        def replace_tables():
+            with self.change_pages(lambda _: first_page):
+                self.assertRaises(ZeroDivisionError, slow.rebuild, self.view(on_progress=lambda _: 1 / 0))
+            self.assertIn("a", self.stored_names(view))
+
+        def report(progress):
+            # A function of a view may not call a client in its own thread.
+            return progress.position == 1 and self.blocking(lambda: threads.submit(replace_tables).result())
+
+        view = self.view(on_progress=report)
+        with ThreadPoolExecutor() as threads:
+            self.assertEqual(self.names(view), ["b", "c"])
+
     def test_clients_that_begin_at_once_apply_each_event_once(self):
         self.small_pages(5)
         view = self.view(apply=count)
         self.stream.append(joined(*range(30)))
-        start = Barrier(4)
+        start = Barrier(4, timeout=WAIT_SECONDS)
 
         def read(stream):
             start.wait()
