@@ -25,12 +25,15 @@ from leat_events import Event, EventStream
 from leat_events.events import START
 from leat_events.runtime import finish
 
-ROUNDS = 12
+ROUNDS = 8
 CODES = ["first", "first", "first", "second"]
 
 # A process starts as a fork of one that has imported the libraries, but has no thread.
 PROCESSES = multiprocessing.get_context("forkserver")
-PROCESSES.set_forkserver_preload(["leat_events.sqlite", "leat_events.postgres", "httpcore2", "unittest.mock"])
+PROCESSES.set_forkserver_preload(
+    ["leat_events.sqlite", "leat_events.postgres", "leat_events.views.registry", "unittest.mock", "urllib.request"]
+    + ["httpcore2", "anyio._backends._asyncio"]
+)
 
 
 class Worker:

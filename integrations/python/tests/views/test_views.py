@@ -249,6 +249,18 @@ class Reads(ViewCase):
         call("PUT", f"streams/shop/index?basin={self.basin}")
         self.assertEqual(self.names(view), ["ann"])
 
+    def test_a_stream_that_has_lost_its_start_empties_a_view_unless_it_does_without_it(self):
+        strict, lenient = self.view(), self.view("lenient", from_="oldest")
+        self.stream.append(joined("ann", "bob"))
+        self.assertEqual(self.names(strict), self.names(lenient))
+        self.stream.append(joined(*"abcdefghijkl"))
+        with self.change_pages(lambda page: page | {"oldest": 1}), recorded_requests() as requests:
+            self.assert_fails("events_gone", self.names, strict)
+            self.assertEqual(self.stored_names(strict), "")
+            with self.assertLogs("leat_events") if self.place == "temporary" else self.assertNoLogs("leat_events"):
+                self.assertEqual(self.names(lenient)[:3], ["ann", "bob", "a"])
+        self.assertNotIn("PUT", methods(requests))
+
     def test_a_lost_event_stops_a_view_unless_the_client_skips_it(self):
         def lose_second(page):
             lost = {"position": 1, "timestamp": 0, "type": None, "tags": [], "lost": True}

@@ -1,4 +1,4 @@
-"""Views on a stream that loses its start. This test mostly waits, so it runs beside the others."""
+"""Views on a stream that loses its start. A real trim takes ten seconds, so only the nightly job runs this."""
 
 import logging
 import time

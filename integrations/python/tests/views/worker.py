@@ -4,6 +4,7 @@ import logging
 import os
 import signal
 import tempfile
+import threading
 from collections import Counter
 
 from places import as_coroutine, async_pool, blocking_pool, rows
@@ -24,12 +25,19 @@ INSERT INTO trail VALUES (0, '');
 class Faults:
     """Each fault happens at one passage of one point."""
 
+    # A kill must not interrupt the erasure of another thread, which would then land at any later time.
+    lock = threading.Lock()
+
     def plan(self, faults, stream):
         self.planned = faults
         self.stream = stream
         self.passages = Counter()
 
     def at(self, point):
+        with self.lock:
+            self._pass(point)
+
+    def _pass(self, point):
         self.passages[point] += 1
         match self.planned.get((point, self.passages[point])):
             case ["kill"]:
@@ -119,6 +127,11 @@ def serve(pipe, url, basin, folder, place, code, is_async):
     while True:
         FAULTS.plan(pipe.recv(), writer)
         try:
-            pipe.send(stream.select(view, adapted(read)))
+            answer = stream.select(view, adapted(read))
         except LeatError as error:
-            pipe.send(f"{error.code}: {error}")
+            answer = f"{error.code}: {error}"
+        # A request that the read has given up can still be under way, and its fault belongs to this round.
+        for thread in threading.enumerate():
+            if thread.name == "leat-events":
+                thread.join()
+        pipe.send(answer)
