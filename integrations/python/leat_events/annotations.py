@@ -7,8 +7,8 @@ from dataclasses import is_dataclass
 from types import SimpleNamespace, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
-from .conversion import is_pydantic
 from .events import Event, StoredEvent
+from .pydantic_json import is_pydantic
 from .routes import Routes
 
 

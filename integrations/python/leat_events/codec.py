@@ -9,7 +9,11 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache
 from types import NoneType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, cast, get_args, get_origin, get_type_hints
+
+from .conversion import changed_path
+from .pydantic_json import is_pydantic
+from .state_values import decode_value, encode_value
 
 SCALARS = (NoneType, bool, int, str)
 
@@ -17,7 +21,7 @@ SCALARS = (NoneType, bool, int, str)
 class Codec:
     """What JSON lacks becomes an object whose only key begins with `$`, such as `{"$set": [1, 2]}`.
 
-    The lists, sets, dicts and dataclasses of a state are numbered as they begin. Where a state has one of them again,
+    The lists, sets, dicts and instances of a state are numbered as they begin. Where a state has one of them again,
     the JSON has its number, such as `{"$same": 3}`, because `apply` must see a change in both places.
 
     A saved state comes from the network, so it can name only the classes that the codec knows.
@@ -35,7 +39,7 @@ class Codec:
         return Decoder(self.classes).decode(value)
 
     def _learn(self, hint: Any) -> None:
-        """Adds the dataclasses and enums in an annotation, and those in the annotations of their fields."""
+        """Adds the supported classes in an annotation, and those in the annotations of their fields."""
         for argument in get_args(hint):
             self._learn(argument)
         kind = get_origin(hint) or hint
@@ -63,6 +67,8 @@ class Encoder:
         if kind in (tuple, frozenset):
             return {f"${kind.__name__}": self._elements(value, path)}
         if kind not in (list, set, dict):
+            if not is_supported(kind) and (marked := encode_value(value)):
+                return marked
             self._check_class(value, path)
         if isinstance(value, Enum):
             return {"$class": [kind.__name__, self.encode(value.value, path)]}
@@ -91,17 +97,44 @@ class Encoder:
 
     def _instance(self, value: Any, path: str) -> Any:
         kind = type(value)
+        if not is_dataclass(kind):
+            return self._pydantic(value, path)
         names = [field.name for field in fields(value)]
         if others := getattr(value, "__dict__", {}).keys() - names:
             raise TypeError(f"{path} has the attributes {sorted(others)}, which are no fields of {kind.__name__}")
         content = {name: self.encode(getattr(value, name), f"{path}.{name}") for name in names}
         return {"$class": [kind.__name__, content]}
 
+    def _pydantic(self, model: Any, path: str) -> Any:
+        """It has the parts that Pydantic pickles, so that no validator runs a second time."""
+        content = {name: self._field(model, name, f"{path}.{name}") for name in type(model).model_fields}
+        others = [self.encode(part, path) for part in (model.__pydantic_extra__, model.__pydantic_private__)]
+        return {"$pydantic": [type(model).__name__, content, sorted(model.model_fields_set), *others]}
+
+    def _field(self, model: Any, name: str, path: str) -> Any:
+        """A type that only Pydantic knows, such as a URL, gets the JSON that it has in an event."""
+        value = getattr(model, name)
+        kind: type = type(model)
+        count = len(self._numbers)
+        try:
+            return self.encode(value, path)
+        except TypeError:
+            while len(self._numbers) > count:
+                self._numbers.popitem()
+            with suppress(Exception):
+                adapter = adapter_of(kind, name)
+                text = adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False).decode()
+                if changed_path(value, adapter.validate_json(text), path) is None:
+                    return {"$json": text}
+            raise
+
     def _check_class(self, value: Any, path: str) -> None:
         name = type(value).__name__
         if not is_supported(type(value)):
             remedy = "Use another type, or give the model encode and decode"
-            raise TypeError(f"{path} is the {name} {value!r:.80}. {remedy}")
+            # Any other value can be personal data.
+            found = f"the float {value}" if isinstance(value, float) and not math.isfinite(value) else f"a {name}"
+            raise TypeError(f"{path} is {found}. {remedy}")
         if self._classes.get(name) is not type(value):
             raise TypeError(f"{path} has the unknown class {name}. Give the model classes=[{name}]")
 
@@ -112,7 +145,7 @@ class InitialEncoder(Encoder):
     has_copied = False
 
     def _earlier_number(self, value: Any) -> None:
-        is_frozen = is_dataclass(value) and type(value).__hash__ is not None
+        is_frozen = is_supported(type(value)) and type(value).__hash__ is not None
         self.has_copied |= super()._earlier_number(value) is not None and not is_frozen
 
     def _elements(self, elements: Iterable[Any], path: str) -> list[Any]:
@@ -147,6 +180,8 @@ class Decoder:
                 return self._objects[content]
             case "$class":
                 return self._instance(*content)
+            case "$pydantic":
+                return self._pydantic(*content)
             case "$tuple":
                 return tuple(map(self.decode, content))
             case "$frozenset":
@@ -159,7 +194,7 @@ class Decoder:
                 entries = self._numbered({})
                 entries.update((self.decode(key), self.decode(element)) for key, element in content)
                 return entries
-        raise ValueError(f"A state cannot have the marker {marker}")
+        return decode_value(marker, content)
 
     def _instance(self, name: str, content: Any) -> Any:
         kind = self._classes[name]
@@ -172,6 +207,26 @@ class Decoder:
         for key, element in content.items():
             object.__setattr__(instance, key, self.decode(element))
         return instance
+
+    def _pydantic(self, name: str, content: dict[str, Any], given: list[str], extra: Any, private: Any) -> Any:
+        kind: Any = self._classes[name]
+        if content.keys() != kind.model_fields.keys():
+            raise ValueError(f"{name} has other fields than {sorted(content)}")
+        model = self._numbered(object.__new__(kind))
+        parts = {
+            "__dict__": {field: self._field(kind, field, element) for field, element in content.items()},
+            "__pydantic_fields_set__": set(given),
+            "__pydantic_extra__": self.decode(extra),
+            "__pydantic_private__": self.decode(private),
+        }
+        for attribute, part in parts.items():
+            object.__setattr__(model, attribute, part)
+        return model
+
+    def _field(self, kind: type, name: str, element: Any) -> Any:
+        if isinstance(element, dict) and "$json" in element:
+            return adapter_of(kind, name).validate_json(element["$json"])
+        return self.decode(element)
 
     def _numbered(self, value: Any) -> Any:
         self._objects.append(value)
@@ -203,11 +258,20 @@ def count_shared(state: Any) -> int:
 
 
 def is_supported(kind: Any) -> bool:
-    return isinstance(kind, type) and (is_dataclass(kind) or issubclass(kind, Enum))
+    return isinstance(kind, type) and (is_dataclass(kind) or issubclass(kind, Enum) or is_pydantic(kind))
+
+
+@lru_cache(maxsize=256)
+def adapter_of(kind: Any, field: str) -> Any:
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(kind.model_fields[field].rebuild_annotation())
 
 
 @lru_cache(maxsize=256)
 def annotations_of(kind: type) -> tuple[Any, ...]:
+    if is_pydantic(kind) and not is_dataclass(kind):
+        return tuple(field.annotation for field in cast(Any, kind).model_fields.values())
     # An annotation in a string can name a class that its module does not have. The user then lists that class.
     with suppress(NameError):
         return tuple(get_type_hints(kind).values())

@@ -11,8 +11,11 @@ from collections.abc import Callable
 from dataclasses import MISSING, fields, is_dataclass
 from datetime import date, datetime, time
 from enum import Enum
+from operator import methodcaller
 from types import NoneType, UnionType
 from typing import Any, Literal, Protocol, Union, get_args, get_origin, get_type_hints
+
+from .pydantic_json import is_pydantic, reasons_of, settled
 
 # For each annotation of a collection, the class that comes back.
 COLLECTIONS: dict[Any, type] = {list: list, abc.Sequence: list, set: set, frozenset: frozenset, tuple: tuple}
@@ -59,8 +62,9 @@ def conversion_for(hint: Any, known: dict[type, Conversion]) -> Conversion:
 def conversion_for_class(kind: Any, known: dict[type, Conversion]) -> Conversion:
     if kind in (NoneType, bool, int, float, str):
         return Scalar(kind)
-    if kind in (datetime, date, time):
-        return Text(kind, kind.isoformat, kind.fromisoformat)
+    # A test that freezes the clock replaces these classes by subclasses.
+    if isinstance(kind, type) and issubclass(kind, (date, time)):
+        return Text(kind, methodcaller("isoformat"), kind.fromisoformat)
     # Naming these classes would import their modules, which is slow.
     if kind in (imported("uuid", "UUID"), imported("decimal", "Decimal")):
         return Text(kind, str, kind)
@@ -75,10 +79,6 @@ def conversion_for_class(kind: Any, known: dict[type, Conversion]) -> Conversion
 
 def imported(module: str, name: str) -> Any:
     return getattr(sys.modules.get(module), name, MISSING)
-
-
-def is_pydantic(kind: Any) -> bool:
-    return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
 
 
 def changed_path(before: Any, after: Any, path: str) -> str | None:
@@ -124,16 +124,28 @@ def misfit(value: Any, path: str, wanted: str) -> ValueError:
     return ValueError(f"{path} must be {wanted}, but has the type {type(value).__name__}")
 
 
+def refused(path: str, kind: type, error: Exception) -> ValueError:
+    """The message of the user's own check can quote the value."""
+    return ValueError(f"{path} is refused by {kind.__name__} with a {type(error).__name__}")
+
+
+def is_instance(value: Any, kind: type) -> bool:
+    """Libraries return subclasses, which fit if they come back equal. A bool is no int, and a datetime no date."""
+    if isinstance(value, bool):
+        return kind is bool
+    return isinstance(value, kind) and isinstance(value, datetime) == issubclass(kind, datetime)
+
+
 class Scalar:
     def __init__(self, kind: type) -> None:
         self._kind = kind
 
     def dump(self, value: Any, path: str) -> Any:
         # Other languages write the number 1.0 as 1.
-        is_number = self._kind is float and type(value) is int
-        if type(value) is not self._kind and not is_number:
+        is_number = self._kind is float and is_instance(value, int)
+        if not is_instance(value, self._kind) and not is_number:
             raise misfit(value, path, "None" if self._kind is NoneType else f"of the type {self._kind.__name__}")
-        if type(value) is float and not math.isfinite(value):
+        if isinstance(value, float) and not math.isfinite(value):
             raise ValueError(f"{path} must be finite, but is {value}")
         return value
 
@@ -158,7 +170,7 @@ class Text:
         self._parse = parse
 
     def dump(self, value: Any, path: str) -> Any:
-        if type(value) is not self._kind:
+        if not is_instance(value, self._kind):
             raise misfit(value, path, f"a {self._kind.__name__}")
         return self._write(value)
 
@@ -260,7 +272,7 @@ class Dictionary:
 
 
 def checked_dict(value: Any, path: str) -> abc.Mapping[str, Any]:
-    if not isinstance(value, abc.Mapping) or not all(type(key) is str for key in value):
+    if not isinstance(value, abc.Mapping) or not all(isinstance(key, str) for key in value):
         raise misfit(value, path, "a dict whose keys are strings")
     return value
 
@@ -291,7 +303,11 @@ class Dataclass:
         if missing := self._required - checked_dict(value, path).keys():
             raise ValueError(f"{path} lacks {', '.join(sorted(missing))}")
         present = [(name, field) for name, field in self._fields.items() if name in value]
-        return self._kind(**{name: field.load(value[name], f"{path}.{name}") for name, field in present})
+        arguments = {name: field.load(value[name], f"{path}.{name}") for name, field in present}
+        try:
+            return self._kind(**arguments)
+        except Exception as error:
+            raise refused(path, self._kind, error) from error
 
 
 class Pydantic:
@@ -306,7 +322,7 @@ class Pydantic:
     def dump(self, value: Any, path: str) -> Any:
         if type(value) is not self._kind:
             raise misfit(value, path, f"a {self._kind.__name__}")
-        return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True)
+        return settled(value, self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True))
 
     def load(self, value: Any, path: str) -> Any:
         from pydantic import ValidationError
@@ -315,5 +331,6 @@ class Pydantic:
             # A strict model takes a time as text only from JSON.
             return self._adapter.validate_json(json.dumps(value))
         except ValidationError as error:
-            reasons = [f"{'.'.join(map(str, [path, *found['loc']]))}: {found['msg']}" for found in error.errors()]
-            raise ValueError("; ".join(reasons)) from None
+            raise ValueError(reasons_of(error.errors(), path)) from None
+        except Exception as error:
+            raise refused(path, self._kind, error) from error

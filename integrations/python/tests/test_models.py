@@ -271,7 +271,7 @@ class Models(ClientCase):
     def test_a_state_that_would_change_is_refused(self):
         self.stream.append(add(1))
         for text, state in [
-            (r"state\['a'\] is the Decimal", {"a": Decimal(1)}),
+            (r"state\['a'\] is a complex", {"a": 1j}),
             ("defaultdict", defaultdict(int)),
             ("float nan", float("nan")),
             (r"classes=\[Cart\]", [Cart()]),
