@@ -49,7 +49,7 @@ from .writing import MetadataOption, check_events, common_metadata, prepared, wi
 if TYPE_CHECKING:
     import httpx2
 
-    from .views.definition import View
+    from .views.definition import View, ViewStatus
     from .views.registry import Views
 
 A = TypeVar("A")
@@ -81,6 +81,13 @@ class AsyncEventStream(Handlers):
         code_version: str = "",
         http: "httpx2.AsyncClient | Callable[[], httpx2.AsyncClient] | None" = None,
     ) -> None:
+        """Takes the options of `EventStream`.
+
+        Raises `ValueError` or `TypeError` for a wrong address or option.
+
+        Example:
+            shop = AsyncEventStream("http://127.0.0.1:4437", "ticket-shop", "orders", events=PLACED | PAID)
+        """
         check_address(url, basin, stream)
         if not TIMEOUT_SECONDS_MIN <= timeout < float("inf"):
             raise ValueError(f"timeout must be at least {TIMEOUT_SECONDS_MIN} seconds and finite, but is {timeout!r}")
@@ -127,7 +134,12 @@ class AsyncEventStream(Handlers):
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables."""
+        """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
+
+        The client stays closed until this event loop has ended, or `async with` opens it again.
+
+        Raises nothing if the client is closed already.
+        """
         try:
             await self._routes.api.close()
         finally:
@@ -135,11 +147,21 @@ class AsyncEventStream(Handlers):
                 views.close()
 
     async def set_up(self) -> None:
-        """Creates the basin and the stream with infinite retention, as far as they are missing."""
+        """Creates the basin and the stream with infinite retention, as far as they are missing.
+
+        Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
+        """
         await self._routes.set_up()
 
     async def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:
-        """Stores all events or none, and at most once, however often the request has to be sent."""
+        """Stores all events or none, and at most once, however often the request has to be sent.
+
+        Raises `TypeError` for an event that does not fit, `LeatError` with `condition_failed` or `id_in_use`, and
+        `UnknownOutcomeError` if the events may be stored.
+
+        Example:
+            await shop.append([Event("placed", ["order:1"], {"cents": 900})], Condition([{"tags": ["order:1"]}]))
+        """
         check_outside_apply("append")
         if not check_events(events, "events"):
             raise ValueError("An append needs at least one event")
@@ -154,7 +176,10 @@ class AsyncEventStream(Handlers):
         return await self._routes.append(identified, checked, has_own_id=events[0].id is not None)
 
     async def repeat(self, error: UnknownOutcomeError) -> Appended:
-        """Sends an append with an unknown outcome again. Its events are stored at most once."""
+        """Sends an append with an unknown outcome again. Its events are stored at most once.
+
+        Raises what `append` does, and `ValueError` for an append to another stream.
+        """
         if not isinstance(error, UnknownOutcomeError) or error.pending is None:
             raise TypeError(f"repeat needs the UnknownOutcomeError of an append, but got {error!r}")
         return await self._routes.repeat(error.pending)
@@ -169,7 +194,14 @@ class AsyncEventStream(Handlers):
         backwards: bool = False,
         as_of: AsOf | None = None,
     ) -> Batch[D]:
-        """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read."""
+        """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read.
+
+        Raises `LeatError` with `event_erased`, `event_lost`, `events_gone`, `bad_event` or `unknown_version`, and with
+        `other_history` or `beyond_end` if `after` or `as_of` does not fit the stream.
+
+        Example:
+            events, cursor = await shop.read([{"tags": ["order:1"]}])
+        """
         if limit is not None and (not isinstance(limit, int) or limit < 1):
             raise ValueError(f"limit must be an int of at least 1, but is {limit!r}")
         reader = Reader(self._routes, query)
@@ -183,20 +215,40 @@ class AsyncEventStream(Handlers):
         return await read(start, before, limit)
 
     async def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
-        """Returns the newest event that matches."""
+        """Returns the newest event that matches.
+
+        Raises what `read` does.
+        """
         batch = await self.read(query, limit=1, backwards=True, as_of=as_of)
         return batch.events[0] if batch.events else None
 
     def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
-        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream."""
+        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+
+        Raises what `read` does, during the iteration.
+        """
         return Batches(Reader(self._routes, query), check_cursor(after))
 
     def follow(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
-        """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed."""
+        """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed.
+
+        Raises what `read` does, during the iteration.
+
+        Example:
+            async for events, cursor in shop.follow([{"types": ["paid"]}], after=saved_cursor):
+                print(events)
+        """
         return Following(Reader(self._routes, query), check_cursor(after))
 
     async def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
-        """Returns the current state of a model. The caller may change it."""
+        """Returns the current state of a model. The caller may change it.
+
+        Raises what `read` or `apply` does, `TypeError` for a state that cannot be saved, and `LeatError` with
+        `other_edition` if its events keep being erased.
+
+        Example:
+            cents = await bank.state(balance, as_of=datetime(2026, 3, 31, 23, 59, 59, tzinfo=UTC))
+        """
         if not isinstance(model, Model):
             raise TypeError(f"state needs a Model, but got {model!r}")
         identity = self._states.identify(model)
@@ -209,7 +261,10 @@ class AsyncEventStream(Handlers):
         return state
 
     async def drop_states(self) -> None:
-        """Drops all saved states of the stream. Running clients drop theirs with their next read."""
+        """Drops all saved states of the stream. Running clients drop theirs with their next read.
+
+        Raises `LeatError` with `not_supported` before Leat 0.1.5.
+        """
         await self._states.drop()
 
     @overload
@@ -239,7 +294,14 @@ class AsyncEventStream(Handlers):
     async def decide(
         self, models: Model[Any] | Sequence[Model[Any]], decision: AsyncDecision, *, command_id: str | None = None
     ) -> Appended | None:
-        """Appends the events that `decision` returns for the states of the models. It may be a coroutine function."""
+        """Appends the events that `decision` returns for the states of the models. It may be a coroutine function.
+
+        Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
+        `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.
+
+        Example:
+            await bank.decide(balance, lambda cents: [MONEY.event(Withdrawn("ann", 70))] if cents >= 70 else [])
+        """
         check_outside_apply("decide")
         several = list(models) if isinstance(models, list | tuple) else [models]
         checked = [model for model in several if isinstance(model, Model)]
@@ -263,22 +325,46 @@ class AsyncEventStream(Handlers):
     async def select(
         self, view: "View[A]", read: Callable[[A], object], *, max_age: timedelta | float | None = None
     ) -> object:
-        """Returns what `read` finds in a current view. It is a coroutine function only for PostgreSQL."""
+        """Returns what `read` finds in a current view. It is a coroutine function only for PostgreSQL.
+
+        Raises `LeatError` with `view_stopped` at an event for which `apply` or `erase` has failed, with `timed_out`
+        after the `timeout` of the view, and with `unknown_version`, `bad_event`, `events_gone`, `event_lost`,
+        `erase_needed` or `no_index`. An error of `read`, and a passing error of the database, are passed on.
+
+        Example:
+            names = await club.select(members, lambda db: db.execute("SELECT name FROM members").fetchall())
+        """
         if not callable(read):
             raise TypeError(f"select needs a function that gets the connection, but got {read!r}")
         seconds = None if max_age is None else milliseconds(max_age, "max_age") / 1_000
         return await self._views().open(view, "select").select(view, read, seconds)
 
     async def follow_view(self, view: "View[Any]") -> None:
-        """Keeps a view current until the call is cancelled, or the client is closed."""
+        """Keeps a view current until the call is cancelled, or the client is closed.
+
+        Raises what `select` does, unless that can pass.
+        """
         await self._views().open(view, "follow_view").follow(view)
 
+    async def view_status(self, view: "View[Any]") -> "ViewStatus":
+        """Tells how far a view has got, which events it has set aside, and where its tables are.
+
+        Raises `LeatError` if the request fails, and any error of the database.
+        """
+        return await self._views().open(view, "view_status").status()
+
     async def rebuild(self, view: "View[Any]") -> None:
-        """Drops the tables of a view, and builds them again from the first event."""
+        """Drops the tables of a view, and builds them again from the first event.
+
+        Raises what `select` does.
+        """
         await self._views().open(view, "rebuild").rebuild(view)
 
     async def check_view(self, view: "View[Any]") -> None:
-        """Fails with `view_differs` unless the current tables of a view equal those of a new build."""
+        """Fails with `view_differs` unless the current tables of a view equal those of a new build.
+
+        Raises what `select` does, too.
+        """
         await self._views().open(view, "check_view").check(view)
 
     async def subscribe(
@@ -298,7 +384,14 @@ class AsyncEventStream(Handlers):
         timeout: timedelta | float | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """Lets Leat send the events that match to a webhook or a queue of SQS."""
+        """Lets Leat send the events that match to a webhook or a queue of SQS.
+
+        Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
+        `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
+
+        Example:
+            await shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), change_query=True)
+        """
         if not isinstance(change_query, bool):
             raise TypeError(f"change_query must be True or False, but is {change_query!r}")
         settings = Settings(
@@ -319,7 +412,10 @@ class AsyncEventStream(Handlers):
             await Subscription(self._routes, name).ensure(settings, change_query=change_query)
 
     async def unsubscribe(self, name: str) -> None:
-        """Deletes a subscription of this stream, if it exists. Events that still wait are not sent."""
+        """Deletes a subscription of this stream, if it exists. Events that still wait are not sent.
+
+        Raises `LeatError` with `other_subscription` if it follows another stream.
+        """
         await Subscription(self._routes, name).delete()
 
     async def receive(
@@ -332,7 +428,10 @@ class AsyncEventStream(Handlers):
         lost: Literal["error", "skip"] | None = None,
         on_expired: OnExpired | None = None,
     ) -> Delivery:
-        """Checks the request of a webhook, and returns its events. `on_expired` may be a coroutine function."""
+        """Checks the request of a webhook, and returns its events. `on_expired` may be a coroutine function.
+
+        Raises what `read` does, and `LeatError` with `bad_signature`, `bad_delivery` or `other_subscription`.
+        """
         reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
         incoming = incoming_of(request, body)
         await self._receiver.signatures.check(incoming.signature, incoming.body)
@@ -347,7 +446,10 @@ class AsyncEventStream(Handlers):
         lost: Literal["error", "skip"] | None = None,
         on_expired: OnExpired | None = None,
     ) -> Delivery:
-        """Returns the event in a message of SQS, as boto3 or Lambda passes it."""
+        """Returns the event in a message of SQS, as boto3 or Lambda passes it.
+
+        Raises what `read` does, and `LeatError` with `bad_delivery` or `other_subscription`.
+        """
         reception = Reception(self._routes, subscription, erased=erased, lost=lost, on_expired=on_expired)
         return await reception.resolve(reception.open(message_body(message)))
 
@@ -359,7 +461,13 @@ class AsyncEventStream(Handlers):
         dry_run: bool = False,
         confirm_all: bool = False,
     ) -> Erasure:
-        """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good."""
+        """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
+
+        Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
+
+        Example:
+            await shop.erase([{"tags": ["customer:7"]}])
+        """
         if not isinstance(dry_run, bool) or not isinstance(confirm_all, bool):
             raise TypeError(f"dry_run and confirm_all must be True or False, but are {dry_run!r} and {confirm_all!r}")
         bound = self._routes.bind(() if query is None else query)
@@ -379,7 +487,10 @@ class AsyncEventStream(Handlers):
         return replace(erasure, types=dict(types))
 
     async def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
-        """Returns an address at which anybody can read and follow the events that match, for up to 30 days."""
+        """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
+
+        Raises `ValueError` for a query for all events, and `LeatError` with `permission_denied`.
+        """
         items = self._routes.bind(query).items
         if {} in items:
             raise ValueError("Each item in the query of a link needs a type or tag, or the link would read all events")

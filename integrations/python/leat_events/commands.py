@@ -6,7 +6,6 @@ from contextlib import ExitStack
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from .api import compact
 from .errors import LeatError
 from .events import Appended, Cursor, Event
 from .fold import Folded
@@ -67,7 +66,7 @@ class Command:
         self._states = states
         self._turns = turns
         self._identities = [states.identify(model) for model in models]
-        self._turn_names = {compact(one.model.query) + one.model.name for one in self._identities}
+        self._turn_names = {one.query_json + one.model.name for one in self._identities}
         # Whether the condition can miss events that change a state.
         self._is_narrowed = any(model.is_narrowed for model in models)
         self._decision = decision

@@ -56,7 +56,8 @@ class Declarations:
     def write(self, event: Event) -> Event:
         """The stored form of a new event. Raises `TypeError` if it does not fit its declaration."""
         if isinstance(event.type, StoredName) and not self._has(event.type.declared):
-            return event.type.declared.write(event)
+            # `EventTypes.event` has checked it, but the program may have replaced its metadata since.
+            return replace(event, metadata=event.type.declared.with_version(event.metadata))
         declared = self.named(event.type)
         if declared is None:
             return event

@@ -94,10 +94,11 @@ class Declared:
                 fact = f"The new event {self.name!r} does not fit the class {self.kind.__name__}"
                 raise TypeError(f"{fact}: {error}") from error
         own = check_names(self._tags(instance), f"The tags of the type {self.name!r}")
-        metadata = without_version(event.metadata)
-        if self.version > 1:
-            metadata[VERSION_KEY] = str(self.version)
-        return Event(self._written, list(dict.fromkeys([*own, *event.tags])), data, id=event.id, metadata=metadata)
+        tags = list(dict.fromkeys([*own, *event.tags]))
+        return Event(self._written, tags, data, id=event.id, metadata=self.with_version(event.metadata))
+
+    def with_version(self, metadata: Mapping[str, str]) -> dict[str, str]:
+        return {**metadata, VERSION_KEY: str(self.version)} if self.version > 1 else without_version(metadata)
 
     def read(self, event: StoredEvent) -> StoredEvent:
         """A stored event with its name in the code, and an instance of the present version as its data."""

@@ -1,5 +1,6 @@
 """The errors of the client."""
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Literal, NamedTuple
@@ -101,7 +102,10 @@ class UnknownOutcomeError(Exception):
         return type(self), (str(self), None, self.pending)
 
     def repeat(self) -> Appended:
-        """Sends the same append again with the blocking client that has sent it. Its events are stored at most once."""
+        """Sends the same append again with the blocking client that has sent it. Its events are stored at most once.
+
+        Raises what `append` does, and `TypeError` for the error of another process or of an `AsyncEventStream`.
+        """
         if self._repeat is None:
             fact = "This error is from an AsyncEventStream or from another process"
             raise TypeError(f"{fact}. Pass it to the method repeat of a client")
@@ -142,11 +146,11 @@ def origins_of(error: BaseException) -> list[BaseException]:
 
 @contextmanager
 def needing_field(field: str, feature: str, release: str = "0.1.4") -> Iterator[None]:
-    """Replaces the error of a release that does not know a field."""
+    """Replaces the error of a release that does not know a field or a parameter."""
     try:
         yield
     except LeatError as error:
-        if error.status == 400 and f"unknown field `{field}`" in str(error):
+        if error.status == 400 and re.search(f"unknown (field|query parameter) `{field}`", str(error)):
             message = f"This release of Leat cannot {feature}. Upgrade it to {release} or later"
             raise LeatError(message, 400, code="not_supported") from error
         raise

@@ -20,7 +20,8 @@ class Identity:
         self.erased = model.erased or ("deliver" if erased == "error" and model.is_capacity else erased)
         settings = model.initial_json, code_version, self.erased, lost, model.from_
         self.saved_name = f"{model.name};{fingerprint([settings, *model.code])}"
-        self.key = self.saved_name + compact(model.query)
+        self.query_json = compact(model.query)
+        self.key = self.saved_name + self.query_json
         """Identifies the state among those of the stream."""
 
 

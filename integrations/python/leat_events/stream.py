@@ -33,7 +33,7 @@ from .writing import MetadataOption
 if TYPE_CHECKING:
     import httpx2
 
-    from .views.definition import View
+    from .views.definition import View, ViewStatus
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -46,7 +46,10 @@ class BlockingCore(AsyncEventStream):
 
 
 class EventStream(Handlers):
-    """A client of one stream. Share it between threads: it has the connections, the states and the turns."""
+    """A client of one stream. Share it between threads: it has the connections, the states and the turns.
+
+    Each request can fail with a `LeatError`, such as `no_answer`, `permission_denied`, `stream_not_found` or `closed`.
+    """
 
     def __init__(
         self,
@@ -67,10 +70,18 @@ class EventStream(Handlers):
 
         One attempt may be silent for half of that time.
 
+        `events` are declared types, which the client checks in each new event, and upcasts in each stored one.
+        `metadata` is added to each new event. It can be a function, which is called once for each append or command.
+
         Clients share the states of models only if they have the same `code_version`, such as the id of a deployment.
 
         `http` is a client of httpx2 with your own signatures, certificates or tracing, which you close. It can also be
         a function that creates one, which is called for each process and event loop, and after a failed connection.
+
+        Raises `ValueError` or `TypeError` for a wrong address or option.
+
+        Example:
+            shop = EventStream("http://127.0.0.1:4437", "ticket-shop", "orders", events=PLACED | PAID)
         """
         self._core = BlockingCore(
             url,
@@ -97,20 +108,35 @@ class EventStream(Handlers):
     def close(self) -> None:
         """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
 
-        Other calls that are under way send no further request.
+        Other calls that are under way send no further request. `with` opens the client again.
+
+        Raises nothing if the client is closed already.
         """
         finish(self._core.close())
 
     def set_up(self) -> None:
-        """Creates the basin and the stream with infinite retention, as far as they are missing."""
+        """Creates the basin and the stream with infinite retention, as far as they are missing.
+
+        Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
+        """
         finish(self._core.set_up())
 
     def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:
-        """Stores all events or none, and at most once, however often the request has to be sent."""
+        """Stores all events or none, and at most once, however often the request has to be sent.
+
+        Raises `TypeError` for an event that does not fit, `LeatError` with `condition_failed` or `id_in_use`, and
+        `UnknownOutcomeError` if the events may be stored.
+
+        Example:
+            shop.append([Event("placed", ["order:1"], {"cents": 900})], Condition([{"tags": ["order:1"]}]))
+        """
         return finish(self._core.append(events, condition))
 
     def repeat(self, error: UnknownOutcomeError) -> Appended:
-        """Sends an append with an unknown outcome again, also one of another client. It is stored at most once."""
+        """Sends an append with an unknown outcome again, also one of another client. It is stored at most once.
+
+        Raises what `append` does, and `ValueError` for an append to another stream.
+        """
         return finish(self._core.repeat(error))
 
     def read(
@@ -126,27 +152,59 @@ class EventStream(Handlers):
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read forwards.
 
         `before` is a position. Backwards, the newest event comes first, and the cursor is where the read has begun.
+        `as_of` is the last position, cursor or time that the read includes.
+
+        Raises `LeatError` with `event_erased`, `event_lost`, `events_gone`, `bad_event` or `unknown_version`, and with
+        `other_history` or `beyond_end` if `after` or `as_of` does not fit the stream.
+
+        Example:
+            events, cursor = shop.read([{"tags": ["order:1"]}])
         """
         return finish(self._core.read(query, after=after, before=before, limit=limit, backwards=backwards, as_of=as_of))
 
     def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
-        """Returns the newest event that matches."""
+        """Returns the newest event that matches.
+
+        Raises what `read` does.
+        """
         return finish(self._core.last(query, as_of=as_of))
 
     def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> Iterator[Batch[D]]:
-        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream."""
+        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+
+        Raises what `read` does, during the iteration.
+        """
         return each_of(self._core.catch_up(query, after=after))
 
     def follow(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> Iterator[Batch[D]]:
-        """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed."""
+        """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed.
+
+        Raises what `read` does, during the iteration.
+
+        Example:
+            for events, cursor in shop.follow([{"types": ["paid"]}], after=saved_cursor):
+                print(events)
+        """
         return each_of(self._core.follow(query, after=after))
 
     def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
-        """Returns the current state of a model. The caller may change it."""
+        """Returns the current state of a model. The caller may change it.
+
+        With `as_of`, it folds the events up to and including that position, cursor or time, and saves nothing.
+
+        Raises what `read` or `apply` does, `TypeError` for a state that cannot be saved, and `LeatError` with
+        `other_edition` if its events keep being erased.
+
+        Example:
+            cents = bank.state(balance, as_of=datetime(2026, 3, 31, 23, 59, 59, tzinfo=UTC))
+        """
         return finish(self._core.state(model, as_of=as_of))
 
     def drop_states(self) -> None:
-        """Drops all saved states of the stream. Running clients drop theirs with their next read."""
+        """Drops all saved states of the stream. Running clients drop theirs with their next read.
+
+        Raises `LeatError` with `not_supported` before Leat 0.1.5.
+        """
         finish(self._core.drop_states())
 
     @overload
@@ -187,6 +245,12 @@ class EventStream(Handlers):
 
         Of all commands with one `command_id`, only one appends. For the others, `decision` gets the states from before
         that command. It must then return the same types, tags and data, or the call fails with `id_in_use`.
+
+        Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
+        `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.
+
+        Example:
+            bank.decide(balance, lambda cents: [MONEY.event(Withdrawn("ann", 70))] if cents >= 70 else [])
         """
         return finish(self._core.decide(cast(Any, models), decision, command_id=command_id))
 
@@ -194,21 +258,45 @@ class EventStream(Handlers):
         """Brings a view up to date, calls `read` with a connection to one snapshot of it, and returns the result.
 
         With `max_age`, the view may miss the events and erasures of that time, also your own.
+
+        Raises `LeatError` with `view_stopped` at an event for which `apply` or `erase` has failed, with `timed_out`
+        after the `timeout` of the view, and with `unknown_version`, `bad_event`, `events_gone`, `event_lost`,
+        `erase_needed` or `no_index`. An error of `read`, and a passing error of the database, are passed on.
+
+        Example:
+            names = club.select(members, lambda db: db.execute("SELECT name FROM members").fetchall())
         """
         return finish(self._core.select(view, read, max_age=max_age))
 
     def follow_view(self, view: "View[Any]") -> None:
-        """Keeps a view current until the client is closed. It outlasts outages, and raises any other error."""
+        """Keeps a view current until the client is closed. It outlasts outages, and raises any other error.
+
+        Raises what `select` does, unless that can pass.
+        """
         finish(self._core.follow_view(view))
 
+    def view_status(self, view: "View[Any]") -> "ViewStatus":
+        """Tells how far a view has got, which events it has set aside, and where its tables are.
+
+        It neither catches up nor waits for a build, so it suits a health check. It takes one request.
+
+        Raises `LeatError` if the request fails, and any error of the database.
+        """
+        return finish(self._core.view_status(view))
+
     def rebuild(self, view: "View[Any]") -> None:
-        """Drops the tables of a view, and builds them again from the first event. Reads wait for that."""
+        """Drops the tables of a view, and builds them again from the first event. Reads wait for that.
+
+        Raises what `select` does.
+        """
         finish(self._core.rebuild(view))
 
     def check_view(self, view: "View[Any]") -> None:
         """Fails with `view_differs` unless the current tables of a view equal those of a new build.
 
         It is meant for tests, and holds all rows in memory. To test `erase`, call it before and after an erasure.
+
+        Raises what `select` does, too.
         """
         finish(self._core.check_view(view))
 
@@ -232,8 +320,14 @@ class EventStream(Handlers):
         """Lets Leat send the events that match to a webhook or a queue of SQS, each `delay` after its arrival or later.
 
         A new subscription begins after the cursor or at the position `start`, or else at the end. An existing one keeps
-        its position, and gets the new settings. If its query or `group_by_tag` differs, the call fails with
-        `other_subscription`. If it is paused, as after a restore, it stays so, and the call logs a warning.
+        its position, and gets the new settings. With `change_query`, it also gets another query for the events after
+        that position. If it is paused, as after a restore, it stays so, and the call logs a warning.
+
+        Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
+        `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
+
+        Example:
+            shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), change_query=True)
         """
         subscribing = self._core.subscribe(
             name,
@@ -253,7 +347,10 @@ class EventStream(Handlers):
         finish(subscribing)
 
     def unsubscribe(self, name: str) -> None:
-        """Deletes a subscription of this stream, if it exists. Events that still wait are not sent."""
+        """Deletes a subscription of this stream, if it exists. Events that still wait are not sent.
+
+        Raises `LeatError` with `other_subscription` if it follows another stream.
+        """
         finish(self._core.unsubscribe(name))
 
     def receive(
@@ -271,6 +368,8 @@ class EventStream(Handlers):
         Pass its headers and unchanged body, or only the event of Lambda. All subscriptions of a store have the same
         keys, so `subscription` names those that you expect. `erased` and `lost` replace the options of the client.
         Events that were gone before their delivery are the error `events_gone`, unless `on_expired` takes them.
+
+        Raises what `read` does, and `LeatError` with `bad_signature`, `bad_delivery` or `other_subscription`.
         """
         receiving = self._core.receive(
             request, body, subscription=subscription, erased=erased, lost=lost, on_expired=on_expired
@@ -289,6 +388,8 @@ class EventStream(Handlers):
         """Returns the event in a message of SQS, as boto3 or Lambda passes it. The options are those of `receive`.
 
         A message has no signature, so only Leat should have the permission to send to the queue.
+
+        Raises what `read` does, and `LeatError` with `bad_delivery` or `other_subscription`.
         """
         receiving = self._core.receive_sqs(
             message, subscription=subscription, erased=erased, lost=lost, on_expired=on_expired
@@ -307,11 +408,19 @@ class EventStream(Handlers):
 
         It returns when no read shows them any more. A query that matches every event needs `confirm_all`. A dry run
         only counts.
+
+        Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
+
+        Example:
+            shop.erase([{"tags": ["customer:7"]}])
         """
         return finish(self._core.erase(query, positions=positions, dry_run=dry_run, confirm_all=confirm_all))
 
     def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
-        """Returns an address at which anybody can read and follow the events that match, for up to 30 days."""
+        """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
+
+        Raises `ValueError` for a query for all events, and `LeatError` with `permission_denied`.
+        """
         return finish(self._core.link(query, expires_in=expires_in))
 
 

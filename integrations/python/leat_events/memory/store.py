@@ -52,13 +52,14 @@ class MemoryStore:
         """Calls the handler until no event of the subscription is due, and returns the number of calls.
 
         It takes a handler of a client, or any function. For a `url`, it calls that with the headers and the body, and
-        for a `queue` with a record as Lambda passes it. An event that the handler refuses as bad is parked. At any
-        other failure, this method raises an error, and the next `deliver` brings the same events again.
+        for a `queue` with a record as Lambda passes it. An event that the handler refuses as bad is parked.
+
+        Raises an error at any other failure, and the next `deliver` brings the same events again.
         """
         return finish(self._deliver_all(subscription, handler, Blocking()))
 
     async def deliver_async(self, subscription: str, handler: Callable[..., object]) -> int:
-        """Does what `deliver` does, with a handler that may be a coroutine function."""
+        """Does what `deliver` does, with a handler that may be a coroutine function. Raises the same errors."""
         from ..async_runtime import Asyncio
 
         return await self._deliver_all(subscription, handler, Asyncio())
@@ -84,6 +85,7 @@ class MemoryStore:
             with self._lock:
                 call = subscription.next_call(self._now_ms)
                 if call is None:
+                    subscription.skip_others()
                     return calls
                 body = call.body.encode()
                 signed = self._signer.headers_for(body) if "url" in subscription.settings else None

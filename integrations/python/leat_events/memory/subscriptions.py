@@ -61,6 +61,12 @@ class MemorySubscription:
     def count_waiting(self) -> int:
         return len(self._stream.events) - self.position
 
+    def skip_others(self) -> None:
+        """Moves the position to the next match, as Leat does. A later query then holds only from there."""
+        end = len(self._stream.events)
+        waiting = self._stream.matching(self.settings.get("query", [{}]), range(self.position, end))
+        self.position = next((event.position for event in waiting), end)
+
     def next_call(self, now_ms: int) -> Call | None:
         """The next events whose delay has passed."""
         latest = now_ms - self.settings.get("delay_ms", 0)
