@@ -21,7 +21,7 @@ async def register(shop: AsyncEventStream, customer: str, email: str, hash_key: 
     def decision(is_taken: bool) -> list[Event]:
         if is_taken:
             raise RefusalError("the customer or the address is registered already")
-        return [SHOP.event(Registered(email), tags)]
+        return [SHOP.event(Registered(email=email), tags)]
 
     await shop.decide(exists([REGISTERED.item(tag) for tag in tags]), decision)
 

@@ -1,8 +1,10 @@
 """The events of the shop."""
 
 from dataclasses import dataclass
+from typing import Any
 
 from leat_events import event_type
+from pydantic import BaseModel
 
 
 @dataclass
@@ -23,8 +25,7 @@ class Sale(Ticket):
     price: Price
 
 
-@dataclass
-class Registered:
+class Registered(BaseModel):
     email: str
 
 
@@ -32,9 +33,7 @@ class Registered:
 class Scheduled:
     show: str
     seats: int
-    price: Price | None = None
-    cents: int = 0
-    """The first version of the shop knew only euros, and wrote this instead of `price`."""
+    price: Price
 
 
 class Ordered(Sale):
@@ -53,19 +52,17 @@ class Cancelled(Sale):
     pass
 
 
-ShopEvent = Registered | Scheduled | Ordered | Paid | Mailed | Cancelled
-
-
 def tags_of(ticket: Ticket) -> list[str]:
     return [f"order:{ticket.order}", f"show:{ticket.show}", f"customer:{ticket.customer}"]
 
 
-def price_of(scheduled: Scheduled) -> Price:
-    return scheduled.price or Price(scheduled.cents, "EUR")
+def with_price(old: dict[str, Any]) -> dict[str, Any]:
+    """The first shop knew only euros, and wrote `cents` instead of `price`."""
+    return old | {"price": old.get("price") or {"cents": old["cents"], "currency": "EUR"}}
 
 
 REGISTERED = event_type("registered", Registered)
-SCHEDULED = event_type("scheduled", Scheduled, lambda scheduled: [f"show:{scheduled.show}"])
+SCHEDULED = event_type("scheduled", Scheduled, lambda data: [f"show:{data.show}"], version=2, upcast={1: with_price})
 ORDERED = event_type("ordered", Ordered, tags_of)
 PAID = event_type("paid", Paid, tags_of)
 MAILED = event_type("mailed", Mailed, tags_of)

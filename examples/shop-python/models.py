@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from leat_events import Model, Query, StoredEvent, TypedQuery
+from leat_events import Model, Query, StoredEvent
 
 from events import (
     CANCELLED,
@@ -10,7 +10,6 @@ from events import (
     PAID,
     REGISTERED,
     SCHEDULED,
-    SHOP,
     Cancelled,
     Ordered,
     Paid,
@@ -18,9 +17,7 @@ from events import (
     Registered,
     Sale,
     Scheduled,
-    ShopEvent,
     Ticket,
-    price_of,
 )
 
 
@@ -43,21 +40,21 @@ class Order:
 
 
 def seats_of(show: str) -> Model[Seats]:
-    def apply(seats: Seats, event: StoredEvent[ShopEvent]) -> Seats:
+    def apply(seats: Seats, event: StoredEvent[Ordered | Scheduled | Cancelled]) -> Seats:
         if isinstance(event.data, Scheduled):
-            return Seats(event.data.seats, price_of(event.data))
+            return Seats(event.data.seats, event.data.price)
         seats.free += -1 if isinstance(event.data, Ordered) else 1
         return seats
 
-    uses = ORDERED.item(f"show:{show}")
-    query = TypedQuery([uses, (SCHEDULED | CANCELLED).item(f"show:{show}")], SHOP.decode)
-    return Model("seats-2", query, Seats(), apply, uses=uses, left=lambda seats: seats.free)
+    tag = f"show:{show}"
+    query = ORDERED.query(tag) | (SCHEDULED | CANCELLED).query(tag)
+    return Model("seats-2", query, Seats(), apply, uses=ORDERED.item(tag), left=lambda seats: seats.free)
 
 
 def buyer_of(ticket: Ticket) -> Model[Buyer]:
     """Whether the customer is registered, and how many tickets they hold for the show."""
 
-    def apply(buyer: Buyer, event: StoredEvent[ShopEvent]) -> Buyer:
+    def apply(buyer: Buyer, event: StoredEvent[Registered | Ordered | Cancelled]) -> Buyer:
         if isinstance(event.data, Registered):
             buyer.is_registered = True
         else:
@@ -65,8 +62,8 @@ def buyer_of(ticket: Ticket) -> Model[Buyer]:
         return buyer
 
     customer = f"customer:{ticket.customer}"
-    items = [REGISTERED.item(customer), (ORDERED | CANCELLED).item(customer, f"show:{ticket.show}")]
-    return Model("buyer-1", TypedQuery(items, SHOP.decode), Buyer(), apply)
+    query = REGISTERED.query(customer) | (ORDERED | CANCELLED).query(customer, f"show:{ticket.show}")
+    return Model("buyer-1", query, Buyer(), apply)
 
 
 def order_of(order: str) -> Model[Order | None]:

@@ -2,12 +2,11 @@
 
 from leat_events import AsyncEventStream, Link, Model, StoredEvent
 
-from events import ORDERED, SCHEDULED, Ordered, Price, Scheduled, price_of
+from events import ORDERED, SCHEDULED, Ordered, Price, Scheduled
 
 
 def add_show(prices: dict[str, Price], event: StoredEvent[Scheduled]) -> dict[str, Price]:
-    prices[event.data.show] = price_of(event.data)
-    return prices
+    return prices | {event.data.show: event.data.price}
 
 
 PROGRAMME: Model[dict[str, Price]] = Model("programme-2", SCHEDULED.query(), {}, add_show, classes=[Price])

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from leat_events import AsyncEventStream, BadEventError, ReactionContext, Reactions, StoredEvent, UnavailableError
 
 from commands import cancel_if_unpaid
-from events import ORDERED, PAID, REGISTERED, SHOP, Mailed
+from events import ORDERED, PAID, REGISTERED, SHOP, Mailed, Ordered, Paid
 
 MAIL_TIMEOUT_SECONDS = 10
 
@@ -32,8 +32,8 @@ async def subscribe(shop: AsyncEventStream, receiver: str, pay_within: timedelta
 
 
 def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
-    async def mail_ticket(event: StoredEvent, context: ReactionContext) -> None:
-        sale = PAID.decode(event).data
+    async def mail_ticket(event: StoredEvent[Paid], context: ReactionContext) -> None:
+        sale = event.data
         registration = await shop.last(REGISTERED.query(f"customer:{sale.customer}"))
         # A customer who was forgotten has no address.
         if registration is None:
@@ -52,8 +52,8 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
             raise UnavailableError("the mail service has failed") from error
         await shop.append([SHOP.event(Mailed(**vars(sale)), id=key)])
 
-    async def end_deadline(event: StoredEvent, _: ReactionContext) -> None:
-        await cancel_if_unpaid(shop, ORDERED.decode(event).data.order)
+    async def end_deadline(event: StoredEvent[Ordered], _: ReactionContext) -> None:
+        await cancel_if_unpaid(shop, event.data.order)
 
     return {"mails": mail_ticket, "deadlines": end_deadline}
 

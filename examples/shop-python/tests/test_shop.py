@@ -10,7 +10,7 @@ from unittest.mock import patch
 from leat_events import AsyncEventStream, Event, MemoryStore, UnavailableError
 
 from commands import RefusalError, forget, order, pay, register, schedule
-from events import PAID, Price, Ticket
+from events import PAID, SHOP, Price, Ticket
 from models import Seats, seats_of
 from pages import PROGRAMME, orders_of
 from reactions import reactions, subscribe
@@ -26,7 +26,7 @@ def ticket(order="o1", customer="c1"):
 class Shop(IsolatedAsyncioTestCase):
     async def open_shop(self, seats):
         self.store = MemoryStore()
-        self.shop = AsyncEventStream(self.store, "unit-tests", "shop", erased="skip")
+        self.shop = AsyncEventStream(self.store, "unit-tests", "shop", events=SHOP, erased="skip")
         self.mails = []
         self.mail_errors = {}
         await self.shop.set_up()
@@ -118,10 +118,11 @@ class Shop(IsolatedAsyncioTestCase):
         shop = await self.open_shop(1)
         await order(shop, ticket())
         await pay(shop, "o1")
+        self.enterContext(patch("reactions.MAIL_TIMEOUT_SECONDS", 3_600))
         payment = await shop.last([{"types": ["paid"]}])
-        mail_ticket = reactions(shop, lambda _: asyncio.sleep(0.1))["mails"]
+        mail_ticket = reactions(shop, lambda _: asyncio.Future())["mails"]
         with self.assertRaises(UnavailableError):
-            await mail_ticket(payment, SimpleNamespace(seconds_left=0))
+            await asyncio.wait_for(mail_ticket(payment, SimpleNamespace(seconds_left=0)), 120)
 
     async def test_50_buyers_at_once_get_exactly_the_20_seats(self):
         shop = await self.open_shop(20)
@@ -157,6 +158,7 @@ class Shop(IsolatedAsyncioTestCase):
 
     async def test_a_show_in_the_first_schema_has_a_price_in_euros(self):
         shop = await self.open_shop(1)
-        await shop.append([Event("scheduled", ["show:folk"], {"show": "folk", "seats": 1, "cents": 900})])
+        first_shop = AsyncEventStream(self.store, "unit-tests", "shop")
+        await first_shop.append([Event("scheduled", ["show:folk"], {"show": "folk", "seats": 1, "cents": 900})])
         self.assertEqual(await shop.state(seats_of("folk")), Seats(1, Price(900, "EUR")))
         self.assertEqual((await shop.state(PROGRAMME))["folk"], Price(900, "EUR"))
