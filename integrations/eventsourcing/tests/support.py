@@ -1,10 +1,13 @@
 """What the tests share: a basin for each test, plain requests, and a proxy that loses appends."""
 
+import faulthandler
 import json
 import os
 import re
 import select
 import socket
+import sys
+import time
 from contextlib import suppress
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from threading import Thread
@@ -20,15 +23,34 @@ from eventsourcing.utils import Environment
 URL = os.environ["LEAT_URL"]
 EVENTS = "leat_eventsourcing.events"
 APPEND = re.compile(rb'{"(records|events)":')
+# A test fails after this time instead of hanging.
+WAIT_SECONDS = 120
 
 
 def events(*versions, of="a"):
     return [StoredEvent(of, version, "topic", b"\xff state") for version in versions]
 
 
+def run_with_time_limit(case, result=None, run=TestCase.run):
+    """A test that hangs, or leaves a thread that does, ends the process with the stacks of all threads."""
+    faulthandler.dump_traceback_later(2 * WAIT_SECONDS, exit=True, file=sys.__stderr__)
+    return run(case, result)
+
+
+TestCase.run = run_with_time_limit
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, "the condition has not come true"
+        time.sleep(0.05)
+
+
 def call(method, path, body=None, url=URL):
     headers = {"authorization": f"Bearer {os.environ['LEAT_TOKEN']}", "content-type": "application/json"}
-    with urlopen(Request(f"{url}/v1/{path}", body and json.dumps(body).encode(), headers, method=method)) as response:
+    request = Request(f"{url}/v1/{path}", body and json.dumps(body).encode(), headers, method=method)
+    with urlopen(request, timeout=WAIT_SECONDS) as response:
         return json.loads(response.read().strip() or "null")
 
 

@@ -15,7 +15,7 @@ from eventsourcing.persistence import (
 )
 from eventsourcing.popo import POPOAggregateRecorder
 from leat_eventsourcing import UnknownOutcomeError
-from support import EVENTS, URL, LeatCase, call, events
+from support import EVENTS, URL, WAIT_SECONDS, LeatCase, call, events
 
 
 class BothModules:
@@ -79,7 +79,8 @@ class BothModules:
     def test_a_recorder_works_on_both_sides_of_a_fork(self):
         child = multiprocessing.get_context("fork").Process(target=self.recorder.insert_events, args=[events(1)])
         child.start()
-        child.join()
+        self.addCleanup(child.kill)
+        child.join(WAIT_SECONDS)
         self.assertEqual(self.recorder.select_events("a"), events(1))
 
     def test_an_append_succeeds_once_if_requests_and_responses_are_lost(self):

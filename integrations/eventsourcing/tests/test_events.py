@@ -1,6 +1,5 @@
 """What only `leat_eventsourcing.events` does: saves across aggregates, tracking, systems and DCB."""
 
-import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
@@ -21,7 +20,7 @@ from eventsourcing.popo import POPOApplicationRecorder, POPOTrackingRecorder
 from eventsourcing.tests.projection import Counters
 from leat_eventsourcing import LostEventError
 from leat_eventsourcing.events.aggregates import LeatAggregateRecorder
-from support import EVENTS, LeatCase, call, events
+from support import EVENTS, WAIT_SECONDS, LeatCase, call, events, wait_until
 
 
 class Tally(Counters, system.Follower):
@@ -97,7 +96,7 @@ class Events(LeatCase):
         with ThreadPoolExecutor() as pool, recorder.subscribe(DCBQuery([DCBQueryItem(tags=["x"])])) as subscription:
             first = pool.submit(next, subscription)
             positions = [recorder.append([DCBEvent("type", b"", [tag])]) for tag in "yx"]
-            self.assertEqual((positions, first.result().position), ([1, 2], 2))
+            self.assertEqual((positions, first.result(WAIT_SECONDS).position), ([1, 2], 2))
             rest = pool.submit(list, subscription)
         self.assertEqual(rest.result(), [])
 
@@ -139,8 +138,7 @@ class Events(LeatCase):
         self.recorder.insert_events(events(1, 2))
         for desc in [False, True]:
             with self.assertRaisesRegex(DataError, "have expired"):
-                while self.recorder.select_events("a", desc=desc):
-                    time.sleep(0.2)
+                wait_until(lambda desc=desc: not self.recorder.select_events("a", desc=desc))
         self.assertRaises(DataError, self.recorder.insert_events, events(1))
 
     def test_a_read_after_an_expired_event_fails_unless_it_reads_snapshots(self):
@@ -148,8 +146,7 @@ class Events(LeatCase):
         for recorder, basin in [(snapshots, f"{self.basin}-snapshots"), (self.recorder, self.basin)]:
             recorder.insert_events(events(1, 2, 3))
             call("PATCH", f"streams/Test?basin={basin}", {"retention_policy": {"age": 1}})
-            while call("GET", f"streams/Test/events?basin={basin}")["events"]:
-                time.sleep(0.2)
+            wait_until(lambda basin=basin: not call("GET", f"streams/Test/events?basin={basin}")["events"])
         self.assertRaisesRegex(DataError, "first 3 events .* expired", self.recorder.select_notifications, 2, 10)
         self.assertRaisesRegex(DataError, "first 3 events .* expired", next, self.recorder.subscribe(gt=1))
         self.assertEqual(self.recorder.select_notifications(4, 10), [])

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from tempfile import TemporaryDirectory
@@ -25,7 +24,7 @@ from eventsourcing.system import (
     System,
 )
 from eventsourcing.tests.projection import Counters
-from support import LeatCase, call
+from support import WAIT_SECONDS, LeatCase, call, wait_until
 
 
 class FollowingCounters(Counters, Follower):
@@ -77,7 +76,7 @@ class Notifications(LeatCase):
             first = pool.submit(next, subscription)
             save(recorder, "a", 1, "y")
             save(recorder, "a", 2, "x")
-            self.assertEqual(first.result().originator_version, 2)
+            self.assertEqual(first.result(WAIT_SECONDS).originator_version, 2)
             rest = pool.submit(list, subscription)
             self.assertRaisesRegex(DataError, "beyond the end", next, recorder.subscribe(gt=50))
         self.assertEqual(rest.result(), [])
@@ -112,8 +111,7 @@ class Notifications(LeatCase):
         save(recorder, "a", 1)
         for select in [lambda: recorder.select_notifications(None, 1), lambda: recorder.select_events("a")]:
             with self.assertRaisesRegex(DataError, "have expired"):
-                while select():
-                    time.sleep(0.2)
+                wait_until(lambda select=select: not select())
         self.assertRaisesRegex(DataError, "have expired", save, recorder, "a", 1)
 
     def test_a_lost_event_is_an_error_until_the_reader_starts_after_it(self):
@@ -158,7 +156,7 @@ class Notifications(LeatCase):
             self.assertRaisesRegex(NotSupportedError, "max_notification_id", runner.wait, recording.notification.id)
             # On exit, the runner closes its database before it waits for the thread that uses it.
             runner.stop()
-            runner._processing_thread.join()
+            runner._processing_thread.join(WAIT_SECONDS)
 
     def test_runners_that_pull_notifications_work_and_one_that_pushes_them_is_refused(self):
         system = System([[Application, FollowingCounters]])

@@ -1,12 +1,14 @@
 """What the tests share: both clients on both stores, plain requests, and a proxy that loses appends."""
 
 import asyncio
+import faulthandler
 import json
 import os
 import re
 import select
 import socket
 import sys
+import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -38,9 +40,26 @@ LOOP.set_default_executor(ThreadPoolExecutor(256))
 Thread(target=LOOP.run_forever, daemon=True).start()
 
 
+def run_with_time_limit(case, result=None, run=TestCase.run):
+    """A test that hangs, or leaves a thread that does, ends the process with the stacks of all threads."""
+    faulthandler.dump_traceback_later(2 * WAIT_SECONDS, exit=True, file=sys.__stderr__)
+    return run(case, result)
+
+
+TestCase.run = run_with_time_limit
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, "the condition has not come true"
+        time.sleep(0.05)
+
+
 def call(method, path, body=None, url=URL):
     headers = {"authorization": f"Bearer {TOKEN}", "content-type": "application/json"}
-    with urlopen(Request(f"{url}/v1/{path}", body and json.dumps(body).encode(), headers, method=method)) as response:
+    request = Request(f"{url}/v1/{path}", body and json.dumps(body).encode(), headers, method=method)
+    with urlopen(request, timeout=WAIT_SECONDS) as response:
         return json.loads(response.read().strip() or "null")
 
 
@@ -103,6 +122,7 @@ class OnLoop:
         self.client = AsyncEventStream(*arguments, **options)
 
     def __enter__(self):
+        in_loop(self.client.__aenter__())
         return self
 
     def __exit__(self, *_):

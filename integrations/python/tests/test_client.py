@@ -3,12 +3,12 @@
 import json
 import pickle
 import socket
-import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from support import (
     URL,
+    WAIT_SECONDS,
     ClientCase,
     attempts,
     call,
@@ -17,6 +17,7 @@ from support import (
     positions,
     recorded_requests,
     slow,
+    wait_until,
 )
 
 import leat_events
@@ -99,7 +100,7 @@ class Client(ClientCase):
             for expected in [1, 3]:
                 waiting = pool.submit(next, found)
                 self.stream.append([Event("t", ["b"]), Event("t", ["a"])])
-                self.assertEqual(waiting.result(), expected)
+                self.assertEqual(waiting.result(WAIT_SECONDS), expected)
             rest = pool.submit(list, found)
         self.assertEqual(rest.result(), [])
 
@@ -121,8 +122,7 @@ class Client(ClientCase):
         cursor = self.stream.read().cursor
         self.assertEqual(self.stream.state(seats), 3)
         call("PATCH", f"streams/shop?basin={self.basin}", {"retention_policy": {"age": 1}})
-        while call("GET", f"streams/shop/events?basin={self.basin}")["events"]:
-            time.sleep(0.2)
+        wait_until(lambda: not call("GET", f"streams/shop/events?basin={self.basin}")["events"])
         for read, argument in [(self.stream.read, A), (self.stream.last, A), (self.stream.state, seats)]:
             self.assertEqual(self.assert_fails("events_gone", read, argument).oldest, 2)
         self.assertEqual(self.stream.read(A, after=cursor).events, [])

@@ -17,7 +17,7 @@ from wsgiref.simple_server import WSGIRequestHandler, make_server
 from wsgiref.util import setup_testing_defaults
 from wsgiref.validate import validator
 
-from support import WAIT_SECONDS, ClientCase, call
+from support import WAIT_SECONDS, ClientCase, call, wait_until
 
 from leat_events import (
     AsyncEventStream,
@@ -443,5 +443,7 @@ class WithLeat(ClientCase):
         self.addCleanup(self.stream.unsubscribe, "mails")
         history = self.stream.read().cursor.history
         self.assertEqual([seen.get(timeout=WAIT_SECONDS) for _ in range(3)], [(n, history, True) for n in range(3)])
-        parked = call("GET", f"basins/{self.basin}/subscriptions/mails/parked")
+        path = f"basins/{self.basin}/subscriptions/mails/parked"
+        wait_until(lambda: call("GET", path)["parked"])
+        parked = call("GET", path)
         self.assertEqual([copy["event"]["position"] for copy in parked["parked"]], [1])

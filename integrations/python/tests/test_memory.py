@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 from unittest import TestCase
 
-from support import ClientCase
+from support import WAIT_SECONDS, ClientCase
 
 from leat_events import Condition, Cursor, Event, LeatError, MemoryStore
 
@@ -62,4 +62,4 @@ class Readme(TestCase):
         # `integrations/test` runs the programs that need a server, whose language is spelt `python`.
         readme = Path(__file__).parents[1].joinpath("README.md").read_text("utf-8")
         [program] = re.findall(r"^```py\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
-        subprocess.run([sys.executable, "-c", program], check=True)
+        subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT_SECONDS)

@@ -1,6 +1,7 @@
 """Clients run random commands on shared models, and all results are compared with plain folds.
 
-Meanwhile answers are lost, calls are cancelled, events are erased, and clients are replaced by ones with other code.
+Meanwhile answers are lost, calls are cancelled, events are erased, and clients are replaced by ones with other code,
+and with older and newer declarations of their events.
 LEAT_TEST_SEEDS=100-200 runs other seeds.
 """
 
@@ -9,7 +10,7 @@ import json
 import os
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import NamedTuple
 from unittest import TestCase
@@ -17,7 +18,7 @@ from unittest.mock import patch
 
 from simulation import in_lockstep, simulate, wait_for
 
-from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, unknown_outcome
+from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, event_type, unknown_outcome
 from leat_events.connections import Response
 from leat_events.memory import MemorySender
 from leat_events.runtime import finish
@@ -56,24 +57,58 @@ class Call:
     """How often the stream may have the event."""
 
 
-def deploy(random):
+@dataclass
+class Change:
+    call: int | None
+    amounts: dict[str, int] | None
+    """Version n has them n times as large, so an event that is read as another version gives a wrong state."""
+
+
+def rescaled(version, next_version):
+    def cast(data):
+        amounts = data["amounts"]
+        return data | {"amounts": amounts and {tag: one // version * next_version for tag, one in amounts.items()}}
+
+    return cast
+
+
+def declare(random, version):
+    """Some deployments cannot read the newest version. All know both stored names, and write either."""
+    newest = random.choice([max(2, version), 3, 3])
+    options = {
+        "version": version,
+        "upcast": {older: rescaled(older, older + 1) for older in range(1, version)},
+        "downcast": {newer: rescaled(newer, newer - 1) for newer in range(version + 1, newest + 1)},
+    }
+    moved, ordered, restocked = (
+        event_type(name, type(name, (Change,), {}), stored_as=random.sample([name, f"{name}-2"], 2), **options)
+        for name in ["moved", "ordered", "restocked"]
+    )
+    return moved | ordered | restocked, newest
+
+
+def deploy(random, version):
     """Models with the same names in all deployments, but other initial states, functions and captured values."""
     initial = random.choice([0, 10])
     fees = {"moved": random.choice([0, 1])}
     is_generous = random.random() < 0.3
 
+    def amount_of(event, tag):
+        """The plain folds, and clients without declarations, get JSON of the first version."""
+        return event.data["amounts"][tag] if isinstance(event.data, dict) else event.data.amounts[tag] // version
+
     def account(tag):
         def generous(cents, event):
-            return cents + event.data["amounts"][tag] + 1
+            return cents + amount_of(event, tag) + 1
 
         def strict(cents, event):
-            return cents + event.data["amounts"][tag] - fees[event.type]
+            return cents + amount_of(event, tag) - fees[event.type]
 
         apply = generous if is_generous else strict
         return Fold(Model("account", [{"tags": [tag]}], initial, apply), tag, initial, apply)
 
     def restock(left, event):
-        return left + event.data["amounts"]["stock"]
+        return left + amount_of(event, "stock")
 
     uses = {"types": ["ordered"]}
     stock = Model("stock", [uses, {"types": ["restocked"]}], 4, restock, uses=uses, left=int)
@@ -96,6 +131,8 @@ class World:
         self.tasks = []
         self.findings = []
         self.outage_end = 0
+        self.has_declarations = seed % 2 == 0
+        self.newest_version = 1
 
     def chance(self, probability):
         return self.random.random() < probability
@@ -127,7 +164,10 @@ class World:
             self.check(copies in call.copies, f"call {number} has {copies} events instead of {call.copies}")
 
     def open(self):
-        return self.client_class(self.store, BASIN, "events", erased="skip", timeout=TIMEOUT), deploy(self.random)
+        version = self.random.randint(1, 3) if self.has_declarations else 1
+        events, newest = declare(self.random, version) if self.has_declarations else (None, 1)
+        stream = self.client_class(self.store, BASIN, "events", events=events, erased="skip", timeout=TIMEOUT)
+        return stream, deploy(self.random, version), version, newest
 
     def plan(self, number, a, b, stock):
         """Chooses the models of a call, its event and its rule. An event without amounts would stop all models."""
@@ -149,7 +189,7 @@ class World:
         ]
         return self.random.choice([order, order, *others])
 
-    async def call(self, stream, folds):
+    async def call(self, stream, folds, version, newest):
         number = len(self.calls)
         call = self.plan(number, *folds)
         call.first_moment = len(self.moments) - 1
@@ -158,13 +198,18 @@ class World:
         began_at = time.monotonic()
         try:
             async with asyncio.timeout(self.random.uniform(0, 0.15) if self.chance(0.1) else None):
-                await (self.ask(stream, number) if self.chance(0.25) else self.decide(stream, number, is_stuck))
+                await (
+                    self.ask(stream, number) if self.chance(0.25) else self.decide(stream, number, is_stuck, version)
+                )
         except Exception as error:  # noqa: BLE001 (each kind is checked)
             call.copies = (0, 1) if unknown_outcome(error) else (0,)
             amounts = call.event.data["amounts"]
             is_refusable = isinstance(error, TypeError) and (not amounts or amounts.get("stock") == -3)
             is_temporary = isinstance(error, LeatError | TimeoutError) or unknown_outcome(error)
             self.check(is_refusable or is_temporary, f"call {number} fails with {error!r}")
+            code = getattr(error, "code", None)
+            is_readable = code == "bad_event" or (code == "unknown_version" and self.newest_version <= newest)
+            self.check(not is_readable, f"call {number} cannot read an event: {error}")
         seconds = time.monotonic() - began_at
         self.check(is_stuck or seconds <= CALL_SECONDS_MAX, f"call {number} takes {seconds} seconds")
 
@@ -179,15 +224,16 @@ class World:
         has_existed = any(self.states(call, moment)[0] == state for moment in self.moments_of(call))
         self.check(has_existed, f"call {number} gets the state {state}, which has not existed during it")
 
-    async def decide(self, stream, number, is_stuck):
+    async def decide(self, stream, number, is_stuck, version):
         call = self.calls[number]
+        event = replace(call.event, data=rescaled(1, version)(call.event.data))
         seen = []
 
         async def decision(*states):
             if is_stuck and not seen:
                 await wait_for(asyncio.sleep(10 * CALL_SECONDS_MAX))
             seen.append(list(states))
-            return [call.event] if call.allows(*states) else []
+            return [event] if call.allows(*states) else []
 
         def blocking_decision(*states):
             return finish(decision(*states))
@@ -219,7 +265,10 @@ class World:
         target = f"{message.target}&limit={PAGE_EVENTS}" if message.method == "GET" else message.target
         response = self.store.answer(message.method, target, message.body)
         if message.method == "POST" and response.status == 200 and "leat-repeat" not in response.headers:
-            self.record(json.loads(message.body)["events"][0]["data"]["call"])
+            [event] = json.loads(message.body)["events"]
+            self.record(event["data"]["call"])
+            version = int(event.get("metadata", {}).get("client-event-version", 1))
+            self.newest_version = max(self.newest_version, version)
         await asyncio.sleep(TIMEOUT if self.chance(0.002) else self.random.uniform(0, 0.015))
         return None if self.chance(0.03) else response
 

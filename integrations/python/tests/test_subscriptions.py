@@ -4,7 +4,6 @@ import json
 import os
 import re
 import subprocess
-import time
 from base64 import b64encode
 from contextlib import contextmanager
 from datetime import timedelta
@@ -26,6 +25,7 @@ from support import (
     on_both_clients,
     positions,
     recorded_requests,
+    wait_until,
 )
 
 from leat_events import Delivery, Event, Gap, LeatError
@@ -183,6 +183,15 @@ class Subscriptions(ClientCase):
                 self.stream.subscribe(name, query=query, delay=0, **other)
             changes = [(request.method, request.body) for request in requests if request.method != "GET"]
             self.assertEqual(changes, [("PATCH", {**other, "delay_ms": 1_500}), ("PATCH", {"delay_ms": None})])
+
+    def test_another_query_holds_from_the_position_of_the_subscription(self):
+        self.stream.subscribe("mails", url=self.url, query=PAID)
+        for position, (query, event) in enumerate([([{"types": ["placed"]}], Event("placed")), ([], Event("sent"))]):
+            self.stream.subscribe("mails", url=self.url, query=query, change_query=True)
+            self.stream.subscribe("mails", url=self.url, query=query)
+            self.stream.append([event])
+            # Leat may send a batch again if the subscription changes during its call.
+            wait_until(lambda position=position: position in positions(self.received()))
 
     def test_a_webhook_gets_its_headers_and_no_more_than_its_bytes(self):
         self.stream.append([Event("scanned", data="x" * size) for size in [3_000, 3_000, 5_000]])
@@ -448,8 +457,7 @@ class Subscriptions(ClientCase):
         self.stream.append([Event("scanned", data="x" * 300_000), PAYMENT, PAYMENT])
         reference = self.next_call("jobs")[0]
         self.call_stream("PATCH", body={"retention_policy": {"age": 1}})
-        while self.call_stream("GET", "/events")["events"]:
-            time.sleep(0.2)
+        wait_until(lambda: not self.call_stream("GET", "/events")["events"])
         self.stream.subscribe("mails", url=self.url, query=PAID, start=1)
         request = self.next_call()
         gaps = []

@@ -38,6 +38,8 @@ def count_plain(seats: int, event: StoredEvent) -> int:
 SEATS = Model("seats", TICKETS.query("show:1"), 0, count)
 Model("seats", TICKETS.query(), 0, count_booked)  # type: ignore[arg-type]
 Model("seats", BOOKED.query(), 0, lambda seats, event: seats + event.data.row)  # type: ignore[attr-defined]
+Model("seats", BOOKED.query("a") | TICKETS.query("b"), 0, count)
+Model("seats", BOOKED.query("a") | TICKETS.query("b"), 0, count_booked)  # type: ignore[arg-type]
 PLAIN = Model("plain", [{"tags": ["a"]}], 0, count_plain)
 
 
@@ -55,7 +57,7 @@ def blocking(stream: EventStream) -> None:
     assert_type(next(stream.follow(BOOKED.query())), Batch[Booked])
     assert_type(stream.read([{"tags": ["a"]}]).events[0].data, Any)
     assert_type(TICKETS.decode(stream.read().events[0]).data, Booked | Cancelled)
-    assert_type(stream.state(SEATS), int)
+    assert_type(stream.state(SEATS, as_of=7), int)
     assert_type(stream.select(TAKEN, lambda db: db.execute("SELECT * FROM seats").fetchall()), list[Any])
     stream.select(TAKEN, lambda db: db.query("SELECT 1"))  # type: ignore[attr-defined]
     stream.append([TICKETS.event(Booked(1)), Event("plain", data={"a": 1})])

@@ -5,6 +5,7 @@ import logging
 import re
 import socket
 import time
+from contextlib import asynccontextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from threading import Event as Flag
@@ -13,6 +14,7 @@ from types import SimpleNamespace
 from unittest import TestCase
 
 import django
+import trio
 import uvicorn
 from django.conf import settings
 from django.core.asgi import get_asgi_application
@@ -20,6 +22,7 @@ from django.core.wsgi import get_wsgi_application
 from django.db import connection
 from django.urls import clear_url_caches, path
 from fastapi import FastAPI
+from fastapi.testclient import TestClient
 from flask import Flask
 from werkzeug.serving import make_server
 
@@ -34,7 +37,14 @@ settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "ATOMIC_REQUESTS": True}},
     DATA_UPLOAD_MAX_MEMORY_SIZE=100_000,
-    MIDDLEWARE=["django.middleware.csrf.CsrfViewMiddleware"],
+    MIDDLEWARE=[
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.middleware.csrf.CsrfViewMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+        "django.contrib.auth.middleware.LoginRequiredMiddleware",
+    ],
+    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
+    SESSION_ENGINE="django.contrib.sessions.backends.signed_cookies",
     ROOT_URLCONF=__name__,
     SECRET_KEY="a key for tests",
 )
@@ -64,15 +74,15 @@ class InFramework:
     def start_asgi(self, app):
         listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         server = uvicorn.Server(uvicorn.Config(app, log_config=None, lifespan="off"))
-        thread = Thread(target=server.run, args=[[listener]])
+        thread = Thread(target=server.run, args=[[listener]], daemon=True)
         thread.start()
-        self.addCleanup(thread.join)
+        self.addCleanup(thread.join, WAIT_SECONDS)
         self.addCleanup(setattr, server, "should_exit", True)
         return listener.getsockname()[1]
 
     def start_wsgi(self, app):
         server = make_server("127.0.0.1", 0, app, threaded=True)
-        Thread(target=server.serve_forever, args=[0.01]).start()
+        Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         self.addCleanup(server.shutdown)
         return server.server_port
 
@@ -177,3 +187,34 @@ class InFlaskAsync(InFlask):
 
 class InDjangoAsync(InDjango):
     client = AsyncEventStream
+
+
+class Lifespans(TestCase):
+    def test_a_second_test_client_works_although_the_lifespan_has_closed_the_client(self):
+        shop = AsyncEventStream(MemoryStore(), "unit-tests", "shop")
+
+        @asynccontextmanager
+        async def lifespan(_):
+            await shop.set_up()
+            yield
+            await shop.close()
+
+        app = FastAPI(lifespan=lifespan)
+
+        @app.post("/orders")
+        async def order():
+            return (await shop.append([Event("placed")])).first
+
+        for position in range(2):
+            with TestClient(app) as browser:
+                self.assertEqual(browser.post("/orders").json(), position)
+
+
+class Trio(TestCase):
+    def test_the_client_for_asyncio_names_the_way_that_works(self):
+        store = MemoryStore()
+        for url in [store, "http://127.0.0.1:1"]:
+            shop = AsyncEventStream(url, "unit-tests", "shop")
+            for call in [[shop.read], [shop.append, [Event("placed")]]]:
+                self.assertRaisesRegex(RuntimeError, "With trio, call an EventStream", trio.run, *call)
+        trio.run(trio.to_thread.run_sync, EventStream(store, "unit-tests", "shop").set_up)

@@ -1,0 +1,203 @@
+"""The past, common metadata, another query for a subscription, and what all methods share."""
+
+import asyncio
+import inspect
+import ssl
+from contextvars import ContextVar
+from datetime import UTC, date, datetime, timedelta
+from unittest import TestCase
+from unittest.mock import patch
+
+from support import ClientCase, InMemory, everywhere, methods, positions, recorded_requests
+
+from leat_events import AsyncEventStream, BadEventError, Event, EventStream, LeatError, MemoryStore, Model
+from leat_events.api import Api
+from leat_events.connections import Connections
+from leat_events.runtime import Blocking
+
+A = [{"tags": ["a"]}]
+TOTAL = Model("total", A, 0, lambda total, event: total + event.data)
+MILLISECOND = timedelta(milliseconds=1)
+
+
+def add(*amounts, **options):
+    return [Event("added", ["a"], amount, **options) for amount in amounts]
+
+
+def time_of(event):
+    return datetime(1970, 1, 1, tzinfo=UTC) + event.timestamp * MILLISECOND
+
+
+@everywhere
+class Past(ClientCase):
+    def test_a_state_of_the_past_neither_uses_nor_keeps_a_state(self):
+        empty = self.stream.read().cursor
+        self.stream.append(add(*[1] * 20))
+        cursor = self.stream.read().cursor
+        self.stream.append(add(*[100] * 20))
+        self.assertEqual(self.stream.state(TOTAL), 2_020)
+        with recorded_requests() as requests:
+            states = [self.stream.state(TOTAL, as_of=as_of) for as_of in [empty, 0, cursor, 20, 39]]
+        self.assertEqual(states, [0, 1, 20, 120, 2_020])
+        self.assertEqual([sent for sent in requests if sent.method != "GET" or "state=" in sent.target], [])
+        with recorded_requests() as requests:
+            self.assertEqual(self.stream.state(TOTAL), 2_020)
+        self.assertIn("after=39", requests[0].target)
+
+    def test_a_time_includes_the_events_of_its_millisecond(self):
+        self.stream.append(add(1, 2))
+        first = time_of(self.stream.last())
+        total = 3
+        # Two appends can have the same timestamp.
+        while time_of(self.stream.last()) == first:
+            self.stream.append(add(10))
+            total += 10
+        moments = [datetime(1900, 1, 1, tzinfo=UTC), first - MILLISECOND / 2, first]
+        self.assertEqual([self.stream.state(TOTAL, as_of=moment) for moment in moments], [0, 0, total - 10])
+        self.assertEqual(self.stream.state(TOTAL, as_of=first + timedelta(days=1)), total)
+        self.assertEqual(self.stream.read(A, as_of=first).events, self.stream.read(A).events[:-1])
+
+    def test_a_read_of_the_past_takes_the_other_bounds(self):
+        self.stream.append(add(*range(6)))
+        start = self.stream.read(limit=1).cursor
+        batch = self.stream.read(A, after=start, as_of=3)
+        self.assertEqual((positions(batch), batch.cursor.position), ([1, 2, 3], 3))
+        self.assertEqual(positions(self.stream.read(A, as_of=3, before=2)), [0, 1])
+        self.assertEqual(positions(self.stream.read(A, as_of=3, before=5, backwards=True, limit=2)), [3, 2])
+        self.assertEqual(self.stream.last(A, as_of=4).position, 4)
+
+    def test_an_erasure_reaches_the_past_but_a_later_erased_event_does_not(self):
+        self.stream.append(add(1, 2, 4))
+        self.stream.erase(positions=[1])
+        self.assertEqual(
+            [self.stream.state(TOTAL, as_of=0), self.new_stream(erased="skip").state(TOTAL, as_of=2)], [1, 5]
+        )
+        self.assert_fails("event_erased", self.stream.state, TOTAL, as_of=1)
+
+    def test_what_is_no_place_in_this_stream_is_refused(self):
+        self.stream.append(add(1))
+        other = self.new_stream(name="other")
+        other.set_up()
+        other.append(add(1))
+        for action, subject in [(self.stream.state, TOTAL), (self.stream.read, A)]:
+            for as_of in [1, self.stream.last().timestamp]:
+                self.assert_fails("beyond_end", action, subject, as_of=as_of)
+            self.assert_fails("other_history", action, subject, as_of=other.read().cursor)
+            for as_of in [-1, True, 0.5, date(2026, 3, 31), datetime.now(UTC).replace(tzinfo=None)]:
+                self.assertRaisesRegex((TypeError, ValueError), "as_of", action, subject, as_of=as_of)
+
+
+@everywhere
+class Metadata(ClientCase):
+    def test_each_event_gets_the_metadata_of_its_call_and_a_repeat_stays_one(self):
+        calls = []
+
+        def metadata():
+            calls.append(None)
+            return {"call": str(len(calls)), "by": "shop", "client-event-version": "9"}
+
+        stream = self.new_stream(metadata=metadata)
+        stream.append(add(1, id="x") + add(1, metadata={"by": "ann"}))
+        rivals = [add(5)]
+
+        def decision(_):
+            if rivals:
+                self.stream.append(rivals.pop())
+            return add(1)
+
+        stream.decide(TOTAL, decision, command_id="c")
+        expected = [{"call": "1", "by": "shop"}, {"call": "1", "by": "ann"}, {}, {"call": "2", "by": "shop"}]
+        self.assertEqual([event.metadata for event in stream.read().events], expected)
+        self.assertTrue(stream.decide(TOTAL, decision, command_id="c").is_repeat)
+        self.assertTrue(stream.append(add(1, id="x")).is_repeat)
+
+    def test_metadata_that_is_no_dict_of_strings_stores_nothing(self):
+        self.assertRaisesRegex(TypeError, "'user' is a int", self.new_stream, metadata={"user": 7})
+        self.assertRaisesRegex(TypeError, "gives a NoneType", self.new_stream(metadata=lambda: None).append, add(1))
+        self.assertEqual(self.stream.read().events, [])
+
+
+class Queries(InMemory, ClientCase):
+    def test_a_subscription_changes_its_query_and_keeps_its_position_and_parked_events(self):
+        seen = []
+
+        def react(event, _):
+            if event.position == 0:
+                raise BadEventError("no address")
+            seen.append(event.position)
+
+        def subscribe(*types, **options):
+            self.stream.subscribe("mails", url="https://shop.example/", query=[{"types": types}], **options)
+
+        handler = self.stream.wsgi_handler({"mails": react})
+        subscribe("paid")
+        self.stream.append([Event("paid"), Event("paid"), Event("received")])
+        with self.assertLogs("leat_events"):
+            self.store.deliver("mails", handler)
+        self.stream.append([Event("received")])
+        self.assertIn("change_query=True", str(self.assert_fails("other_subscription", subscribe, "paid", "received")))
+        with recorded_requests() as requests:
+            for _ in range(2):
+                subscribe("paid", "received", change_query=True)
+        self.store.deliver("mails", handler)
+        self.assertEqual((methods(requests), seen, self.store.parked("mails")), (["GET", "PATCH", "GET"], [1, 3], [0]))
+
+    def test_an_earlier_release_has_neither_times_nor_other_queries(self):
+        exchange = Api.exchange
+
+        async def earlier_release(api, request, stop=None):
+            if "until" in request.query or request.method == "PATCH":
+                raise LeatError("unknown field `query`" if request.body else "unknown query parameter `until`", 400)
+            return await exchange(api, request, stop)
+
+        self.stream.subscribe("mails", queue="jobs")
+        with patch.object(Api, "exchange", earlier_release):
+            self.assert_fails("not_supported", self.stream.read, as_of=datetime.now(UTC))
+            self.assert_fails("not_supported", self.stream.subscribe, "mails", queue="jobs", query=A, change_query=True)
+
+
+@everywhere
+class Closing(ClientCase):
+    def test_a_closed_client_opens_again_when_it_is_entered(self):
+        self.stream.append(add(1))
+        self.stream.close()
+        self.assertIn("`with`", str(self.assert_fails("closed", self.stream.append, add(1))))
+        with self.stream:
+            self.assertEqual(self.stream.state(TOTAL), 1)
+
+
+class Edges(TestCase):
+    def public_methods(self):
+        for kind in [EventStream, AsyncEventStream]:
+            client = kind(MemoryStore(), "unit-tests", "shop")
+            yield from (getattr(client, name) for name in dir(client) if not name.startswith("_"))
+
+    def test_each_method_refuses_an_unknown_option(self):
+        for method in self.public_methods():
+            arguments = [{"mails": lambda *_: None}] if method.__name__.endswith("_handler") else []
+            self.assertRaisesRegex(TypeError, "'unknown'", method, *arguments, unknown=1)
+
+    def test_each_method_says_what_it_raises(self):
+        self.assertEqual([one.__qualname__ for one in self.public_methods() if "Raises" not in inspect.getdoc(one)], [])
+
+    def test_the_metadata_comes_from_the_context_of_the_caller(self):
+        user = ContextVar("user")
+        stream = AsyncEventStream(MemoryStore(), "unit-tests", "shop", metadata=lambda: {"user": user.get()})
+
+        async def request(name):
+            user.set(name)
+            await stream.decide(Model("any", [], 0, lambda *_: 0), lambda _: [Event("t", data=name)])
+
+        async def main():
+            await stream.set_up()
+            await asyncio.gather(*map(request, "abc"))
+            return await stream.read()
+
+        events = asyncio.run(main()).events
+        self.assertEqual({event.data: event.metadata["user"] for event in events}, {name: name for name in "abc"})
+
+    def test_https_on_macos_and_windows_trusts_the_certificates_of_the_system(self):
+        for system in ["Darwin", "Windows"]:
+            with patch("httpcore2._ssl.platform.system", return_value=system), patch.dict("os.environ", clear=True):
+                tls = Connections("https://leat.test", 1, Blocking())._tls
+            self.assertEqual((type(tls).__module__.split(".")[0], tls.verify_mode), ("truststore", ssl.CERT_REQUIRED))
