@@ -107,6 +107,11 @@ class Events(LeatCase):
             self.assertEqual((list(read), read.head), ([], head))
             recorder.append([DCBEvent("type", b"")])
 
+    def test_half_of_an_emoji_is_read_as_the_replacement_character(self):
+        self.post("Test", "events", {"events": [{"type": "reviewed", "data": {"text": "Great \ud83d"}}]})
+        [found] = self.new_factory().dcb_recorder().read()
+        self.assertEqual(found.event.data, rb'{"text":"Great \ufffd"}')
+
     def test_a_query_that_a_condition_accepts_can_be_read(self):
         recorder = self.new_factory().dcb_recorder()
         tags = [f"{n}:{'ü' * 100}" for n in range(250)]
