@@ -109,8 +109,10 @@ class Events(LeatCase):
 
     def test_half_of_an_emoji_is_read_as_the_replacement_character(self):
         self.post("Test", "events", {"events": [{"type": "reviewed", "data": {"text": "Great \ud83d"}}]})
-        [found] = self.new_factory().dcb_recorder().read()
-        self.assertEqual(found.event.data, rb'{"text":"Great \ufffd"}')
+        recorder = self.new_factory().dcb_recorder()
+        kept = [rb'["\ud83d\ude00","\\ud83d"]', b"\xff" + rb"\ud83d"]
+        recorder.append([DCBEvent("own", data) for data in kept])
+        self.assertEqual([found.event.data for found in recorder.read()], [rb'{"text": "Great \ufffd"}', *kept])
 
     def test_a_query_that_a_condition_accepts_can_be_read(self):
         recorder = self.new_factory().dcb_recorder()

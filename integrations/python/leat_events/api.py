@@ -31,7 +31,7 @@ ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=
 
 def parse_object(text: str) -> Json | None:
     try:
-        parsed = json.loads(text)
+        parsed = json.loads(mended(text))
     except ValueError:
         return None
     return parsed if isinstance(parsed, dict) else None
@@ -202,7 +202,7 @@ class Api:
         if 300 <= status < 400 and "location" in headers:
             fact = f"{self.url} has answered {status} with a redirect to {headers['location']}"
             raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")
-        answer = {} if status == 204 else self._parse(mended(text))
+        answer = {} if status == 204 else self._parse(text)
         if "leat-namespace" in headers:
             self.namespace = headers["leat-namespace"]
         elif self.namespace is None and (status < 300 or (status in (403, 404, 409) and "code" in (answer or {}))):

@@ -1,5 +1,6 @@
 """The recorder for `eventsourcing.dcb`. Its positions are those of Leat plus one."""
 
+import re
 from collections.abc import Sequence
 from itertools import islice
 from typing import Self
@@ -22,6 +23,9 @@ from .event import Event, Query
 from .readers import ContentReader, Follower
 from .stream import EventStream, Selection
 
+# An escaped backslash, a whole pair of surrogates, or else a single one. An earlier `leat_events` lacks this.
+ESCAPES = re.compile(rb"\\(?:\\|u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F][0-9a-fA-F]{2}))")
+
 
 def encode(query: DCBQuery | None) -> Query:
     return [{"types": item.types, "tags": item.tags} for item in query.items] if query else []
@@ -29,7 +33,14 @@ def encode(query: DCBQuery | None) -> Query:
 
 def decode(event: Event) -> DCBSequencedEvent:
     event_class = ErasedDCBEvent if event.is_erased else DCBEvent
-    return DCBSequencedEvent(event_class(event.type, event.data, event.tags), event.number)
+    return DCBSequencedEvent(event_class(event.type, mended_data(event), event.tags), event.number)
+
+
+def mended_data(event: Event) -> bytes:
+    """JavaScript can write half of an emoji into JSON, at which a decoder would stop. It becomes U+FFFD."""
+    if not event.is_json:
+        return event.data
+    return ESCAPES.sub(lambda escape: rb"\ufffd" if escape[1] else escape[0], event.data)
 
 
 class LeatDCBRecorder(DCBRecorder):

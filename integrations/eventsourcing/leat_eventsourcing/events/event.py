@@ -29,6 +29,7 @@ class Event:
     """The position plus one, because the library counts from 1. Leat assigns it."""
     is_erased: bool = False
     is_lost: bool = False
+    is_json: bool = field(default=False, compare=False)
 
     def numbered_tag(self, kind: str) -> tuple[str, int]:
         """The name and number in the tag `{kind}:{name}:{number}`."""
@@ -54,4 +55,5 @@ class Event:
         else:
             data = b64decode(event.get("data_base64", ""))
         is_erased, is_lost = event.get("erased", False), event.get("lost", False)
-        return Event(event["type"] or "", event["tags"], data, metadata, event["position"] + 1, is_erased, is_lost)
+        number = event["position"] + 1
+        return Event(event["type"] or "", event["tags"], data, metadata, number, is_erased, is_lost, "data" in event)
