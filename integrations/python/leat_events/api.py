@@ -245,7 +245,7 @@ class Append:
 
 
 def closed() -> LeatError:
-    return LeatError("The connection to Leat is closed. To open the client again, enter it with `with`", code="closed")
+    return LeatError("The connection to Leat is closed. `with` or `set_up` opens the client again", code="closed")
 
 
 def route_of(request: Request) -> str:

@@ -136,7 +136,7 @@ class AsyncEventStream(Handlers):
     async def close(self) -> None:
         """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
 
-        The client stays closed until this event loop has ended, or `async with` opens it again.
+        The client stays closed until this event loop has ended, or `async with` or `set_up` opens it again.
 
         Raises nothing if the client is closed already.
         """
@@ -151,6 +151,7 @@ class AsyncEventStream(Handlers):
 
         Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
         """
+        self._routes.api.open()
         await self._routes.set_up()
 
     async def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:

@@ -108,7 +108,7 @@ class EventStream(Handlers):
     def close(self) -> None:
         """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
 
-        Other calls that are under way send no further request. `with` opens the client again.
+        Other calls that are under way send no further request. `with` or `set_up` opens the client again.
 
         Raises nothing if the client is closed already.
         """

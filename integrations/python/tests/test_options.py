@@ -158,12 +158,14 @@ class Queries(InMemory, ClientCase):
 
 @everywhere
 class Closing(ClientCase):
-    def test_a_closed_client_opens_again_when_it_is_entered(self):
+    def test_a_closed_client_opens_again_when_it_is_entered_or_set_up(self):
         self.stream.append(add(1))
         self.stream.close()
         self.assertIn("`with`", str(self.assert_fails("closed", self.stream.append, add(1))))
         with self.stream:
             self.assertEqual(self.stream.state(TOTAL), 1)
+        self.stream.set_up()
+        self.assertEqual(self.stream.state(TOTAL), 1)
 
 
 class Edges(TestCase):
