@@ -1,57 +1,42 @@
-"""Hashes the functions of a model, with the code and the values that they can reach by name.
+"""Hashes functions and classes, with the code and values that they name."""
 
-A difference that does not matter only costs a fold. What the hash misses is left to the name of the model and to the
-option `code_version`.
-"""
-
-import dis
-import sys
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from enum import Enum
-from functools import cached_property, lru_cache, partial, singledispatchmethod
+from functools import lru_cache
 from hashlib import blake2b
-from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, NamedTuple
+from inspect import unwrap
+from itertools import chain
+from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
+from typing import Any, get_type_hints
+
+from .sources import distribution_of, source_of
 
 SCALARS = frozenset([type(None), type(...), bool, int, float, complex, str, bytes, range])
-# The instances of the classes in these modules have all of their value in their `repr`.
-MODULES_OF_VALUES = ("datetime", "decimal", "fractions", "re", "uuid", "zoneinfo")
-# Python calls these methods although the code does not name them.
-IMPLICIT_NAMES = ("__call__", "__init__", "__post_init__")
+MUTABLE = (dict, list, set, deque, defaultdict, Counter, OrderedDict)
+COLLECTIONS = (*MUTABLE, tuple, frozenset, MappingProxyType)
+MODULES_OF_VALUES = frozenset(["datetime", "decimal", "fractions", "operator", "uuid", "zoneinfo"])
+# In these attributes, libraries keep what the program gives them: wrapped functions, annotations and fields.
+PARTS = frozenset(
+    """__qualname__ __wrapped__ __func__ __self__ func args keywords fget dispatcher registry pattern flags _value_
+    __origin__ __args__ __metadata__ __value__ __supertype__ _type annotation default default_factory validation_alias
+    metadata converter hashed_code __dataclass_fields__ __pydantic_fields__ __pydantic_decorators__ __attrs_attrs__
+    __private_attributes__ __struct_defaults__ __struct_encode_fields__ _member_map_""".split()  # noqa: SIM905
+)
 # With these, code can call a function whose name it computes, such as `f"on_{event.type}"`.
 LOOKUPS = frozenset(["getattr", "methodcaller", "vars", "__dict__"])
-FUNCTIONS = (FunctionType, classmethod, staticmethod)
-CHANGING_METHODS = ("add", "append", "appendleft", "clear", "extend", "insert", "pop", "put", "setdefault", "update")
-# Each call on a model pays for the values that it visits, and for the elements of a collection.
-VALUES_MAX = 500
+# A larger collection counts as it was at its first use, because each call would pay for its elements.
 ELEMENTS_MAX = 1_000
 
 
-class Change(NamedTuple):
-    name: str
-    """That of a variable or an attribute."""
-    owner: str = ""
-    """For an attribute of `self` or `cls`, the class of the method."""
-
-
-class Code(NamedTuple):
-    """What a function does, without its place in the source."""
-
-    digest: str
-    globals: list[str]
-    attributes: frozenset[str]
-    changed: frozenset[Change]
-    """What it changes outside of the state, such as a counter. That is no input of a fold."""
-
-
-def fingerprint(values: Iterable[object]) -> str:
-    """The hash is the same in each process of one release of Python."""
-    walk = Walk()
-    for value in values:
-        walk.visit(value)
-    walk.visit_attributes()
-    return digest_of(walk.parts)
+def fingerprint(values: Iterable[Any]) -> str:
+    """The program is all code outside of installed distributions, and the distributions that define these values."""
+    roots = list(values)
+    program = {""}
+    for root in filter(callable, roots):
+        with suppress(Exception):
+            program.add(distribution_of(getattr(root, "func", root).__module__))
+    return Walk(frozenset(program - {"python", "pydantic"}), is_whole=False).digest(roots)
 
 
 def digest_of(parts: Iterable[str]) -> str:
@@ -59,189 +44,150 @@ def digest_of(parts: Iterable[str]) -> str:
 
 
 class Walk:
-    def __init__(self) -> None:
-        self.parts: list[str] = []
+    """Each call visits the attributes that the code names. Whole classes are visited once, by a walk of their own."""
+
+    def __init__(self, program: frozenset[str], *, is_whole: bool) -> None:
+        self._program = program
+        self._is_whole = is_whole
         # This also keeps the values alive, so that no other one gets their id.
         self._visited: dict[int, tuple[int, object]] = {}
-        # The instances, classes and modules of the program, each with the names that were looked up in it.
-        self._holders: list[tuple[object, set[str]]] = []
-        self._attributes = set(IMPLICIT_NAMES)
-        self._changed: set[Change] = set()
-        self._package: str | None = None
+        # For each object, class and module of the program: its attributes, and the names of the visited ones.
+        self._holders: list[tuple[Any, set[str]]] = []
+        self._attributes = {"__call__", "__contains__", "__getitem__", "__init__", "__post_init__", "_value_"}
+        self._filled: set[str] = set()
 
-    def visit(self, root: object) -> None:
-        values = [root]
-        # The list grows during the loop.
-        for value in values:
-            if is_plain(value):
-                self.parts.append(text_of(value))
-            elif id(value) in self._visited:
-                self.parts.append(f"same as {self._visited[id(value)][0]}")
-            elif len(self._visited) < VALUES_MAX:
-                self._visited[id(value)] = len(self._visited), value
-                self.parts.append(type(value).__qualname__)
-                # A value that cannot be inspected must not stop a model.
-                with suppress(Exception):
-                    values += self._parts_of(value)
+    def digest(self, values: list[Any]) -> str:
+        parts = []
+        while values:
+            # The list grows during the loop.
+            for value in values:
+                kind = type(value)
+                try:
+                    if kind in SCALARS or kind.__module__ in MODULES_OF_VALUES:
+                        parts.append(hex(value) if kind is int else repr(value))
+                    elif id(value) in self._visited:
+                        parts.append(f"same as {self._visited[id(value)][0]}")
+                    else:
+                        self._visited[id(value)] = len(self._visited), value
+                        values += self._parts_of(value, kind)
+                except Exception:  # noqa: BLE001 (a value that cannot be inspected must not stop a model)
+                    parts.append("unknown")
+            values = list(self._named_attributes())
+        return digest_of(parts)
 
-    def visit_attributes(self) -> None:
-        """Visits the attributes that the code names. They can be methods, which name further ones."""
-        size = None
-        while size != (len(self._holders), len(self._attributes)):
-            size = len(self._holders), len(self._attributes)
-            for holder, done in self._holders:
-                found = getattr(holder, "__dict__", None) or slots_of(holder)
-                for name in sorted(self._inputs_among(holder, found) - done):
-                    done.add(name)
-                    self.parts.append(name)
-                    self.visit(found[name])
-
-    def _inputs_among(self, holder: object, found: dict[str, object]) -> set[str]:
-        names = self._attributes & found.keys()
-        if self._attributes & LOOKUPS:
-            names |= {name for name, value in list(found.items()) if isinstance(value, FUNCTIONS)}
-        kind = holder if isinstance(holder, type) else type(holder)
-        owners = {"", *(base.__qualname__ for base in kind.__mro__)}
-        return names - {change.name for change in self._changed if change.owner in owners}
-
-    def _parts_of(self, value: Any) -> Iterable[object]:
-        match value:
-            case FunctionType() if self._is_own(value.__module__):
-                return self._parts_of_function(value)
-            case MethodType():
-                return value.__func__, value.__self__
-            case partial():
-                return value.func, value.args, value.keywords
-            case property():
-                return (value.fget,)
-            case cached_property():
-                return (value.func,)
-            case singledispatchmethod():
-                return (value.dispatcher,)
-            case staticmethod() | classmethod():
-                return (value.__func__,)
-            case dict() | MappingProxyType():
-                return elements_of([part for pair in list(value.items())[:ELEMENTS_MAX] for part in pair])
-            case list() | tuple():
-                return elements_of(list(value[:ELEMENTS_MAX]))
-            case set() | frozenset():
-                # The order of a set differs between processes.
-                return elements_of(sorted(value, key=repr)) if len(value) <= ELEMENTS_MAX else (len(value),)
-            case ModuleType():
-                return self._hold(value, value.__name__, ())
-            case SimpleNamespace():
-                self._holders.append((value, set()))
-                return ()
-            case type():
-                return value.__qualname__, *self._hold(value, value.__module__, value.__bases__)
-        if self._is_own(type(value).__module__):
-            return self._hold(value, type(value).__module__, (type(value),))
-        # Of a function of a library, only the name counts, and the functions of the program that it wraps.
-        wrapped = getattr(value, "__dict__", {}) if callable(value) else {}
-        name = getattr(value, "__qualname__", None) if callable(value) else None
-        return name, wrapped.get("__wrapped__"), wrapped.get("registry")
+    def _parts_of(self, value: Any, kind: type) -> Iterator[object]:
+        yield (value if issubclass(kind, type) else kind).__qualname__
+        if issubclass(kind, COLLECTIONS):
+            is_large = len(value) > ELEMENTS_MAX and not self._is_whole
+            yield from [len(value), self._digest_once(value)] if is_large else elements_of(value)
+        if kind in COLLECTIONS:
+            return
+        if self._is_own(value):
+            yield from self._parts_of_function(value) if kind is FunctionType else self._parts_of_class(value)
+        elif kind is ModuleType and distribution_of(value.__name__) not in self._program:
+            yield value.__name__
+        elif kind in (ModuleType, SimpleNamespace) or self._is_own(kind):
+            slots = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
+            found = getattr(value, "__dict__", None) or {name: getattr(value, name, None) for name in slots}
+            self._holders.append((found, set()))
+            yield from [kind, value.__getnewargs__()] if issubclass(kind, (int, float, str)) else [kind]
+        elif not issubclass(kind, type):
+            yield from self._parts_of_library_object(value, kind)
 
     def _parts_of_function(self, function: FunctionType) -> Iterator[object]:
-        code = describe(function.__code__)
-        self._attributes |= code.attributes
-        # What a constructor sets is the input of other methods.
-        if function.__name__ not in IMPLICIT_NAMES[1:]:
-            self._changed |= code.changed
-        yield code.digest
-        yield function.__defaults__
-        yield function.__kwdefaults__
-        # `singledispatch` keeps the functions for each type here.
-        yield vars(function).get("registry")
-        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-            if Change(name) not in code.changed:
-                yield content_of(cell)
-        for name in code.globals:
-            if Change(name) not in code.changed:
-                yield function.__globals__.get(name)
+        source = source_of(function.__code__, function.__globals__.get("__name__"))
+        self._attributes |= source.attributes | (source.read & LOOKUPS)
+        self._filled |= source.filled
+        yield from (source.text, function.__defaults__, function.__kwdefaults__)
+        for name in source.variables:
+            value = value_of(name, function)
+            # Code that uses a record without a dot, as in `price == FREE`, depends on all its fields.
+            if type(value) not in SCALARS and f"{name}." not in source.text:
+                self._attributes.update(fields_of(type(value)))
+            yield self._before_filling(value, is_read=name in source.read) if name in source.filled else value
 
-    def _hold(self, holder: object, module: str, parts: tuple[object, ...]) -> tuple[object, ...]:
-        if not self._is_own(module):
-            return (module,)
-        self._holders.append((holder, set()))
-        return parts
+    def _parts_of_class(self, kind: type) -> list[object]:
+        if not self._is_whole:
+            self._holders.append((vars(kind), set()))
+            return [self._digest_once(kind), *filter(self._is_own, kind.__bases__)]
+        hints = getattr(kind, "__annotations__", {})
+        with suppress(Exception):
+            hints = {name: hint for name, hint in get_type_hints(kind, include_extras=True).items() if name in hints}
+        # The members that Python and libraries add have names that end with an underscore.
+        members = {
+            name: member
+            for name, member in sorted(vars(kind).items())
+            if name in PARTS or not name.endswith("_") or self._is_own(unwrap(member))
+        }
+        return [type(kind), kind.__bases__, hints, members]
 
-    def _is_own(self, module: str | None) -> bool:
-        """Whether a module belongs to the program, which is the first package that is met, and all but libraries."""
-        package = (module or "").partition(".")[0]
-        if package in sys.stdlib_module_names:
-            return False
-        self._package = self._package or package
-        path = getattr(sys.modules.get(package), "__file__", None) or ""
-        return package == self._package or not ("site-packages" in path or "dist-packages" in path)
+    def _parts_of_library_object(self, value: Any, kind: type) -> Iterator[object]:
+        names = parts_in(kind).union(PARTS.intersection(vars(value)) if kind.__dictoffset__ else ())
+        for name in sorted(names):
+            yield getattr(value, name, None)
+        if "default" in names:
+            self._attributes.update(fields_of(type(value.default)))
+
+    def _named_attributes(self) -> Iterator[object]:
+        for found, done in self._holders:
+            with suppress(Exception):
+                names = (self._attributes | self._filled) & found.keys()
+                if self._attributes & LOOKUPS:
+                    names |= {name for name, value in list(found.items()) if self._is_own(unwrap(value))}
+                for name in sorted(names - done):
+                    done.add(name)
+                    is_read = name in self._attributes
+                    yield name
+                    yield self._before_filling(found[name], is_read=is_read) if name in self._filled else found[name]
+
+    def _before_filling(self, value: object, *, is_read: bool) -> object:
+        """A collection that the code fills is a cache, or a log if the code does not read it."""
+        if type(value) not in MUTABLE:
+            return value
+        return self._digest_once(value) if is_read and not self._is_whole else None
+
+    def _digest_once(self, value: object) -> object:
+        memory = memory_for(id(value), self._program)
+        if not memory:
+            memory += [Walk(self._program, is_whole=True).digest([value]), value]
+        return memory[0]
+
+    def _is_own(self, value: Any) -> bool:
+        """Whether a value is a class or function that the program has written."""
+        if type(value) is not FunctionType:
+            return issubclass(type(value), type) and distribution_of(value.__module__) in self._program
+        module = value.__globals__.get("__name__", "")
+        is_generated = value.__code__.co_qualname.startswith("__create_fn__") or module.startswith("namedtuple_")
+        return not is_generated and distribution_of(module) in self._program
 
 
-def is_plain(value: object) -> bool:
-    kind = type(value)
-    return kind in SCALARS or kind.__module__ in MODULES_OF_VALUES or issubclass(kind, Enum)
+@lru_cache(maxsize=4_096)
+def memory_for(identity: int, program: frozenset[str]) -> list[object]:
+    """A place for the digest of the value with this id, and for the value, so that no other one gets the id."""
+    return []
 
 
-def text_of(value: object) -> str:
-    # Python refuses to write a very long number in decimal digits.
-    return hex(value) if type(value) is int else repr(value)
-
-
-def elements_of(elements: list[Any]) -> Iterable[object]:
-    return (ascii(elements),) if SCALARS.issuperset(map(type, elements)) else (len(elements), *elements)
-
-
-def slots_of(instance: object) -> dict[str, object]:
-    return {name: getattr(instance, name, None) for name in getattr(type(instance), "__slots__", ())}
-
-
-def content_of(cell: Any) -> object:
-    try:
-        return cell.cell_contents
-    except ValueError:
-        # The variable has no value yet.
-        return None
+def elements_of(collection: Any) -> list[Any]:
+    if isinstance(collection, dict | MappingProxyType):
+        collection = chain.from_iterable(list(collection.items()))
+    elements = sorted(collection, key=repr) if isinstance(collection, set | frozenset) else list(collection)
+    return [ascii(elements)] if SCALARS.issuperset(map(type, elements)) else [len(elements), *elements]
 
 
 @lru_cache(maxsize=1_024)
-def describe(code: CodeType) -> Code:
-    """It includes the functions and comprehensions within the code."""
-    inner = [describe(constant) for constant in code.co_consts if isinstance(constant, CodeType)]
-    constants = [constant for constant in code.co_consts if not isinstance(constant, CodeType)]
-    arguments = code.co_argcount, code.co_kwonlyargcount
-    own = fingerprint([code.co_code, code.co_exceptiontable, code.co_names, arguments, *constants])
-    instructions = list(dis.get_instructions(code))
-    names = {one.argval for one in instructions if one.opname == "LOAD_GLOBAL"}
-    # A constructor also sets attributes that no fold reads, such as the time at which a service has started.
-    read = {one.argval for one in instructions if one.opcode in dis.hasname and one.opname != "STORE_ATTR"}
-    return Code(
-        digest=digest_of([own, *(one.digest for one in inner)]),
-        globals=sorted(names.union(*(one.globals for one in inner))),
-        attributes=frozenset(read).union(*(one.attributes for one in inner)),
-        changed=frozenset(changes_in(code, instructions)).union(*(one.changed for one in inner)),
-    )
+def parts_in(kind: type) -> frozenset[str]:
+    # Pydantic keeps aliases and validators in dataclasses. Their field `cls_ref` contains an address.
+    fields = fields_of(kind) if kind.__module__.startswith("pydantic") else ()
+    return PARTS.intersection(dir(kind)).union(fields) - {"__dataclass_fields__", "cls_ref"}
 
 
-def changes_in(code: CodeType, instructions: list[dis.Instruction]) -> Iterator[Change]:
-    """Finds `name = …`, `holder.name = …`, `name[key] = …` and calls such as `name.append(…)`.
+def fields_of(kind: type) -> Iterable[str]:
+    return getattr(kind, "__dataclass_fields__", None) or getattr(kind, "__pydantic_fields__", ())
 
-    What begins with a local variable is left out, because `state.fee = fee` does not change the program's `fee`.
-    """
-    # All steps of an expression such as `self.counts[key]` begin at the same place in the source.
-    last_loaded: dict[tuple[int | None, int | None], Change] = {}
-    for instruction in instructions:
-        operation, name = instruction.opname, instruction.argval
-        source = instruction.positions or dis.Positions()
-        place = source.lineno, source.col_offset
-        loaded = last_loaded.get(place)
-        is_changing_call = operation in ("LOAD_ATTR", "LOAD_METHOD") and name in CHANGING_METHODS
-        if operation == "STORE_GLOBAL" or (operation == "STORE_DEREF" and name in code.co_freevars):
-            yield Change(name)
-        elif operation == "LOAD_GLOBAL" or (operation == "LOAD_DEREF" and name in code.co_freevars):
-            last_loaded[place] = Change(name)
-        elif operation.startswith(("LOAD_FAST", "LOAD_DEREF")) and name in ("self", "cls"):
-            last_loaded[place] = Change(name, code.co_qualname.rpartition(".")[0])
-        elif loaded and (is_changing_call or operation == "STORE_SUBSCR"):
-            yield loaded
-        elif loaded and operation == "STORE_ATTR":
-            yield Change(name, loaded.owner)
-        elif loaded and operation == "LOAD_ATTR":
-            last_loaded[place] = Change(name, loaded.owner)
+
+def value_of(name: str, function: FunctionType) -> object:
+    if function.__closure__ and name in function.__code__.co_freevars:
+        # A variable can have no value yet.
+        with suppress(ValueError):
+            return function.__closure__[function.__code__.co_freevars.index(name)].cell_contents
+    return function.__globals__.get(name)
