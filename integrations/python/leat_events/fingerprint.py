@@ -20,9 +20,10 @@ MODULES_OF_VALUES = frozenset(["datetime", "decimal", "fractions", "operator", "
 PARTS = frozenset(
     """__qualname__ __wrapped__ __func__ __self__ func args keywords fget dispatcher registry pattern flags _value_
     __origin__ __args__ __metadata__ __value__ __supertype__ _type annotation default default_factory validation_alias
-    metadata converter hashed_code __dataclass_fields__ __pydantic_fields__ __pydantic_decorators__ __attrs_attrs__
-    __private_attributes__ __struct_defaults__ __struct_encode_fields__ _member_map_""".split()  # noqa: SIM905
+    metadata converter hashed_code""".split()  # noqa: SIM905
 )
+DECLARATIONS = """__dataclass_fields__ __pydantic_fields__ __pydantic_decorators__ __private_attributes__ _member_map_
+    __attrs_attrs__ __struct_defaults__ __struct_encode_fields__""".split()  # noqa: SIM905
 # With these, code can call a function whose name it computes, such as `f"on_{event.type}"`.
 LOOKUPS = frozenset(["getattr", "methodcaller", "vars", "__dict__"])
 # A larger collection counts as it was at its first use, because each call would pay for its elements.
@@ -53,7 +54,7 @@ class Walk:
         self._visited: dict[int, tuple[int, object]] = {}
         # For each object, class and module of the program: its attributes, and the names of the visited ones.
         self._holders: list[tuple[Any, set[str]]] = []
-        self._attributes = {"__call__", "__contains__", "__getitem__", "__init__", "__post_init__", "_value_"}
+        self._attributes = {"__call__", "_value_"}
         self._filled: set[str] = set()
 
     def digest(self, values: list[Any]) -> str:
@@ -91,6 +92,8 @@ class Walk:
             found = getattr(value, "__dict__", None) or {name: getattr(value, name, None) for name in slots}
             self._holders.append((found, set()))
             yield from [kind, value.__getnewargs__()] if issubclass(kind, (int, float, str)) else [kind]
+            # A class of an extension, such as a decorator of wrapt, can name a module that does not exist.
+            yield from [value.__wrapped__] if "__wrapped__" in parts_in(kind) else []
         elif not issubclass(kind, type):
             yield from self._parts_of_library_object(value, kind)
 
@@ -109,17 +112,15 @@ class Walk:
     def _parts_of_class(self, kind: type) -> list[object]:
         if not self._is_whole:
             self._holders.append((vars(kind), set()))
-            return [self._digest_once(kind), *filter(self._is_own, kind.__bases__)]
+            # Python calls special methods although no code names them.
+            special = [one for name, one in vars(kind).items() if name[-1] == "_" and type(one) is FunctionType]
+            return [self._digest_once(kind), *filter(self._is_own, [*special, *kind.__bases__])]
         hints = getattr(kind, "__annotations__", {})
         with suppress(Exception):
             hints = {name: hint for name, hint in get_type_hints(kind, include_extras=True).items() if name in hints}
         # The members that Python and libraries add have names that end with an underscore.
-        members = {
-            name: member
-            for name, member in sorted(vars(kind).items())
-            if name in PARTS or not name.endswith("_") or self._is_own(unwrap(member))
-        }
-        return [type(kind), kind.__bases__, hints, members]
+        members = [pair for pair in sorted(vars(kind).items()) if pair[0][-1] != "_" or self._is_own(unwrap(pair[1]))]
+        return [type(kind), kind.__bases__, hints, members, *(getattr(kind, name, None) for name in DECLARATIONS)]
 
     def _parts_of_library_object(self, value: Any, kind: type) -> Iterator[object]:
         names = parts_in(kind).union(PARTS.intersection(vars(value)) if kind.__dictoffset__ else ())
@@ -176,9 +177,9 @@ def elements_of(collection: Any) -> list[Any]:
 
 @lru_cache(maxsize=1_024)
 def parts_in(kind: type) -> frozenset[str]:
-    # Pydantic keeps aliases and validators in dataclasses. Their field `cls_ref` contains an address.
-    fields = fields_of(kind) if kind.__module__.startswith("pydantic") else ()
-    return PARTS.intersection(dir(kind)).union(fields) - {"__dataclass_fields__", "cls_ref"}
+    # Pydantic keeps aliases, limits and validators in dataclasses. Their field `cls_ref` contains an address.
+    fields = fields_of(kind) if kind.__module__.startswith(("pydantic", "annotated_types")) else ()
+    return PARTS.intersection(dir(kind)).union(fields) - {"cls_ref"}
 
 
 def fields_of(kind: type) -> Iterable[str]:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 # Finds `name` and `.attribute`, unless they are assigned.
 NAME = re.compile(r"\.?\w+\b(?! [-+]?= )")
 # Finds `log` in `log.append(…)`, and `self.counts` in `self.counts[key] += 1`.
-FILLED = re.compile(r"[\w.]+(?=\.(?:add|append|appendleft|clear|extend|insert|update)\(|\[.*\] [-+]?= )")
+FILLED = re.compile(r"[\w.]+(?=\.(?:add|append(?:left)?|clear|extend|insert|update)\()|(?<=  )[\w.]+(?=\[.*\] [-+]?= )")
 
 
 class Source(NamedTuple):

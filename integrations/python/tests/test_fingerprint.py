@@ -50,6 +50,7 @@ EDITS = [
     (FOLDS_AGAIN, "FEES = [0] * 5_000 + [$]\napply = lambda total, _: FEES[total]"),
     (FOLDS_AGAIN, "WORD = re.compile('a' * 300 + '$')\napply = lambda _, event: WORD.match(event.type)"),
     (FOLDS_AGAIN, "FEES = {'a': $}\ndef apply(total, event):\n    FEES[event.type] = 0\n    return FEES['a']"),
+    (FOLDS_AGAIN, "KEYS = {'a': $}\ndef apply(counts, event): counts[KEYS[event.type]] = 1"),
     (FOLDS_AGAIN, "fees = [$]\ndef apply(wallet, event): wallet.fees.append(fees[0])"),
     (FOLDS_AGAIN, "class Cents(int): ...\nFEE = Cents($)\napply = lambda total, _: total + FEE"),
     (FOLDS_AGAIN, "class Fee(NamedTuple):\n    cents: int\nFEE = Fee($)\napply = lambda n, _: n + FEE.cents"),
@@ -67,7 +68,14 @@ EDITS = [
     (FOLDS_AGAIN, "@dataclass\nclass Data:\n    all: 'list[Line]'\n@dataclass\nclass Line:\n    cents: int = $"),
     (FOLDS_AGAIN, "@dataclass(frozen=True)\nclass P:\n    n: int\n@dataclass\nclass Data:\n    price: P = P($)"),
     (FOLDS_AGAIN, "class Rules:\n    __fee = $\n    def apply(self, n, _): return self.__fee\napply = Rules().apply"),
+    (
+        FOLDS_AGAIN,
+        "class Fee:\n    def __radd__(self, n): return self.n\nF = Fee()\nF.n = $\napply = lambda n, _: n + F",
+    ),
+    (FOLDS_AGAIN, "import msgspec\nclass Data(msgspec.Struct):\n    cents: int = $"),
     (FOLDS_AGAIN, "class Data(BaseModel):\n    cents: int = $"),
+    (FOLDS_AGAIN, "class Data(BaseModel):\n    cents: int = Field(gt=$)"),
+    (FOLDS_AGAIN, "@dataclass\nclass P:\n    n: int = $\nT = event_type('p', P)\napply = lambda _, e: T.decode(e)"),
     (FOLDS_AGAIN, "class Data(BaseModel):\n    cents: [None, int, float][$]"),
     (FOLDS_AGAIN, "class Data(BaseModel):\n    cents: int = Field(validation_alias=AliasChoices('cents', 'c$'))"),
     (FOLDS_AGAIN, "class Data(BaseModel):\n    model_config = {'str_max_length': $}"),
@@ -95,6 +103,7 @@ from enum import Enum
 from types import SimpleNamespace as Space
 from typing import Annotated, NamedTuple
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field, field_validator, model_validator
+from leat_events import event_type
 import library
 apply = Data = None
 """
