@@ -2,7 +2,7 @@
 
 import { S2, S2Error } from "@s2-dev/streamstore";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
-import { isTemporaryFailure, retry } from "./retries.js";
+import { isFrameworkSignal, isTemporaryFailure, retry, withoutCache } from "./retries.js";
 import type { Failure } from "./retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
@@ -52,16 +52,36 @@ export class Client {
     return retry(operation, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
   }
 
+  /** Sends one request through the SDK, and keeps its answer out of caches. */
+  async send<Options extends object, Result>(
+    request: (options: Options) => Promise<Result>,
+    options: Options,
+  ): Promise<Result> {
+    let failure: unknown;
+    // Next.js repeats the answer to a request within a page, unless the options have a signal.
+    const fetchUncached = (sent: Request) =>
+      fetch(sent, { ...withoutCache(), signal: sent.signal }).catch((error: unknown) => {
+        failure = error;
+        throw error;
+      });
+    try {
+      return await request({ ...options, fetch: fetchUncached });
+    } catch (error) {
+      // The SDK replaces each error with its own.
+      throw isFrameworkSignal(failure) ? failure : error;
+    }
+  }
+
   /** Sends one POST through the SDK, and follows only a redirect that keeps the method. */
   async post<Result>(send: (options: { signal: AbortSignal }) => Promise<Result>): Promise<Result> {
     // The SDK passes further options on to `fetch`.
     const options = { signal: this.timeout(), redirect: "manual" };
     try {
-      return await send(options);
+      return await this.send(send, options);
     } catch (error) {
       if (!(error instanceof S2Error) || !isRedirect(error.status)) throw error;
       const { status } = error;
-      if (!dropsMethod("POST", status)) return send({ signal: options.signal });
+      if (!dropsMethod("POST", status)) return this.send(send, { signal: options.signal });
       const fact = `${this.#endpoint} has answered ${status}, a redirect, which a write cannot follow.`;
       const message = `${fact} Set url to the address of Leat itself.`;
       throw new S2Error({ message, code: "redirect", status, origin: "server" });
@@ -92,9 +112,17 @@ export class Client {
   async #requestFeed(method: string, basin: string, body?: string): Promise<FeedSettings> {
     const url = `${this.#endpoint}/basins/${basin}/feed`;
     const headers = { authorization: `Bearer ${this.#accessToken}`, "content-type": "application/json" };
-    const [{ ok, status }, text] = await fetch(url, { method, headers, body, signal: this.timeout() })
+    const [{ ok, status }, text] = await fetch(url, {
+      method,
+      headers,
+      body,
+      signal: this.timeout(),
+      ...withoutCache(),
+    })
       .then(async (response) => [response, await response.text()] as const)
-      .catch((error: unknown) => Promise.reject(new S2Error({ message: `${method} ${url}: ${error}` })));
+      .catch((error: unknown) => {
+        throw isFrameworkSignal(error) ? error : new S2Error({ message: `${method} ${url}: ${error}` });
+      });
     if (ok) return JSON.parse(text);
     const code = status === 404 && text.includes('"feed_not_found"') ? "feed_not_found" : undefined;
     throw new S2Error({ message: `${method} ${url}: ${status} ${text}`, code, status, origin: "server" });
@@ -114,7 +142,8 @@ export function ignore(code: string): (error: unknown) => undefined {
 
 /** Whether a request that failed with this error may have an effect. The SDK also knows if no connection was made. */
 export function isIndefinite(error: unknown): boolean {
-  return !(error instanceof S2Error) || (isIndefiniteFailure(failureOf(error)) && !error.hasNoSideEffects());
+  if (!(error instanceof S2Error)) return !isFrameworkSignal(error);
+  return isIndefiniteFailure(failureOf(error)) && !error.hasNoSideEffects();
 }
 
 function isTemporary(error: unknown): boolean {

@@ -117,7 +117,8 @@ export class Stream {
     try {
       // A basin may create streams on read.
       const input = { start: { from }, stop: { limits: { count }, waitSecs }, streamConfig: FOREVER };
-      const { records, tail } = await this.#basin.stream(this.name).read(input, { signal: request.signal });
+      const read = (options: { signal: AbortSignal }) => this.#basin.stream(this.name).read(input, options);
+      const { records, tail } = await this.#client.send(read, { signal: request.signal });
       return { records, tail: tail?.seqNum, exists: true };
     } catch (error) {
       if (error instanceof RangeNotSatisfiableError) return { records: [], tail: error.tail?.seqNum, exists: true };

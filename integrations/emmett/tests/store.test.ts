@@ -221,3 +221,16 @@ test("an append follows a redirect only if that keeps its method", async (contex
   await (await behind(redirect(308), redirect(308))).appendToStream("moved", added(2));
   assert.deepEqual(await numbersOf(store, "moved"), [2]);
 });
+
+test("no cache may keep an answer, and the error with which Next.js leaves a static page passes", async (context) => {
+  await store.appendToStream("uncached", added(1));
+  const dynamic = Object.assign(new Error("Dynamic server usage"), { digest: "DYNAMIC_SERVER_USAGE" });
+  const { mock } = context.mock.method(globalThis, "fetch", () => Promise.reject(dynamic));
+  await assert.rejects(store.readStream("uncached"), (error) => error === dynamic);
+  const append = store.appendToStream("uncached", added(2), { expectedStreamVersion: 0n });
+  await assert.rejects(append, (error) => error === dynamic);
+  assert.deepEqual(
+    mock.calls.map((call) => Reflect.get(call.arguments[1] ?? {}, "cache")),
+    ["no-store", "no-store"],
+  );
+});
