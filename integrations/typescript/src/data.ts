@@ -4,8 +4,9 @@ import { fromBase64 } from "./bytes.js";
 import { describe, nameInArray } from "./encoding.js";
 import type { AnyEvent } from "./types.js";
 
-/** Leat refuses deeper data. The limit also ends the check of an object that contains itself. */
-const DEPTH_MAX = 100;
+/** Ends the check of an object that contains itself. Leat allows less. */
+const DEPTH_MAX = 500;
+const PATH_STEPS_MAX = 10;
 const HALF_CHARACTER = /\p{Surrogate}/u;
 /** In JSON: an escaped backslash, an escaped pair of surrogates, or a surrogate without its partner. */
 const ESCAPES = /\\(?:\\|ud[89ab]..\\ud[c-f]..|(ud[89a-f]..))/gi;
@@ -22,7 +23,7 @@ export function checkData({ type, data }: AnyEvent): void {
 
 /** Names a place in the data. It hides keys that do not look like fields, because those can be personal. */
 export function pathText(path: readonly PropertyKey[]): string {
-  const steps = path.map((key) => {
+  const steps = path.slice(0, PATH_STEPS_MAX).map((key) => {
     if (typeof key === "number") return `[${key}]`;
     return /^[a-z_]\w*$/i.test(String(key)) ? `.${String(key)}` : "[…]";
   });
@@ -68,7 +69,8 @@ function findLoss(given: unknown, depth: number): Loss | undefined {
   const value: unknown = typeof toJSON === "function" ? toJSON.call(given) : given;
   const what = value === null && isDate(given) ? "an invalid Date" : lostKindOf(value);
   if (what) return { path: [], what };
-  if (typeof value !== "object" || value === null || depth > DEPTH_MAX) return undefined;
+  if (typeof value !== "object" || value === null) return undefined;
+  if (depth > DEPTH_MAX) return { path: [], what: "an object that contains itself, or is nested too deeply," };
   const isList = Array.isArray(value);
   for (const key of isList ? value.keys() : Object.keys(value)) {
     const field: unknown = Reflect.get(value, key);

@@ -24,7 +24,7 @@ export class Declarations {
   readonly #byName = new Map<string, EventType>();
   readonly #warnings: Warnings;
 
-  constructor(events: DeclaredEvents | undefined, warnings: Warnings) {
+  constructor(events: Pick<DeclaredEvents, "declared"> | undefined, warnings: Warnings) {
     if (events !== undefined && !Array.isArray(events?.declared)) {
       throw new TypeError("The option events must be the result of defineEvents.");
     }

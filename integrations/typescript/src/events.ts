@@ -51,10 +51,10 @@ export type EventType = Required<Omit<EventDeclaration, "schema" | "tags">> &
   Pick<EventDeclaration, "schema" | "tags"> & { name: string };
 
 /** The option `events` of a client, which then reads events of the type `E`, and writes those of the type `In`. */
-export type DeclaredEvents<E extends AnyEvent = AnyEvent, In extends AnyEvent = E> = {
+export type DeclaredEvents<E extends AnyEvent = AnyEvent, In extends AnyEvent = E, OnErased = never> = {
   readonly declared: readonly EventType[];
-  /** Exists only for the compiler. */
-  readonly "~types"?: { read: E; written: In };
+  /** Exists only for the compiler. Without `erased`, it would infer `"deliver"` from the option `erased: "skip"`. */
+  readonly "~types"?: { read: E; written: In; erased: OnErased };
 };
 
 /** The events that a client with these declarations reads, for `Model`, `Reactions` and `view`. */
@@ -65,17 +65,21 @@ export type NewEventOf<Events extends DeclaredEvents> = NonNullable<Events["~typ
 
 type WithData<Data> = undefined extends Data ? { data?: Data } : { data: Data };
 
+/** Only a type without a schema can have bytes. */
+type WithBytes<Schema> = Schema extends StandardSchema ? unknown : { data_base64?: string };
+
 type Read<Schemas> = {
   [Name in keyof Schemas & string]: {
     type: Name;
     data: DataOf<Schemas[Name], "output", unknown>;
     /** The `commandId` of the command that has stored the event, if it had one. */
     commandId?: string;
-  };
+  } & WithBytes<Schemas[Name]>;
 }[keyof Schemas & string];
 
 type Written<Schemas> = {
-  [Name in keyof Schemas & string]: { type: Name } & WithData<DataOf<Schemas[Name], "input", unknown>>;
+  [Name in keyof Schemas & string]: { type: Name } & WithData<DataOf<Schemas[Name], "input", unknown>> &
+    WithBytes<Schemas[Name]>;
 }[keyof Schemas & string];
 
 /**

@@ -53,7 +53,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * const shop = new EventStream({ url: "http://127.0.0.1:4437", basin: "shop-events", stream: "shop", events });
    * @throws {TypeError} if an option is wrong.
    */
-  constructor(given: Options<OnErased> & { events?: DeclaredEvents<E, In> }) {
+  constructor(given: Options<OnErased> & { events?: DeclaredEvents<E, In, OnErased> }) {
     checkClientOptions(given);
     const options = { ...given };
     const warnings = new Warnings();

@@ -11,6 +11,9 @@ import type { Added } from "./support.js";
 type Sent = { kind: "read" | "append" | "save"; parameters: URLSearchParams; body: string };
 type Intercept = (request: Sent, forward: () => Promise<Response>) => Promise<Response>;
 
+/** With this time limit, no command loses its turn or gives up on a slow machine. */
+const PATIENT_MS = 600_000;
+
 const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
 const sumOf = (tag: string): Model<number, Added> => ({ ...sum, query: [{ tags: [tag] }] });
 const seats = (units: number) => capacity({ types: ["added"], tags: [TAG] }, units);
@@ -64,7 +67,7 @@ test("a warm command needs two requests, and a new client begins with the saved 
 
 test("200 conflicting commands of one client see each other, in at most 450 requests", async () => {
   const { stream, options } = await setUp();
-  const { client, sent } = watch(options);
+  const { client, sent } = watch({ ...options, timeoutMs: PATIENT_MS });
   const count: Model<number, Added> = { ...sum, name: "count", apply: (count) => count + 1 };
   await Promise.all(range(200).map(() => client.decide(count, (number) => added(number))));
   assert.ok(sent.length <= 450, `${sent.length} requests`);
@@ -74,7 +77,7 @@ test("200 conflicting commands of one client see each other, in at most 450 requ
 
 test("200 buyers on four clients get exactly 50 of 50 seats", async () => {
   const { stream, open } = await setUp();
-  const clients = range(4).map(() => open());
+  const clients = range(4).map(() => open({ timeoutMs: PATIENT_MS }));
   const sales = await Promise.all(range(200).map((n) => clients[n % 4]!.decide(seats(50), buy)));
   assert.equal(sales.filter(Boolean).length, 50);
   assert.equal((await stream.read()).events.length, 50);

@@ -1,14 +1,16 @@
 // Clients run random commands on shared models, while answers are lost, calls are aborted, events are erased, and
-// clients are replaced by ones with other code. All results are compared with plain folds.
+// clients are replaced by ones with other code, and with older or newer declarations. All results are compared with
+// plain folds.
 //
 // LEAT_TEST_SEEDS=100-200 runs other seeds.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
-import { EventStream, LeatError, UnknownOutcomeError } from "leat-events";
-import type { Model, NewEvent, StoredEvent } from "leat-events";
+import { defineEvents, EventStream, LeatError, UnknownOutcomeError } from "leat-events";
+import type { DeclaredEvents, Model, NewEvent, StoredEvent } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
+import * as v from "valibot";
 import { Simulation } from "./simulation.js";
 import { range } from "./support.js";
 
@@ -19,12 +21,21 @@ const PAGE_EVENTS = 6;
 const CLIENTS = 3;
 const CALLS = 70;
 const EARLIER_EVENTS = 24;
+const RELEASES = {
+  old: { version: 1, readsNext: false },
+  prepared: { version: 1, readsNext: true },
+  new: { version: 2, readsNext: false },
+};
 const ADDRESS = { url: "http://memory.invalid", basin: "unit-tests", stream: "events" };
 
 /** `amounts` has the change for each account, or for the stock. An event without them stops all models. */
 type Change = { type: "moved" | "ordered" | "restocked"; data: { call: number; amounts?: Record<string, number> } };
+type Kind = "undeclared" | "declared";
 type Models = Record<string, Model<number, Change>>;
 type States = Record<string, number>;
+
+/** A client, the models of its deployment, and the version that it writes. */
+type Client = { stream: EventStream<Change>; models: Models; version: number };
 
 /** The stream at one time. */
 type Moment = { tail: number; erased: ReadonlySet<number> };
@@ -63,8 +74,35 @@ function deploy(simulation: Simulation): Models {
   return { a: account("a"), b: account("b"), stock };
 }
 
+function scaled(data: Change["data"], factor: number): Change["data"] {
+  const entries = Object.entries(data.amounts ?? {}).map(([key, amount]) => [key, Math.round(factor * amount)]);
+  return { ...data, amounts: data.amounts && Object.fromEntries(entries) };
+}
+
+/** Version 2 has hundredfold amounts in the same shape, so a reader that takes it for version 1 gets wrong states. */
+function declare(release: keyof typeof RELEASES): DeclaredEvents<Change> {
+  const { version, readsNext } = RELEASES[release];
+  const shape = v.object({ call: v.number(), amounts: v.optional(v.record(v.string(), v.number())) });
+  const declarationOf = (name: string) => ({
+    schema: v.pipe(
+      shape,
+      v.transform((data) => scaled(data, version === 2 ? 0.01 : 1)),
+    ),
+    version,
+    upcast: version === 2 ? { 1: (data: Change["data"]) => scaled(data, 100) } : undefined,
+    downcast: readsNext ? { 2: (data: Change["data"]) => scaled(data, 0.01) } : undefined,
+    storedAs: version === 2 ? [`${name}-anew`, name] : [name, `${name}-anew`],
+  });
+  return defineEvents({
+    moved: declarationOf("moved"),
+    ordered: declarationOf("ordered"),
+    restocked: declarationOf("restocked"),
+  });
+}
+
 class World {
   readonly #simulation: Simulation;
+  readonly #kind: Kind;
   readonly #store = new MemoryStore();
   readonly #operator = this.#store.open<Change>();
   readonly #log: StoredEvent<Change>[] = [];
@@ -74,7 +112,8 @@ class World {
   readonly #findings: string[] = [];
   #outageEndMs = 0;
 
-  constructor(simulation: Simulation) {
+  constructor(simulation: Simulation, kind: Kind) {
+    this.#kind = kind;
     this.#simulation = simulation;
   }
 
@@ -117,10 +156,13 @@ class World {
     this.#moments.push({ tail: EARLIER_EVENTS, erased: new Set() });
   }
 
-  #open(): { stream: EventStream<Change>; models: Models } {
+  #open(): Client {
+    const releases = ["old", "prepared", "prepared", "new", "new"] as const;
+    const release = this.#kind === "declared" ? releases[this.#simulation.below(releases.length)] : undefined;
+    const events = release && declare(release);
     const fetch = (url: string, init: RequestInit) => this.#send(url, init);
-    const stream = new EventStream<Change>({ ...ADDRESS, erased: "skip", timeoutMs: TIMEOUT_MS, fetch });
-    return { stream, models: deploy(this.#simulation) };
+    const stream = new EventStream<Change>({ ...ADDRESS, erased: "skip", timeoutMs: TIMEOUT_MS, fetch, events });
+    return { stream, models: deploy(this.#simulation), version: RELEASES[release ?? "old"].version };
   }
 
   /** Chooses the models of a call, its events and its rule. */
@@ -144,7 +186,7 @@ class World {
     return plans[simulation.below(plans.length + 2)] ?? { ...order, models: { stock: stock! } };
   }
 
-  async #call({ stream, models }: { stream: EventStream<Change>; models: Models }): Promise<void> {
+  async #call({ stream, models, version }: Client): Promise<void> {
     const simulation = this.#simulation;
     const number = this.#calls.length;
     const call: Call = { ...this.#plan(models, number), firstMoment: this.#moments.length - 1 };
@@ -155,12 +197,13 @@ class World {
     this.#running.add(number);
     try {
       if (simulation.chance(0.25)) await this.#ask(stream, number, stop.signal);
-      else await this.#decide(stream, number, stop.signal);
+      else await this.#decide(stream, number, version, stop.signal);
     } catch (error) {
       call.outcome = error instanceof UnknownOutcomeError ? "unknown" : "not stored";
       const { amounts } = call.events[0]!.data;
       const isRefusable = error instanceof TypeError && (!amounts || amounts.stock === -3);
-      const isTemporary = error instanceof LeatError || error instanceof UnknownOutcomeError;
+      const isTemporary =
+        (error instanceof LeatError && error.code !== "bad_event") || error instanceof UnknownOutcomeError;
       this.#check(isRefusable || isTemporary || error === stop.signal.reason, `call ${number} fails with ${error}`);
     }
     this.#running.delete(number);
@@ -175,7 +218,7 @@ class World {
     this.#check(hasExisted, `call ${number} gets the state ${state}, which has not existed during it`);
   }
 
-  async #decide(stream: EventStream<Change>, number: number, signal: AbortSignal): Promise<void> {
+  async #decide(stream: EventStream<Change>, number: number, version: number, signal: AbortSignal): Promise<void> {
     const simulation = this.#simulation;
     const call = this.#calls[number]!;
     const isStuck = simulation.chance(0.02);
@@ -183,7 +226,8 @@ class World {
     const decision = async (states: States) => {
       if (isStuck && this.#running.delete(number)) await new Promise(() => {});
       seen = states;
-      return call.allows(states) ? call.events : [];
+      const events = call.events.map((event) => ({ ...event, data: scaled(event.data, version === 2 ? 100 : 1) }));
+      return call.allows(states) ? events : [];
     };
     const commandId = simulation.chance(0.2) ? `${number}` : undefined;
     call.outcome = (await stream.decide(call.models, decision, { commandId, signal })) ? "stored" : "not stored";
@@ -212,7 +256,8 @@ class World {
 
   /** Notes a stored event, and checks that its rule has allowed it there. No condition notices an erasure. */
   #record(body: string): void {
-    const event: StoredEvent<Change> = JSON.parse(body).events[0];
+    const sent: StoredEvent<Change> = JSON.parse(body).events[0];
+    const event = { ...sent, data: scaled(sent.data, sent.metadata?.["client-event-version"] === "2" ? 0.01 : 1) };
     const call = this.#calls[event.data.call]!;
     const tail = this.#log.length;
     const states = this.#momentsOf(call).map(({ erased }) => this.#fold(call.models, { tail, erased }));
@@ -246,10 +291,15 @@ class World {
   }
 }
 
-const [firstSeed = 1, lastSeed = firstSeed] = (process.env.LEAT_TEST_SEEDS ?? "1-15").split("-").map(Number);
-for (let seed = firstSeed; seed <= lastSeed; seed++) {
-  test(`random commands give only results of plain folds, with the seed ${seed}`, async (context) => {
-    context.mock.method(console, "warn", () => {});
-    await new World(new Simulation(context, seed)).run();
-  });
+for (const [kind, seeds] of [
+  ["undeclared", "1-15"],
+  ["declared", "1-5"],
+] as const) {
+  const [firstSeed = 1, lastSeed = firstSeed] = (process.env.LEAT_TEST_SEEDS ?? seeds).split("-").map(Number);
+  for (let seed = firstSeed; seed <= lastSeed; seed++) {
+    test(`random commands on ${kind} events give results of plain folds, with the seed ${seed}`, async (context) => {
+      context.mock.method(console, "warn", () => {});
+      await new World(new Simulation(context, seed), kind).run();
+    });
+  }
 }

@@ -7,7 +7,7 @@ import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { BadEventError, EventStream } from "leat-events";
+import { BadEventError, defineEvents, EventStream } from "leat-events";
 import type { LeatError, StoredEvent, WebhookHandler } from "leat-events";
 import { added, memory, MINE, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
@@ -32,7 +32,7 @@ async function setUpReceiver(context: TestContext) {
   const deliverUntil = async (handler: WebhookHandler, isDone: () => boolean) => {
     current = handler;
     if (memory) await memory.deliver(handler).catch((error: Error) => assert.match(error.message, /has answered 500/));
-    else while (!isDone()) await sleep(20);
+    else while (!isDone()) await sleep(20, undefined, { signal: context.signal });
     assert.ok(isDone());
   };
   return { ...parts, url, failures, deliverUntil };
@@ -180,6 +180,31 @@ test("another query is refused with the position, from which a new subscription 
   assert.deepEqual(a.numbers(), [1]);
 });
 
+test("with changeQuery, a subscription gets another query, and keeps its parked events", async (context) => {
+  const { stream, options, url, deliverUntil } = await setUpReceiver(context);
+  await stream.subscribe("a", { url, query: [{ types: ["added"] }] });
+  await stream.append(added(0, 1));
+  const a = collector();
+  const refuseFirst = (event: StoredEvent<Added>) =>
+    event.data === 0 ? Promise.reject(new BadEventError("never")) : a.react(event);
+  await deliverUntil(stream.webhookHandler({ a: refuseFirst }), () => a.events.length > 0);
+
+  const events = defineEvents({ added: { storedAs: ["counted", "added"] } });
+  const next = new EventStream({ ...options, events });
+  const wanted = { url, query: [{ types: ["added" as const] }] };
+  const refusal = { code: "other_subscription", message: /"counted".*stored names.*changeQuery: true.*parked/ };
+  await assert.rejects(next.subscribe("a", wanted), refusal);
+  await next.subscribe("a", { ...wanted, changeQuery: true });
+  await next.subscribe("a", wanted);
+  await next.append([{ type: "added", data: 2 }]);
+  const seen = new Map<unknown, string>();
+  await deliverUntil(next.webhookHandler({ a: ({ type, data }) => seen.set(data, type) }), () => seen.has(2));
+  assert.deepEqual([seen.get(2), seen.has(0)], ["added", false]);
+  const headers = { authorization: `Bearer ${options.accessToken}` };
+  const shown = await fetch(`${options.url}/v1/basins/${options.basin}/subscriptions/a`, { headers });
+  assert.equal(memory ? memory.parked("a").length : (await shown.json()).parked_events, 1);
+});
+
 test("an event whose reaction fails comes again", async (context) => {
   const { stream, url, failures, deliverUntil } = await setUpReceiver(context);
   await stream.subscribe("a", { url });
@@ -250,7 +275,7 @@ test("an event that is too large for a call is read from the stream", async (con
     },
   });
   const a = collector();
-  await deliverUntil(watched.webhookHandler({ a: a.react }), () => a.events.length === 3);
+  await deliverUntil(watched.webhookHandler({ a: a.react }), () => a.events.length >= 3);
   assert.deepEqual([a.events, reads], [(await stream.read()).events, ["1", "3"]]);
 });
 
@@ -272,7 +297,7 @@ test("an erased event fails with the way out, and is skipped or delivered on req
     b: (event) => seen.push(event.erased ? event.tags : event.data + 10),
   });
   await stream.subscribe("b", { url, from: "start" });
-  await deliverUntil(handler, () => seen.length === 2);
+  await deliverUntil(handler, () => seen.length >= 2);
   assert.deepEqual(seen, [["person:7"], 11]);
 });
 
@@ -305,6 +330,7 @@ test("wrong options and an earlier release are named", async (context) => {
     [{ url, queue: "jobs" }, /either a url or a queue/],
     [{ url, delay_ms: 5 }, /no option "delay_ms"/],
     [{ url, delayMs: NaN }, /delayMs must be/],
+    [{ url, changeQuery: "no" }, /changeQuery must be/],
     [{ url, from: "beginning" }, /from must be/],
     [{ url, query: { types: ["added"] } }, /query must be an array/],
   ];
@@ -326,6 +352,11 @@ test("wrong options and an earlier release are named", async (context) => {
   const unknownField = async () =>
     Response.json({ code: "bad_json", message: "`format`: unknown field `format`" }, { status: 400 });
   await assert.rejects(faulty([refuse(404, "subscription_not_found"), unknownField]).subscribe("a", { url }), {
+    code: "not_supported",
+  });
+  const existing = async () => Response.json({ stream: "a/ü ?", format: "events", url, position: 7 });
+  const fixedQuery = async () => Response.json({ code: "bad_json", message: "unknown field `query`" }, { status: 400 });
+  await assert.rejects(faulty([existing, fixedQuery]).subscribe("a", { url, query: MINE, changeQuery: true }), {
     code: "not_supported",
   });
   const ofRecords = async () => Response.json({ stream: "a/ü ?", url, position: 7 });

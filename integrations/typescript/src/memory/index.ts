@@ -48,7 +48,7 @@ export class MemoryStore {
    * @throws {TypeError} if an option is wrong.
    */
   open<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never, In extends AnyEvent = E>(
-    options: Partial<Options<OnErased>> & { events?: DeclaredEvents<E, In> } = {},
+    options: Partial<Options<OnErased>> & { events?: DeclaredEvents<E, In, OnErased> } = {},
   ): EventStream<E, OnErased, In> {
     const { url = "http://memory.invalid", basin = "unit-tests", stream = "events" } = options;
     const client = new EventStream<E, OnErased, In>({ ...options, url, basin, stream, fetch: this.fetch });

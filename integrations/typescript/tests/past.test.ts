@@ -1,0 +1,80 @@
+// Reads and states as of a position or a time, and the bounds of a read.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Model } from "leat-events";
+import { added, MINE, numbers, range, setUp, TAG } from "./support.js";
+import type { Added } from "./support.js";
+
+const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
+
+test("a read ends at its limit or bound, and continues after its cursor", async () => {
+  const { stream, open } = await setUp();
+  await stream.append(added(...range(1_000)));
+  await stream.append([{ type: "added", tags: [TAG, "person:7"], data: 1_000 }, ...added(1_001, 1_002)]);
+  const first = await stream.read(MINE, { limit: 2 });
+  assert.deepEqual(numbers(await stream.read(MINE, { after: first.cursor, limit: 2 })), [2, 3]);
+  assert.deepEqual(numbers(await stream.read(MINE, { limit: 1_001 })), range(1_001));
+  const bounded = await stream.read(MINE, { before: 3 });
+  assert.deepEqual([numbers(bounded), bounded.cursor.position], [[0, 1, 2], 2]);
+  assert.deepEqual(await stream.read(MINE, { after: bounded.cursor, before: 1 }), { ...bounded, events: [] });
+  assert.deepEqual(numbers(await stream.read(MINE, { before: 0 })), []);
+  await stream.erase([{ tags: ["person:7"] }]);
+  const after = { ...first.cursor, position: 998 };
+  assert.deepEqual(numbers(await stream.read(MINE, { after, limit: 1 })), [999]);
+  assert.deepEqual(numbers(await open({ erased: "skip" }).read(MINE, { after, limit: 2 })), [999, 1_001]);
+  await assert.rejects(stream.read(MINE, { limit: 0 }), /limit must be/);
+});
+
+test("asOf includes its position or cursor, which must be in the stream", async () => {
+  const { stream } = await setUp();
+  const empty = (await stream.read()).cursor;
+  await stream.append(added(1, 2));
+  const { cursor } = await stream.read();
+  await stream.append(added(4));
+  const moments = [empty, 0, cursor, 2];
+  assert.deepEqual(await Promise.all(moments.map((asOf) => stream.state(sum, { asOf }))), [0, 1, 3, 7]);
+  assert.deepEqual(numbers(await stream.read(MINE, { asOf: cursor })), [1, 2]);
+  assert.deepEqual(numbers(await stream.read(MINE, { asOf: 2, before: 1 })), [1]);
+  assert.equal((await stream.last(MINE, { asOf: 1 })).event?.data, 2);
+  await assert.rejects(stream.state(sum, { asOf: Date.now() }), { code: "beyond_end", message: /pass a Date/ });
+  await assert.rejects(stream.read(MINE, { asOf: 3 }), { code: "beyond_end" });
+  const other = (await setUp()).stream;
+  await other.append(added(1, 2));
+  await assert.rejects(other.state(sum, { asOf: cursor }), { code: "other_history" });
+  for (const asOf of [-1, 0.5, new Date(NaN), "2026-03-31", null, { position: 1 }]) {
+    await assert.rejects(stream.state(sum, { asOf: asOf as never }), { name: "TypeError", message: /asOf must be/ });
+  }
+});
+
+test("asOf includes the events of its millisecond, and needs a release that knows times", async () => {
+  const { stream, faulty } = await setUp();
+  assert.equal(await stream.state(sum, { asOf: new Date() }), 0);
+  await stream.append(added(1, 2));
+  const { timestamp } = (await stream.last()).event!;
+  while (Date.now() <= timestamp) await sleep(1);
+  await stream.append(added(4));
+  const times = [-5, timestamp - 1, timestamp, timestamp + 86_400_000].map((timeMs) => new Date(timeMs));
+  assert.deepEqual(await Promise.all(times.map((asOf) => stream.state(sum, { asOf }))), [0, 0, 3, 7]);
+  assert.deepEqual(numbers(await stream.read(MINE, { asOf: times[2] })), [1, 2]);
+  const unknown = async () => Response.json({ code: "bad_query", message: "unknown field `until`" }, { status: 400 });
+  await assert.rejects(faulty([unknown]).read(MINE, { asOf: new Date() }), { code: "not_supported" });
+});
+
+test("a state of the past neither uses, caches nor saves a state", async () => {
+  const { stream, open } = await setUp();
+  await stream.append(added(...Array(30).fill(1)));
+  const requests: string[] = [];
+  const client = open({
+    fetch(url, init) {
+      const { searchParams } = new URL(url);
+      requests.push([init.method, ...["state", "after"].filter((name) => searchParams.has(name))].join(" "));
+      return fetch(url, init);
+    },
+  });
+  assert.equal(await client.state(sum, { asOf: 19 }), 20);
+  assert.equal(await client.state(sum), 30);
+  assert.equal(await client.state(sum, { asOf: 29 }), 30);
+  assert.deepEqual(requests, ["GET", "GET", "GET state", "PUT", "GET", "GET"]);
+});
