@@ -1,7 +1,6 @@
 // The commands of the shop, and the rules that they keep.
 
 import { createHmac } from "node:crypto";
-import { tagsOf } from "./events.ts";
 import type { Price, Sale, Shop, Ticket } from "./events.ts";
 import { buyerOf, seatsOf } from "./models.ts";
 
@@ -21,10 +20,9 @@ export async function register(shop: Shop, customer: string, email: string, hash
 }
 
 export async function schedule(shop: Shop, show: string, seats: number, price: Price): Promise<void> {
-  const tags = [`show:${show}`];
-  await shop.decide([{ types: ["scheduled"], tags }], (events) => {
+  await shop.decide([{ types: ["scheduled"], tags: [`show:${show}`] }], (events) => {
     if (events.length > 0) throw new Refusal(`${show} is scheduled already`);
-    return [{ type: "scheduled", tags, data: { show, seats, price } }];
+    return [{ type: "scheduled", data: { show, seats, price } }];
   });
 }
 
@@ -37,7 +35,7 @@ export async function order(shop: Shop, ticket: Ticket): Promise<void> {
       if (!buyer.isRegistered) throw new Refusal(`${ticket.customer} is not registered`);
       if (buyer.tickets >= TICKETS_MAX) throw new Refusal(`${ticket.customer} has ${TICKETS_MAX} tickets already`);
       if (seats.free < 1) throw new Refusal(`${ticket.show} is sold out`);
-      return [{ type: "ordered", tags: tagsOf(ticket), data: { ...ticket, price: seats.price } }];
+      return [{ type: "ordered", data: { ...ticket, price: seats.price } }];
     },
     { commandId: ticket.order },
   );
@@ -49,13 +47,13 @@ export async function pay(shop: Shop, order: string): Promise<void> {
     if (!last) throw new Refusal(`there is no order ${order}`);
     if (last.type === "cancelled") throw new Refusal(`${order} is cancelled`);
     if (last.type !== "ordered") return [];
-    return [{ type: "paid", tags: tagsOf(last.data), data: last.data }];
+    return [{ type: "paid", data: last.data }];
   });
 }
 
 export async function cancelIfUnpaid(shop: Shop, sale: Sale): Promise<void> {
   await shop.decide([{ types: ["paid", "cancelled"], tags: [`order:${sale.order}`] }], (events) =>
-    events.length > 0 ? [] : [{ type: "cancelled", tags: tagsOf(sale), data: sale }],
+    events.length > 0 ? [] : [{ type: "cancelled", data: sale }],
   );
 }
 

@@ -1,24 +1,33 @@
 // The events of the shop.
 
-import type { EventStream } from "leat-events";
+import { defineEvents } from "leat-events";
+import type { EventOf, EventStream } from "leat-events";
+import * as z from "zod";
 
-export type Price = { cents: number; currency: string };
-export type Ticket = { order: string; show: string; customer: string };
-export type Sale = Ticket & { price: Price };
-/** The first version of the shop knew only euros, and wrote `cents`. */
-export type Schedule = { show: string; seats: number } & ({ price: Price } | { cents: number });
+const Price = z.object({ cents: z.int(), currency: z.string() });
+const Sale = z.object({ order: z.string(), show: z.string(), customer: z.string(), price: Price });
+export type Price = z.infer<typeof Price>;
+export type Sale = z.infer<typeof Sale>;
+export type Ticket = Omit<Sale, "price">;
 
-export type ShopEvent =
-  | { type: "registered"; data: { email: string } }
-  | { type: "scheduled"; data: Schedule }
-  | { type: "ordered" | "paid" | "mailed" | "cancelled"; data: Sale };
+const sale = {
+  schema: Sale,
+  tags: ({ order, show, customer }: Sale) => [`order:${order}`, `show:${show}`, `customer:${customer}`],
+};
 
+export const events = defineEvents({
+  registered: { schema: z.object({ email: z.string() }) },
+  scheduled: {
+    schema: z.object({ show: z.string(), seats: z.int(), price: Price }),
+    tags: ({ show }) => [`show:${show}`],
+    version: 2,
+    upcast: { 1: ({ cents, ...rest }) => ({ price: { cents, currency: "EUR" }, ...rest }) },
+  },
+  ordered: sale,
+  paid: sale,
+  mailed: sale,
+  cancelled: sale,
+});
+
+export type ShopEvent = EventOf<typeof events>;
 export type Shop = EventStream<ShopEvent>;
-
-export function tagsOf({ order, show, customer }: Ticket): string[] {
-  return [`order:${order}`, `show:${show}`, `customer:${customer}`];
-}
-
-export function priceOf(schedule: Schedule): Price {
-  return "price" in schedule ? schedule.price : { cents: schedule.cents, currency: "EUR" };
-}

@@ -1,15 +1,13 @@
 // What the list pages of the shop show.
 
 import type { Model } from "leat-events";
-import { priceOf } from "./events.ts";
 import type { Price, Shop, ShopEvent } from "./events.ts";
 
 export const programme: Model<{ show: string; price: Price }[], ShopEvent> = {
-  name: "programme-2",
+  name: "programme-1",
   query: [{ types: ["scheduled"] }],
   initial: [],
-  apply: (shows, { type, data }) =>
-    type === "scheduled" ? [...shows, { show: data.show, price: priceOf(data) }] : shows,
+  apply: (shows, { type, data }) => (type === "scheduled" ? [...shows, { show: data.show, price: data.price }] : shows),
 };
 
 export function ordersOf(shop: Shop, customer: string, before?: number): ReturnType<Shop["readBackwards"]> {

@@ -1,18 +1,17 @@
 // What the shop knows about a show and about a buyer.
 
 import type { Model } from "leat-events";
-import { priceOf } from "./events.ts";
 import type { Price, ShopEvent, Ticket } from "./events.ts";
 
 export function seatsOf(show: string): Model<{ free: number; price?: Price }, ShopEvent> {
   const tags = [`show:${show}`];
   const uses = { types: ["ordered"], tags } as const;
   return {
-    name: "seats-2",
+    name: "seats-1",
     query: [uses, { types: ["scheduled", "cancelled"], tags }],
     initial: { free: 0 },
     apply(seats, { type, data }) {
-      if (type === "scheduled") return { free: data.seats, price: priceOf(data) };
+      if (type === "scheduled") return { free: data.seats, price: data.price };
       return { ...seats, free: type === "ordered" ? seats.free - 1 : seats.free + 1 };
     },
     counts: { uses, left: (seats) => seats.free },

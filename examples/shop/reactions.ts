@@ -3,7 +3,6 @@
 import { BadEventError, UnavailableError } from "leat-events";
 import type { Reactions, Target } from "leat-events";
 import { cancelIfUnpaid } from "./commands.ts";
-import { tagsOf } from "./events.ts";
 import type { Sale, Shop, ShopEvent } from "./events.ts";
 
 const MAIL_TIMEOUT_MS = 10_000;
@@ -38,7 +37,7 @@ async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, call?: Abo
     if (isRefusedAddress(cause)) throw new BadEventError(`the address of ${sale.customer} is refused`);
     throw new UnavailableError("the mail service has failed", { cause });
   }
-  await shop.append([{ type: "mailed", id, tags: tagsOf(sale), data: sale }]);
+  await shop.append([{ type: "mailed", id, data: sale }]);
 }
 
 /** The codes 550 to 553 say that a mailbox is unknown, full or misspelt. */

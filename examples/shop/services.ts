@@ -1,7 +1,7 @@
 // The services that the shop uses: Leat, and one for mail.
 
 import { EventStream } from "leat-events";
-import type { ShopEvent } from "./events.ts";
+import { events } from "./events.ts";
 import type { SendMail } from "./reactions.ts";
 
 const {
@@ -10,13 +10,7 @@ const {
   LEAT_TOKEN: accessToken = LEAT_ROOT_TOKEN,
 } = process.env;
 
-export const shop = new EventStream<ShopEvent>({
-  url,
-  accessToken,
-  basin: "ticket-shop",
-  stream: "shop",
-  erased: "skip",
-});
+export const shop = new EventStream({ url, accessToken, basin: "ticket-shop", stream: "shop", events, erased: "skip" });
 
 /** Call your mail service here. It does not print the address, because an erasure cannot reach a log. */
 export const sendMail: SendMail = ({ text, idempotencyKey }) => console.error(`${idempotencyKey}: ${text}`);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { MemoryStore } from "leat-events/memory";
 import { forget, order, pay, register, schedule } from "./commands.ts";
-import type { ShopEvent } from "./events.ts";
+import { events } from "./events.ts";
 import { ordersOf, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
@@ -17,7 +17,7 @@ const TICKET = { order: "o1", show: "jazz", customer: "c1" };
 
 async function openShop(seats: number) {
   const store = new MemoryStore();
-  const shop = store.open<ShopEvent>({ erased: "skip" });
+  const shop = store.open({ events, erased: "skip" });
   const mails: string[] = [];
   const handler = shop.fetchHandler(reactions(shop, ({ to }) => mails.push(to)));
   await subscribe(shop, { url: "https://shop.example/" });
@@ -123,8 +123,8 @@ test("a forgotten customer frees the address, gets no mail, and keeps the seat",
 });
 
 test("a show in the first schema has a price in euros", async () => {
-  const { shop } = await openShop(1);
-  await shop.append([{ type: "scheduled", tags: ["show:folk"], data: { show: "folk", seats: 1, cents: 900 } }]);
+  const { store, shop } = await openShop(1);
+  await store.open().append([{ type: "scheduled", tags: ["show:folk"], data: { show: "folk", seats: 1, cents: 900 } }]);
   const price = { cents: 900, currency: "EUR" };
   assert.deepEqual(await shop.state(seatsOf("folk")), { free: 1, price });
   assert.deepEqual((await shop.state(programme)).at(-1), { show: "folk", price });
