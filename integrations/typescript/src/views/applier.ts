@@ -1,12 +1,14 @@
 // Gives the events of one transaction to `apply` and `erase`.
 
 import { setImmediate } from "node:timers/promises";
-import { LeatError, messageOf } from "../errors.js";
+import { hasCode, LeatError, messageOf } from "../errors.js";
 import type { Found } from "../reader.js";
 import type { ErasedEvent } from "../types.js";
+import { BrokenRule } from "../view.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
-import type { Place, Session } from "./driver.js";
+import type { Session } from "./driver.js";
+import { isPassing, withCauses, within } from "./failures.js";
 import { Lease } from "./guards.js";
 
 /** A transaction takes no further event after this time, so that short calls make progress, too. */
@@ -15,24 +17,45 @@ const TRANSACTION_MS = 1_000;
 /** The tables have an erased event, and cannot get rid of it. If `erase` has thrown, the error is the cause. */
 export class NotErasable extends Error {}
 
+/** The tables cannot take one of the events of a transaction. */
+export class Rejection extends Error {
+  /** The error for the user. If the event is not known, it names the first one. */
+  readonly failure: unknown;
+  /** The index of the event, if that is known. */
+  readonly index: number | undefined;
+  readonly maySetAside: boolean;
+
+  constructor(failure: unknown, index: number | undefined, maySetAside: boolean) {
+    super(messageOf(failure));
+    this.failure = failure;
+    this.index = index;
+    this.maySetAside = maySetAside;
+  }
+}
+
+/** Returns the event for the user's function, or nothing if the client skips it. It throws if it cannot be read. */
+export type Decode = (stored: Found) => Found | undefined;
+
 export class Applier<Db> {
   readonly #definition: Definition<Db>;
-  readonly #place: Place<Db>;
   readonly #session: Session<Db>;
+  readonly #decode: Decode;
   readonly #lease = new Lease("apply");
   readonly #db: Db;
 
-  constructor(definition: Definition<Db>, place: Place<Db>, session: Session<Db>) {
+  constructor(definition: Definition<Db>, session: Session<Db>, build: string, decode: Decode) {
     this.#definition = definition;
-    this.#place = place;
     this.#session = session;
-    this.#db = session.lend(this.#lease);
+    this.#decode = decode;
+    this.#db = session.lend(this.#lease, build);
   }
 
   /** Handles all erasures and at least one event, and returns the number of events. */
   async run(erasures: readonly Found[], events: readonly Found[]): Promise<number> {
     await this.#lease.enter(() => this.#erase(erasures));
-    return this.#lease.enter(() => this.#apply(events));
+    const count = await this.#lease.enter(() => this.#apply(events));
+    if (this.#session.outage) throw this.#session.outage;
+    return count;
   }
 
   /** Fails if work that the user has not awaited has tried to use the tables. */
@@ -45,13 +68,16 @@ export class Applier<Db> {
     for (const event of erasures) {
       let outcome: unknown;
       try {
-        outcome = await this.#call(event);
+        outcome = await this.#call(this.#decode(event) ?? event);
         if (typeof outcome === "string" && outcome !== "rebuild") {
           throw new TypeError(`erase may return "rebuild", but has returned ${JSON.stringify(outcome)}.`);
         }
       } catch (cause) {
-        throw this.#place.isOutage(cause) ? cause : new NotErasable("", { cause: this.#stopped(event, cause) });
+        this.#throwIfPassing(cause);
+        throw new NotErasable("", { cause: this.#stopped(event, cause) });
       }
+      // `erase` can have answered a passing error with this request.
+      if (this.#session.outage) throw this.#session.outage;
       if (outcome === "rebuild") throw new NotErasable();
     }
   }
@@ -59,18 +85,28 @@ export class Applier<Db> {
   async #apply(events: readonly Found[]): Promise<number> {
     const endMs = performance.now() + TRANSACTION_MS;
     let count = 0;
-    for (const event of events) {
+    for (const stored of events) {
+      const event = this.#decoded(stored, count);
       try {
-        const outcome = event.lost ? undefined : this.#call(event);
+        const outcome = event && this.#call(event);
         // To await each event would take as long as a simple statement.
         if (outcome instanceof Promise) await outcome;
       } catch (cause) {
-        throw this.#place.isOutage(cause) ? cause : this.#stopped(event, cause);
+        this.#throwIfPassing(cause);
+        throw new Rejection(this.#stopped(stored, cause), count, maySetAside(this.#definition, stored, cause));
       }
       count++;
       if (performance.now() > endMs) break;
     }
     return count;
+  }
+
+  #decoded(stored: Found, index: number): Found | undefined {
+    try {
+      return this.#decode(stored);
+    } catch (error) {
+      throw new Rejection(error, index, hasCode(error, "bad_event") && this.#definition.badEvents === "set-aside");
+    }
   }
 
   /** Returns the result of the user's function, as a promise if that function or its statements are not done. */
@@ -84,19 +120,24 @@ export class Applier<Db> {
     } finally {
       this.#lease.isOpen = isThenable(result);
     }
-    if (this.#lease.isOpen) return this.#finish(result);
+    if (this.#lease.isOpen) return this.#finish(result as PromiseLike<unknown>);
     return this.#session.settle()?.then(() => result) ?? result;
   }
 
-  async #finish(pending: unknown): Promise<unknown> {
+  async #finish(pending: PromiseLike<unknown>): Promise<unknown> {
     let result: unknown;
     try {
-      result = await pending;
+      result = await within(pending, this.#definition.timeoutMs, "A call of apply or erase");
     } finally {
       this.#lease.isOpen = false;
     }
     await this.#session.settle();
     return result;
+  }
+
+  #throwIfPassing(error: unknown): void {
+    if (this.#session.outage) throw this.#session.outage;
+    if (isPassing(error)) throw error;
   }
 
   #stopped(event: Found, cause: unknown): LeatError {
@@ -107,6 +148,13 @@ export class Applier<Db> {
 export function stopped(view: { name: string }, { position }: Found, reason: string, cause: unknown): LeatError {
   const fact = `${titleOf(view)} stops before the event at position ${position} until you correct its code`;
   return new LeatError("view_stopped", `${fact}, because ${reason}: ${messageOf(cause)}`, { position, cause });
+}
+
+/** A broken rule is not the fault of its event, and would set all others aside, too. */
+export function maySetAside(view: Pick<Definition<unknown>, "badEvents">, event: Found, cause: unknown): boolean {
+  const errors = withCauses(cause);
+  if (event.erased || errors.some((error) => error instanceof BrokenRule)) return false;
+  return view.badEvents === "set-aside" || errors.some(({ name }) => name === "BadEventError");
 }
 
 function isThenable(value: unknown): boolean {

@@ -2,37 +2,37 @@
 
 import { setImmediate } from "node:timers/promises";
 import type { Limits } from "../connection.js";
-import { hasCode, LeatError } from "../errors.js";
+import { LeatError } from "../errors.js";
 import type { Found, Page } from "../reader.js";
+import type { Warnings } from "../warnings.js";
 import { NotErasable } from "./applier.js";
+import { Committer } from "./committer.js";
 import type { Copies } from "./copies.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Moment } from "./moments.js";
+import { isOutdated } from "./source.js";
 import type { Requested, Source } from "./source.js";
 import { continues, textOf } from "./tables.js";
 import type { Checkpoint, Tables } from "./tables.js";
 
 export const RESTARTS_MAX = 3;
-/** The errors after which the tables may have something that the stream has not. */
-const OUTDATED_CODES = [
-  "other_history",
-  "beyond_end",
-  "unknown_mark",
-  "events_gone",
-  "no_index",
-  "stream_not_found",
-  "basin_not_found",
-  "basin_deletion_pending",
-];
 
-export type Parts<Db> = { definition: Definition<Db>; source: Source; tables: Tables<Db>; copies?: Copies };
+export type Parts<Db> = {
+  definition: Definition<Db>;
+  source: Source;
+  tables: Tables<Db>;
+  warnings: Warnings;
+  copies?: Copies;
+};
 
 export type CatchUpOptions = Limits & {
   /** Only the events below this position are applied. */
   before?: number;
   /** A page that may be of use. */
   ahead?: Requested;
+  /** The page for the checkpoint that this call has loaded already. */
+  first?: Requested;
 };
 
 /** Tables that have this checkpoint or a later one have all that was stored at the moment `at`, if that is known. */
@@ -44,17 +44,19 @@ export class CatchUp<Db> {
   readonly #limits: Limits;
   /** Ends a request whose page is no longer needed. */
   readonly #controller = new AbortController();
+  readonly #committer: Committer<Db>;
   #ahead: Requested | undefined;
   /** The end of the stream, once a page has shown it. */
   #goal: Reached | undefined;
-  #head: number | undefined;
+  #head: number | null = null;
   #mayUseCopy: boolean;
 
   constructor(parts: Parts<Db>, options: CatchUpOptions) {
     this.#parts = parts;
     this.#options = options;
     this.#limits = { signal: this.#controller.signal, waitedMs: options.waitedMs };
-    this.#ahead = options.ahead;
+    this.#committer = new Committer(parts, this.#controller.signal);
+    this.#ahead = options.first ?? options.ahead;
     this.#mayUseCopy = options.before === undefined;
   }
 
@@ -75,8 +77,8 @@ export class CatchUp<Db> {
     const { definition, tables } = this.#parts;
     const builds = new Set<string>();
     let reason: unknown;
-    for (;;) {
-      const checkpoint = await tables.load();
+    const first = this.#options.first?.after ?? (await tables.load());
+    for (let checkpoint = first; ; checkpoint = await tables.load()) {
       if (this.#goal && covers(checkpoint, this.#goal.checkpoint)) return this.#goal;
       if ((checkpoint.position ?? -1) >= (this.#options.before ?? Infinity)) return { checkpoint };
       builds.add(checkpoint.id);
@@ -84,8 +86,8 @@ export class CatchUp<Db> {
       try {
         await this.#advance(checkpoint);
       } catch (error) {
-        const isOutdated = error instanceof NotErasable || OUTDATED_CODES.some((code) => hasCode(error, code));
-        if (!isOutdated || checkpoint.position === null) throw error;
+        const needsBuild = error instanceof NotErasable || isOutdated(error);
+        if (!needsBuild || checkpoint.position === null) throw error;
         await tables.reset(checkpoint);
         if (error instanceof NotErasable && error.cause) throw error.cause;
         reason = error instanceof NotErasable ? undefined : error;
@@ -95,7 +97,7 @@ export class CatchUp<Db> {
 
   /** Applies the next page, unless another process is faster. */
   async #advance(checkpoint: Checkpoint): Promise<void> {
-    const { source, copies } = this.#parts;
+    const { copies } = this.#parts;
     const requested = this.#takeAhead(checkpoint) ?? this.#request(checkpoint);
     const page = await requested.page;
     const { head: position, history, mark = null } = page;
@@ -105,7 +107,6 @@ export class CatchUp<Db> {
       this.#mayUseCopy = false;
       return;
     }
-    source.checkLost(page);
     if (page.has_more) {
       this.#ahead = this.#request(to);
       // The request must leave before `apply` takes the processor.
@@ -120,18 +121,9 @@ export class CatchUp<Db> {
   }
 
   /** Returns whether all of the page is in the tables. */
-  async #commit(first: Checkpoint, to: Checkpoint, page: Page): Promise<boolean> {
-    let from = first;
-    let erasures = await this.#erasures(from, page);
-    let events = page.events;
-    for (;;) {
-      this.#limits.signal?.throwIfAborted();
-      const reached = await this.#parts.tables.commit({ from, to, erasures, events });
-      if (!reached || reached === to) return reached === to;
-      from = reached;
-      erasures = [];
-      events = events.filter(({ position }) => position > (reached.position ?? -1));
-    }
+  async #commit(from: Checkpoint, to: Checkpoint, page: Page): Promise<boolean> {
+    const erasures = await this.#erasures(from, page);
+    return this.#committer.commit({ from, to, erasures, events: page.events, isLast: !page.has_more });
   }
 
   /** The events that the tables still have, although they were erased. */
@@ -140,7 +132,10 @@ export class CatchUp<Db> {
     const erasures: Found[] = [];
     for await (const erased of source.erased(page, position ?? -1, this.#limits)) {
       erasures.push(...(await tables.withoutKnown(erased)));
-      if (erasures.length > 0 && !definition.erase) throw new NotErasable();
+      if (definition.erase || erasures.length === 0) continue;
+      // Only the events that were set aside need no `erase`.
+      const summary = await tables.summary();
+      if (erasures.length > (summary?.setAside.count ?? 0)) throw new NotErasable();
     }
     return erasures;
   }
@@ -161,7 +156,7 @@ export class CatchUp<Db> {
   async #report(position: number, page: Page): Promise<void> {
     const { definition, source } = this.#parts;
     if (!definition.onProgress || this.#options.before !== undefined) return;
-    if (page.has_more) this.#head ??= await source.head(this.#limits);
+    if (page.has_more) this.#head ??= (await source.head(this.#limits)).position;
     definition.onProgress({ position, head: Math.max(this.#head ?? 0, position) });
   }
 }

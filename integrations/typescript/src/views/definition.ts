@@ -1,14 +1,32 @@
 // Checks the definition of a view, and derives the name of its tables.
 
+import { hashCode } from "../code-hash.js";
 import { checkOptions } from "../errors.js";
+import type { Client } from "../folds.js";
 import { hash } from "../identity.js";
 import { isQuery, itemsOf, matchesEverything } from "../models.js";
+import { DEFAULT_TIMEOUT_MS } from "../retries.js";
 import { withoutCopiedTag } from "../tags.js";
-import type { AnyEvent, Options } from "../types.js";
+import type { AnyEvent, Query } from "../types.js";
 import type { ViewDefinition } from "../view.js";
 import { checkSchema } from "./guards.js";
 
-const FIELDS = ["name", "version", "query", "schema", "apply", "erase", "from", "onProgress"];
+const FIELDS = [
+  "name",
+  "version",
+  "query",
+  "schema",
+  "apply",
+  "erase",
+  "from",
+  "badEvents",
+  "hashCode",
+  "timeoutMs",
+  "onProgress",
+];
+/** Ten times this time must fit into a timer. */
+const TIMEOUT_MS_MAX = 24 * 3_600_000;
+const LABEL_CHARACTERS = 6;
 /** PostgreSQL cuts names after 63 bytes. */
 const READABLE_CHARACTERS_MAX = 20;
 /**
@@ -17,27 +35,29 @@ const READABLE_CHARACTERS_MAX = 20;
  */
 const ALL_EVENTS = { types: ["leat-all-events"] };
 
-export type Definition<Db> = ViewDefinition<AnyEvent, Db>;
+export type Checked<Db> = ViewDefinition<AnyEvent, Db>;
+/** A view as one client runs it. Its query has the stored names. */
+export type Definition<Db> = Checked<Db> & { timeoutMs: number };
 
 /** The tables of a view have a file or schema with the name `place`, which also names its copy. */
 export type Identity = {
   place: string;
-  /** How the places of all views of this stream begin. */
-  prefix: string;
+  /** How the places begin that this view looks after: those of all views of its stream. */
+  prefixes: string[];
+  /** How the places with this name and version begin. */
+  family: string;
   /** Stands for the name and the version. */
   label: string;
-  /** Stands for the text of `apply` and `erase`. */
+  /** Stands for the text of `apply` and `erase`. It is empty if that does not count. */
   code: string;
 };
 
 /** Returns a copy that later changes do not reach. `placeField` is the field that says where the tables are. */
-export function checkDefinition<E extends AnyEvent, Db>(
-  given: ViewDefinition<E, Db>,
-  placeField: string,
-): Definition<Db> {
+export function checkDefinition<E extends AnyEvent, Db>(given: ViewDefinition<E, Db>, placeField: string): Checked<Db> {
   checkOptions("view", given, [...FIELDS, placeField]);
-  const definition = given as unknown as Definition<Db>;
+  const definition = given as unknown as Checked<Db>;
   const { name, version, query, schema, apply, erase, from = "start", onProgress } = definition;
+  const { badEvents = "stop", hashCode = true, timeoutMs } = definition;
   if (typeof name !== "string" || name === "") {
     throw new TypeError(`The name of a view must be a string that is not empty, but is ${JSON.stringify(name)}.`);
   }
@@ -51,21 +71,47 @@ export function checkDefinition<E extends AnyEvent, Db>(
   if (!["start", "oldest"].includes(from)) {
     throw invalid(`from must be "start" or "oldest", but is ${JSON.stringify(from)}`);
   }
+  if (!["stop", "set-aside"].includes(badEvents)) {
+    throw invalid(`badEvents must be "stop" or "set-aside", but is ${JSON.stringify(badEvents)}`);
+  }
+  if (typeof hashCode !== "boolean")
+    throw invalid(`hashCode must be true or false, but is ${JSON.stringify(hashCode)}`);
+  if (timeoutMs !== undefined && !(Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX)) {
+    throw invalid(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${JSON.stringify(timeoutMs)}`);
+  }
   checkSchema(schema);
   const items = structuredClone(itemsOf(query).map(withoutCopiedTag));
   if (matchesEverything(items)) items.push(ALL_EVENTS);
-  return { name, version, query: items, schema, apply, erase, from, onProgress };
+  return { name, version, query: items, schema, apply, erase, from, badEvents, hashCode, timeoutMs, onProgress };
 }
 
-export function identify<Db>(definition: Definition<Db>, options: Options<"deliver">): Identity {
-  const { name, version, query, schema, apply, erase, from } = definition;
-  const { basin, stream, lost = "error", codeVersion = "" } = options;
-  const prefix = `leat_${hashOf(basin, stream).slice(0, 12)}_`;
+export function definitionFor<Db>(checked: Checked<Db>, { connection, declarations }: Client): Definition<Db> {
+  const defaultMs = Math.min(Math.max(DEFAULT_TIMEOUT_MS, connection.timeoutMs), TIMEOUT_MS_MAX);
+  return { ...checked, query: declarations.expand(checked.query), timeoutMs: checked.timeoutMs ?? defaultMs };
+}
+
+/** `namespace` stands for the prefix that a token puts before the name of the stream, and is empty without one. */
+export function identify<Db>(definition: Definition<Db>, client: Client, namespace: string): Identity {
+  const { name, version, query, schema, apply, erase, from, badEvents } = definition;
+  const { basin, stream, lost = "error", codeVersion = "" } = client.options;
+  const plainPrefix = `leat_${hashOf(basin, stream).slice(0, 12)}_`;
+  const prefix = namespace ? `leat_${hashOf(basin, stream, namespace).slice(0, 12)}_` : plainPrefix;
   const label = hashOf(name, String(version));
-  const code = hashOf(String(apply), String(erase));
+  const declared = client.declarations.identityOf(query);
+  const code = definition.hashCode ? hashOf(hashCode(apply), hashCode(erase)) : "";
+  const casts = definition.hashCode ? declared.code : "";
+  const settings = [codeVersion, lost, from, badEvents];
+  const whole = hashOf(basin, stream, namespace, label, query, schema, code, declared.types, casts, settings);
   const readable = `${name}_${version}`.toLowerCase().replace(/[^a-z\d]+/g, "_");
-  const whole = hashOf(basin, stream, label, query, schema, code, codeVersion, lost, from);
-  return { place: `${prefix}${readable.slice(0, READABLE_CHARACTERS_MAX)}_${whole}`, prefix, label, code };
+  const family = `${prefix}${readable.slice(0, READABLE_CHARACTERS_MAX)}_${label.slice(0, LABEL_CHARACTERS)}`;
+  // Release 0.1.5 has kept the rows of tenants under the plain prefix.
+  const prefixes = [...new Set([prefix, plainPrefix])];
+  return { place: family + whole.slice(LABEL_CHARACTERS), prefixes, family, label, code };
+}
+
+/** Whether the user's query is one for all events. */
+export function asksForAll(query: Query): boolean {
+  return query.some(({ types }) => types?.[0] === ALL_EVENTS.types[0]);
 }
 
 /** How messages begin. */

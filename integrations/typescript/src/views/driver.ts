@@ -1,5 +1,6 @@
-// What the engine of views needs from a database.
+// What the engine of views needs from a database. A driver marks its passing errors with `judged`.
 
+import type { ViewStatus } from "../view.js";
 import type { Lease } from "./guards.js";
 
 export type Row = Record<string, unknown>;
@@ -7,13 +8,15 @@ export type Row = Record<string, unknown>;
 /** A read sees one snapshot, and cannot write. Only one transaction at a time changes the schema. */
 export type Mode = "read" | "write" | "schema";
 
+/** A backup locks all tables for hours, and no read must wait for that on behalf of another view. */
+export const NEIGHBOUR_LOCK_MS = 1_000;
+
 /** The file or schema that has the tables of one view. */
 export type Place<Db> = {
+  readonly location: ViewStatus["place"];
   /** Commits if the work returns, and rolls back if it throws. */
   transaction<Result>(mode: Mode, work: (session: Session<Db>) => Promise<Result>): Promise<Result>;
   isMissingTable(error: unknown): boolean;
-  /** Whether the database has failed, as opposed to a statement that is wrong. */
-  isOutage(error: unknown): boolean;
   /** The other places in the same folder or database whose names have this prefix. */
   neighbours(prefix: string): Promise<Place<Db>[]>;
   /** A new place for a comparison. */
@@ -26,19 +29,25 @@ export type Place<Db> = {
 };
 
 export type Session<Db> = {
+  /** The first passing error of a statement. It spoils the transaction, whatever the user's code makes of it. */
+  readonly outage: unknown;
   /** Runs one statement, whose values are `$1`, `$2` and so on, in this order. */
   query(sql: string, ...values: (string | number)[]): Promise<Row[]>;
-  /** Creates the place, and runs the statements in it. */
-  create(schema: string): Promise<void>;
+  /** Creates the place, and runs the client's own statements in it. */
+  create(statements: string): Promise<void>;
+  /** Runs the schema of the user, and fails if that makes something that a view cannot have. */
+  define(schema: string): Promise<void>;
   /** Drops all that is in the place. */
   drop(): Promise<void>;
   tableNames(): Promise<string[]>;
   /** Each row as JSON. */
   rowsOf(table: string): Promise<string[]>;
-  /** Returns the handle for the user. */
-  lend(lease: Lease): Db;
+  /** Returns the handle for the user, for the tables of the build with this id. */
+  lend(lease: Lease, build: string): Db;
   /** Waits for the statements of the user, and fails if they have spoilt the transaction. */
   settle(): Promise<void> | undefined;
+  /** Fails if the transaction has written outside the place. */
+  checkConfined?(): Promise<void>;
   /** Notes that the files have erased bytes. */
   noteErasure?(): void;
 };

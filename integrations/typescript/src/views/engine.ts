@@ -1,89 +1,143 @@
 // Runs the calls of one client on one view.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { isTemporary } from "../connection.js";
-import { hasCode, LeatError, messageOf } from "../errors.js";
+import { LeatError, messageOf } from "../errors.js";
 import type { Client } from "../folds.js";
 import { untilAborted } from "../signals.js";
-import type { OpenView, SelectOptions } from "../view.js";
+import type { OpenView, SelectOptions, ViewStatus } from "../view.js";
 import { CatchUp, eraseNeeded, RESTARTS_MAX } from "./catch-up.js";
-import type { CatchUpOptions, Parts, Reached } from "./catch-up.js";
+import type { CatchUpOptions, Reached } from "./catch-up.js";
 import { contentsOf, firstDifference } from "./comparison.js";
 import type { Contents } from "./comparison.js";
-import type { Copies } from "./copies.js";
 import { titleOf } from "./definition.js";
-import type { Definition, Identity } from "./definition.js";
-import type { Place, Session } from "./driver.js";
+import type { Session } from "./driver.js";
+import { isPassing } from "./failures.js";
 import { Lease } from "./guards.js";
+import { Home } from "./home.js";
+import type { Setup } from "./home.js";
 import { isRecent, thisMoment } from "./moments.js";
-import { Source } from "./source.js";
+import type { Moment } from "./moments.js";
 import type { Requested } from "./source.js";
 import { Tables } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
-import { Upkeep } from "./upkeep.js";
 
-const OUTAGE_PAUSE_MS = 1_000;
-
-type Setup<Db> = { client: Client; definition: Definition<Db>; identity: Identity; place: Place<Db>; copies?: Copies };
+/** The pause of a follower doubles while an outage lasts. */
+const FIRST_PAUSE_MS = 1_000;
+const PAUSE_MS_MAX = 16_000;
 
 export class Engine<Db> implements OpenView<Db> {
   readonly #client: Client;
-  readonly #identity: Identity;
-  readonly #parts: Parts<Db>;
-  readonly #upkeep: Upkeep<Db>;
+  readonly #home: Home<Db>;
   /** Ends with the last catch-up that has asked for its turn. It never fails. */
   #queue: Promise<unknown> = Promise.resolve();
   #reached: Reached | undefined;
+  /** The last catch-up, if it has failed with a passing error. */
+  #outage: { error: unknown; at: Moment } | undefined;
+  readonly #calls = new Set<Promise<unknown>>();
+  readonly #followers = new Set<AbortController>();
 
-  constructor({ client, definition, identity, place, copies }: Setup<Db>) {
-    this.#client = client;
-    this.#identity = identity;
-    const tables = new Tables(place, definition, identity);
-    this.#parts = { definition, source: new Source(client, definition), tables, copies };
-    this.#upkeep = new Upkeep({ warnings: client.warnings, definition, identity, tables });
+  constructor(setup: Setup<Db>) {
+    this.#client = setup.client;
+    this.#home = new Home(setup);
   }
 
   select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result> {
-    return this.#read(options, async (session) => {
+    const reading = this.#read(options, async (session, { id }) => {
       const lease = new Lease("select");
       lease.isOpen = true;
       try {
-        return await lease.enter(() => read(session.lend(lease)));
+        return await lease.enter(() => read(session.lend(lease, id)));
       } finally {
         lease.isOpen = false;
       }
     });
+    return this.#track(reading);
   }
 
   async follow(waitSecs: number, signal: AbortSignal | undefined): Promise<void> {
-    const { definition, source } = this.#parts;
-    let ahead: Requested | undefined;
-    for (;;) {
-      try {
-        const { checkpoint } = await this.#inTurn(signal, () => this.#catchUp({ signal, ahead }));
-        // The wait is outside the turn, so that no read waits for it.
-        ahead = source.request(checkpoint, { signal, waitSecs });
-        await ahead.page.catch(() => undefined);
-      } catch (error) {
-        if (signal?.aborted || !this.#isOutage(error)) throw error;
-        const message = `${titleOf(definition)} cannot follow its stream, and keeps trying: ${messageOf(error)}`;
-        this.#client.warnings.once(`outage of ${definition.name}`, message);
-        ahead = undefined;
-        await sleep(OUTAGE_PAUSE_MS, undefined, { signal });
-      }
+    const follower = new AbortController();
+    const stop = () => follower.abort();
+    signal?.throwIfAborted();
+    signal?.addEventListener("abort", stop);
+    this.#followers.add(follower);
+    try {
+      await this.#follow(waitSecs, follower.signal);
+    } catch (error) {
+      if (!follower.signal.aborted) throw error;
+    } finally {
+      this.#followers.delete(follower);
+      signal?.removeEventListener("abort", stop);
     }
   }
 
-  async rebuild(signal: AbortSignal | undefined): Promise<void> {
-    await this.#inTurn(signal, async () => {
-      this.#parts.copies?.distrust();
-      await this.#parts.tables.reset();
+  rebuild(signal: AbortSignal | undefined): Promise<void> {
+    return this.#inTurn(signal, async () => {
+      await this.#home.find({ signal });
+      this.#home.parts.copies?.distrust();
+      await this.#home.parts.tables.reset();
       await this.#catchUp({ signal });
     });
   }
 
-  async check(signal: AbortSignal | undefined): Promise<void> {
-    const title = titleOf(this.#parts.definition);
+  check(signal: AbortSignal | undefined): Promise<void> {
+    return this.#track(this.#check(signal));
+  }
+
+  status({ signal }: { signal?: AbortSignal }): Promise<ViewStatus> {
+    return this.#track(untilAborted(this.#status(signal), signal));
+  }
+
+  async close(): Promise<void> {
+    for (const follower of this.#followers) follower.abort();
+    await Promise.allSettled(this.#calls);
+    await this.#queue;
+    this.#home.parts.tables.place.close?.();
+  }
+
+  async #follow(waitSecs: number, signal: AbortSignal): Promise<void> {
+    const { definition, source } = this.#home.parts;
+    let ahead: Requested | undefined;
+    let pauseMs = FIRST_PAUSE_MS;
+    for (;;) {
+      try {
+        const { checkpoint } = await this.#inTurn(signal, () => this.#catchUp({ signal, ahead }));
+        pauseMs = FIRST_PAUSE_MS;
+        // The wait is outside the turn, so that no read waits for it.
+        ahead = source.request(checkpoint, { signal, waitSecs });
+        await ahead.page.catch(() => undefined);
+      } catch (error) {
+        if (signal.aborted || !isPassing(error)) throw error;
+        const message = `${titleOf(definition)} cannot follow its stream, and keeps trying: ${messageOf(error)}`;
+        this.#client.warnings.once(`outage of ${definition.name}`, message);
+        ahead = undefined;
+        await sleep(pauseMs, undefined, { signal });
+        pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX);
+      }
+    }
+  }
+
+  async #status(signal: AbortSignal | undefined): Promise<ViewStatus> {
+    const end = await this.#home.parts.source.head({ signal });
+    this.#home.settle();
+    const { tables } = this.#home.parts;
+    const summary = await tables.summary();
+    // The next catch-up drops the tables of another history.
+    const own = summary?.checkpoint.history === end.history ? summary : undefined;
+    const position = own?.checkpoint.position ?? null;
+    // Another call can have advanced the tables after the request.
+    const head = position === null ? end.position : Math.max(position, end.position ?? 0);
+    const isBuilding = position !== head && !own?.isBuilt;
+    return {
+      position,
+      head,
+      isBuilding,
+      setAside: own?.setAside ?? { count: 0, events: [] },
+      place: tables.place.location,
+    };
+  }
+
+  async #check(signal: AbortSignal | undefined): Promise<void> {
+    const title = titleOf(this.#home.parts.definition);
     for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
       const present = await this.#read({ signal }, contentsOf);
       const built = await this.#buildAside(present.checkpoint, signal);
@@ -108,15 +162,15 @@ export class Engine<Db> implements OpenView<Db> {
       if (!reached?.at || reached.checkpoint === outdated) return undefined;
       return isRecent(reached.at, called, maxAgeMs) ? reached : undefined;
     };
-    const catchUp = async () => recent() ?? this.#catchUp({ signal, waitedMs: performance.now() - called.monotonicMs });
+    const catchUp = async () => recent() ?? this.#catchUpForRead(called, signal);
     for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
       signal?.throwIfAborted();
       const { checkpoint } = recent() ?? (await this.#inTurn(signal, catchUp));
-      const found = await untilAborted(this.#parts.tables.read(checkpoint, work), signal);
+      const found = await untilAborted(this.#home.parts.tables.read(checkpoint, work), signal);
       if (found) return found.result;
       outdated = checkpoint;
     }
-    throw eraseNeeded(this.#parts.definition);
+    throw eraseNeeded(this.#home.parts.definition);
   }
 
   /** Runs the work after that of earlier calls. Each call has its own signal, and its own errors. */
@@ -129,47 +183,49 @@ export class Engine<Db> implements OpenView<Db> {
     return untilAborted(result, signal);
   }
 
+  /** `close` waits for these calls. */
+  #track<Result>(call: Promise<Result>): Promise<Result> {
+    this.#calls.add(call);
+    return call.finally(() => this.#calls.delete(call));
+  }
+
+  async #catchUpForRead(called: Moment, signal: AbortSignal | undefined): Promise<Reached> {
+    // Otherwise each read in the queue would wait for the same outage, one after the other.
+    const delayMs = (this.#outage?.at.monotonicMs ?? -Infinity) - called.monotonicMs;
+    if (delayMs >= this.#home.parts.definition.timeoutMs / 2) throw this.#outage?.error;
+    return this.#catchUp({ signal, waitedMs: performance.now() - called.monotonicMs });
+  }
+
   async #catchUp(options: CatchUpOptions): Promise<Reached> {
+    this.#outage = undefined;
     try {
-      const reached = await this.#advance(options);
+      const first = await this.#home.find(options);
+      const reached = await new CatchUp(this.#home.parts, { ...options, first }).run();
       this.#reached = reached;
-      await this.#upkeep.sweepIfDue(reached.checkpoint);
+      await this.#home.upkeep.sweepIfDue(reached.checkpoint);
       return reached;
-    } finally {
-      await this.#upkeep.scrub();
-    }
-  }
-
-  /** If an event stops the view, the erasures and the events before that one still count. */
-  async #advance(options: CatchUpOptions): Promise<Reached> {
-    try {
-      return await new CatchUp(this.#parts, options).run();
     } catch (error) {
-      const isStopped = hasCode(error, "view_stopped") || hasCode(error, "event_lost");
-      // The events are read again, because `apply` may have changed them.
-      if (isStopped) await this.#advance({ ...options, ahead: undefined, before: (error as LeatError).position });
+      // The limits of requests to Leat count the time in the queue already.
+      const isFromDatabase = !(error instanceof LeatError) || error.code === "timed_out";
+      if (isFromDatabase && isPassing(error) && !options.signal?.aborted) this.#outage = { error, at: thisMoment() };
       throw error;
+    } finally {
+      await this.#home.upkeep.scrub();
     }
-  }
-
-  #isOutage(error: unknown): boolean {
-    if (!(error instanceof LeatError)) return this.#parts.tables.place.isOutage(error);
-    return error.status === undefined ? ["no_answer", "marks_unsupported"].includes(error.code) : isTemporary(error);
   }
 
   /** Builds the view in another place, up to a checkpoint. */
   async #buildAside({ position }: Checkpoint, signal: AbortSignal | undefined): Promise<Contents | undefined> {
-    const { definition, source } = this.#parts;
-    const place = this.#parts.tables.place.throwaway();
-    const tables = new Tables(place, definition, this.#identity);
+    const { parts, identity } = this.#home;
+    const place = parts.tables.place.throwaway();
+    const tables = new Tables(place, parts.definition, identity);
     try {
       const before = (position ?? -1) + 1;
-      const { checkpoint } = await new CatchUp({ definition, source, tables }, { signal, before }).run();
+      const { checkpoint } = await new CatchUp({ ...parts, tables, copies: undefined }, { signal, before }).run();
       const found = await tables.read(checkpoint, contentsOf);
       return found?.result;
     } finally {
-      await place.transaction("schema", (session) => session.drop());
-      place.close?.();
+      await place.transaction("schema", (session) => session.drop()).finally(() => place.close?.());
     }
   }
 }

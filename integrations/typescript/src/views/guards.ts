@@ -1,7 +1,7 @@
 // Keeps the functions of the user inside their transaction.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { callbacks } from "../view.js";
+import { BrokenRule, callbacks } from "../view.js";
 import type { Callback } from "../view.js";
 
 /** Comments, quoted names and strings, also those of PostgreSQL with escapes and with dollars. */
@@ -37,7 +37,7 @@ export class Lease {
     if (this.isOpen) return;
     const fact = `The db of a view, or a statement of it, was used after ${this.callback} had returned.`;
     const remedy = "Prepare statements in each call, await each promise, and return rows instead of iterators.";
-    this.misuse = new TypeError(`${fact} ${remedy}`);
+    this.misuse = new BrokenRule(`${fact} ${remedy}`);
     throw this.misuse;
   }
 }
@@ -46,7 +46,7 @@ export class Lease {
 export function checkStatements(sql: string): void {
   const keyword = controlIn(sql);
   if (!keyword) return;
-  throw new TypeError(`A view cannot run ${keyword}, because the client owns its transaction. Use a SAVEPOINT.`);
+  throw new BrokenRule(`A view cannot run ${keyword}, because the client owns its transaction. Use a SAVEPOINT.`);
 }
 
 export function checkSchema(sql: string): void {

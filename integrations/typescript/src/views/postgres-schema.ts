@@ -2,73 +2,52 @@
 
 import { randomBytes } from "node:crypto";
 import { messageOf } from "../errors.js";
-import { hash } from "../identity.js";
-import { quoted } from "./driver.js";
-import type { Mode, Place, Row, Session } from "./driver.js";
-import { checkStatements } from "./guards.js";
-import type { Lease } from "./guards.js";
+import { NEIGHBOUR_LOCK_MS, quoted } from "./driver.js";
+import type { Mode, Place, Session } from "./driver.js";
+import { isPassing, judged, Repeatable, within } from "./failures.js";
+import { isFromServer, PostgresSession, stateOf } from "./postgres-session.js";
+import type { Connection, Db, Pool } from "./postgres-session.js";
 
-type Statement = string | { text: string; name?: string; values?: unknown[] };
-
-/** The handle that `apply`, `erase` and `select` get: a client of the pool, in a transaction. */
-export type Db = {
-  query<Result = Row>(statement: Statement, values?: unknown[]): Promise<{ rows: Result[]; rowCount: number | null }>;
-};
-
-/** What views need from a `Pool` of the package `pg`. */
-export type Pool = { readonly totalCount: number; connect(): Promise<unknown> };
-
-type Connection = Db & {
-  release(destroy?: boolean): void;
-  on(event: "error", listener: () => void): void;
-  off(event: "error", listener: () => void): void;
-};
-
-/** A function that is frozen in a transaction must not keep the others waiting for good. */
-const WRITE = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '60s'";
-const READ = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-const BEGIN: Record<Mode, string> = { read: READ, write: WRITE, schema: WRITE };
-/** A backup locks all tables for hours, and no read must wait for that on behalf of another view. */
-const NEIGHBOUR_SETTINGS = "SET LOCAL lock_timeout = '1s'";
+/** A read holds nobody up, and can be a long report. So it may take this many times as long. */
+const READ_FACTOR = 10;
 const UNDEFINED_TABLE = "42P01";
+const LOCK_NOT_AVAILABLE = "55P03";
 /** A schema that the role may not use is skipped in the search path, so its tables seem to be missing. */
 const DENIED_STATES = ["42501", UNDEFINED_TABLE];
-/** The states for connections, deadlocks, resources, locks, operators and damage. */
-const OUTAGE_STATES = /^(08|25P03|40|53|55P03|57|58|XX)/;
-
-/** The errors with which statements have failed because the database has. */
-const outages = new WeakSet<object>();
+/** The states for a wrong role, password or database. */
+const LOGIN_STATES = /^(28|3D)/;
 
 export class PostgresSchema implements Place<Db> {
   readonly #pool: Pool;
   readonly #name: string;
-  readonly #settings: string;
+  readonly #timeoutMs: number;
+  readonly #moreSettings: string;
 
-  constructor(pool: Pool, name: string, moreSettings = "") {
+  constructor(pool: Pool, name: string, timeoutMs: number, moreSettings = "") {
     this.#pool = pool;
     this.#name = name;
-    // With `public` in the path, a dropped view would read the application's table of the same name.
-    this.#settings = `SET LOCAL search_path = ${quoted(name)}, pg_temp; ${moreSettings}`;
+    this.#timeoutMs = timeoutMs;
+    this.#moreSettings = moreSettings;
+  }
+
+  get location(): { schema: string } {
+    return { schema: this.#name };
   }
 
   async transaction<Result>(mode: Mode, work: (session: Session<Db>) => Promise<Result>): Promise<Result> {
-    const connection = await this.#connect();
-    const session = new PostgresSession(connection, this.#name);
-    // Without a listener, a broken connection would end the process.
-    const noteBreak = () => (session.isBroken = true);
-    connection.on("error", noteBreak);
+    const session = await this.#begin(mode);
     try {
-      await session.query(`${BEGIN[mode]}; ${this.#settings}`);
       if (mode === "schema") await session.query("SELECT pg_advisory_xact_lock(hashtext($1))", this.#name);
       const result = await work(session);
+      if (session.outage instanceof Repeatable) throw session.outage;
       await session.query("COMMIT");
       return result;
     } catch (error) {
-      await connection.query("ROLLBACK").catch(noteBreak);
-      throw mode === "schema" && DENIED_STATES.includes(stateOf(error)) ? this.#denied(error) : error;
+      await session.rollBack();
+      if (session.outage instanceof Repeatable) throw session.outage;
+      throw mode === "schema" ? this.#explained(error) : error;
     } finally {
-      connection.release(session.isBroken);
-      connection.off("error", noteBreak);
+      session.release();
     }
   }
 
@@ -76,121 +55,72 @@ export class PostgresSchema implements Place<Db> {
     return stateOf(error) === UNDEFINED_TABLE;
   }
 
-  isOutage(error: unknown): boolean {
-    // Query builders wrap the errors of the driver.
-    return error instanceof Error && (outages.has(error) || outages.has(Object(error.cause)));
-  }
-
   async neighbours(prefix: string): Promise<PostgresSchema[]> {
     const sql = `SELECT nspname FROM pg_namespace
       WHERE starts_with(nspname, $1) AND nspname != $2 AND pg_has_role(nspowner, 'USAGE')`;
     const rows = await this.transaction("read", (session) => session.query(sql, prefix, this.#name));
-    return rows.map(({ nspname }) => new PostgresSchema(this.#pool, String(nspname), NEIGHBOUR_SETTINGS));
+    const settings = `SET LOCAL lock_timeout = ${NEIGHBOUR_LOCK_MS}`;
+    return rows.map(({ nspname }) => new PostgresSchema(this.#pool, String(nspname), this.#timeoutMs, settings));
   }
 
   /** Its name has the same prefix, so that it is dropped like any unused view if the process dies. */
   throwaway(): PostgresSchema {
     const suffix = randomBytes(12).toString("hex");
-    return new PostgresSchema(this.#pool, this.#name.slice(0, -suffix.length) + suffix);
+    return new PostgresSchema(this.#pool, this.#name.slice(0, -suffix.length) + suffix, this.#timeoutMs);
   }
 
-  #denied(cause: unknown): Error {
-    const fact = `The role of the pool cannot create or use the schema ${this.#name} of a view: ${messageOf(cause)}.`;
-    const remedy = "Grant it CREATE on the database, and use the same role in all processes.";
-    return Object.assign(new Error(`${fact} ${remedy}`, { cause }), { code: stateOf(cause) });
+  /** A connection can have died in the pool without notice, so a second one gets a chance. */
+  async #begin(mode: Mode): Promise<PostgresSession> {
+    const statementMs = mode === "read" ? READ_FACTOR * this.#timeoutMs : this.#timeoutMs;
+    const setup = { pool: this.#pool, schema: this.#name, timeoutMs: this.#timeoutMs, userMs: statementMs };
+    for (let attempt = 1; ; attempt++) {
+      const session = new PostgresSession({ ...setup, connection: await this.#connect() });
+      try {
+        await session.begin(this.#beginning(mode, statementMs));
+        return session;
+      } catch (error) {
+        await session.rollBack();
+        session.release();
+        if (attempt === 2 || !isPassing(error)) throw error;
+      }
+    }
+  }
+
+  /** The server needs limits, too, or the transaction of a frozen or vanished client would keep its locks. */
+  #beginning(mode: Mode, statementMs: number): string {
+    const lockMs = Math.ceil(this.#timeoutMs / 2);
+    // With `public` in the path, a dropped view would read the application's table of the same name.
+    return `BEGIN ISOLATION LEVEL ${mode === "read" ? "REPEATABLE READ READ ONLY" : "READ COMMITTED"};
+      SET LOCAL search_path = ${quoted(this.#name)}, pg_temp;
+      SET LOCAL idle_in_transaction_session_timeout = ${statementMs};
+      SELECT set_config(name, ms, true)
+        FROM (VALUES ('lock_timeout', '${lockMs}'), ('statement_timeout', '${statementMs}')) AS defaults (name, ms)
+        WHERE current_setting(name) = '0';
+      ${this.#moreSettings}`;
   }
 
   async #connect(): Promise<Connection> {
+    const connecting = this.#pool.connect() as Promise<Connection>;
     try {
-      return (await this.#pool.connect()) as Connection;
+      return await within(connecting, this.#timeoutMs, "The wait for a connection to PostgreSQL");
     } catch (error) {
-      // Only errors of the server, such as a wrong password, have a severity.
-      if (error instanceof Error && (!("severity" in error) || OUTAGE_STATES.test(stateOf(error)))) outages.add(error);
-      throw error;
+      // The pool cannot forget a request, and would lose the connection that it grants later.
+      connecting.then((late) => late.release()).catch(() => undefined);
+      throw judged(error, isFromServer(error) && LOGIN_STATES.test(stateOf(error)) ? "lasting" : "passing");
     }
   }
-}
 
-class PostgresSession implements Session<Db> {
-  isBroken = false;
-  readonly #connection: Connection;
-  readonly #schema: string;
-  /** The last statement of the user. A connection runs them in order. */
-  #last: Promise<unknown> | undefined;
-
-  constructor(connection: Connection, schema: string) {
-    this.#connection = connection;
-    this.#schema = schema;
-  }
-
-  async query(sql: string, ...values: (string | number)[]): Promise<Row[]> {
-    const { rows } = await this.#run(sql, values);
-    return rows;
-  }
-
-  async create(schema: string): Promise<void> {
-    await this.#run(`CREATE SCHEMA IF NOT EXISTS ${quoted(this.#schema)}; ${schema}`);
-  }
-
-  async drop(): Promise<void> {
-    // Every transaction begins with this table, so locking it first avoids deadlocks.
-    const names = await this.tableNames();
-    if (names.includes("leat_view")) await this.#run("LOCK TABLE leat_view");
-    await this.#run(`DROP SCHEMA IF EXISTS ${quoted(this.#schema)} CASCADE`);
-  }
-
-  async tableNames(): Promise<string[]> {
-    const rows = await this.query("SELECT tablename FROM pg_tables WHERE schemaname = $1", this.#schema);
-    return rows.map(({ tablename }) => String(tablename));
-  }
-
-  async rowsOf(table: string): Promise<string[]> {
-    const rows = await this.query(`SELECT row_to_json(leat_row)::text AS json FROM ${quoted(table)} AS leat_row`);
-    return rows.map(({ json }) => String(json));
-  }
-
-  lend(lease: Lease): Db {
-    const query = (statement: Statement, values?: unknown[], callback?: unknown) => {
-      lease.check();
-      if (callback || typeof values === "function" || "submit" in Object(statement)) {
-        throw new TypeError("The db of a view takes no callback and no cursor. Await the rows of query instead.");
-      }
-      checkStatements(typeof statement === "string" ? statement : String(statement?.text));
-      const result = this.#run(this.#withOwnName(statement), values);
-      this.#last = result;
-      // `settle` reports the failure if the user does not await it.
-      result.catch(() => undefined);
-      return result;
-    };
-    // Query builders release their connection after each statement.
-    return Object.create(this.#connection, { query: { value: query }, release: { value: () => undefined } });
-  }
-
-  /** After a failure, PostgreSQL refuses all statements but the return to a savepoint. So the last one tells. */
-  settle(): Promise<void> | undefined {
-    const last = this.#last;
-    this.#last = undefined;
-    return last?.then(() => undefined);
-  }
-
-  /** A prepared statement keeps the types of its values, which the table of another version may not have. */
-  #withOwnName(statement: Statement): Statement {
-    if (typeof statement === "string" || !statement.name) return statement;
-    const name = `leat_${hash(`${this.#schema} ${statement.name}`)}`;
-    // The text of a query builder can be a getter.
-    return { ...statement, text: statement.text, name };
-  }
-
-  async #run(...statement: Parameters<Db["query"]>): Promise<{ rows: Row[] }> {
-    try {
-      return await this.#connection.query(...statement);
-    } catch (error) {
-      if (error instanceof Error && (this.isBroken || OUTAGE_STATES.test(stateOf(error)))) outages.add(error);
-      throw error;
+  /** Adds what PostgreSQL does not say when the schema cannot be replaced. */
+  #explained(cause: unknown): unknown {
+    const code = stateOf(cause);
+    const errorWith = (message: string) => Object.assign(new Error(message, { cause }), { code });
+    if (code === LOCK_NOT_AVAILABLE) {
+      const fact = `The tables in the schema ${this.#name} of a view cannot be dropped yet: ${messageOf(cause)}.`;
+      return errorWith(`${fact} Another session has locked them, as a backup does until it ends.`);
     }
+    if (!DENIED_STATES.includes(code)) return cause;
+    const fact = `The role of the pool cannot create or use the schema ${this.#name} of a view: ${messageOf(cause)}.`;
+    const remedy = "Grant it CREATE on the database, and use the same role in all processes.";
+    return judged(errorWith(`${fact} ${remedy}`), "lasting");
   }
-}
-
-function stateOf(error: unknown): string {
-  return String((error as { code?: unknown } | undefined)?.code);
 }

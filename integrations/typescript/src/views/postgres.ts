@@ -3,10 +3,11 @@
 import type { Client } from "../folds.js";
 import type { AnyEvent } from "../types.js";
 import type { View, ViewDefinition } from "../view.js";
-import { checkDefinition, identify } from "./definition.js";
+import { checkDefinition, definitionFor } from "./definition.js";
+import type { Identity } from "./definition.js";
 import { Engine } from "./engine.js";
 import { PostgresSchema } from "./postgres-schema.js";
-import type { Db, Pool } from "./postgres-schema.js";
+import type { Db, Pool } from "./postgres-session.js";
 
 export type { Db, Pool };
 
@@ -15,19 +16,24 @@ export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> =
   pool: Pool;
 };
 
-/** Defines a view. It opens nothing before a client uses it. For all types of `pg`, pass `PoolClient` as `Handle`. */
+/**
+ * Defines a view. It opens nothing before a client uses it. For all types of `pg`, pass `PoolClient` as `Handle`.
+ *
+ * @throws {TypeError} if a field is missing, wrong or unknown.
+ */
 export function view<E extends AnyEvent = AnyEvent, Handle extends { query: unknown } = Db>(
   given: PostgresViewDefinition<E, Handle>,
 ): View<E, Handle> {
-  const definition = checkDefinition(given as unknown as ViewDefinition<E, Db>, "pool");
+  const checked = checkDefinition(given as unknown as ViewDefinition<E, Db>, "pool");
   const { pool } = given;
   if (typeof pool?.connect !== "function" || typeof pool.totalCount !== "number") {
     const reason = "On a single connection, its transactions would mix with other statements.";
     throw new TypeError(`The pool of a view must be a Pool of the package pg. ${reason}`);
   }
   const open = (client: Client) => {
-    const identity = identify(definition, client.options);
-    return new Engine({ client, definition, identity, place: new PostgresSchema(pool, identity.place) });
+    const definition = definitionFor(checked, client);
+    const placeFor = ({ place }: Identity) => new PostgresSchema(pool, place, definition.timeoutMs);
+    return new Engine({ client, definition, placeFor });
   };
   const defined: View<E, Db> = { name: given.name, version: given.version, query: given.query, open };
   return defined as unknown as View<E, Handle>;

@@ -6,7 +6,7 @@ import type { Client } from "../folds.js";
 import { LARGE_PAGE_EVENTS, START } from "../reader.js";
 import type { Found, Page, PageOptions } from "../reader.js";
 import type { Cursor } from "../types.js";
-import { titleOf } from "./definition.js";
+import { asksForAll, titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import { thisMoment } from "./moments.js";
 import type { Moment } from "./moments.js";
@@ -14,11 +14,23 @@ import type { Checkpoint } from "./tables.js";
 
 /** Reading this many positions costs about as much as another request. */
 const GAP_POSITIONS_MAX = 1_000;
+const OUTDATED_CODES = [
+  "other_history",
+  "beyond_end",
+  "unknown_mark",
+  "events_gone",
+  "no_index",
+  "stream_not_found",
+  "basin_not_found",
+  "basin_deletion_pending",
+];
 
 /** A page that was requested for a checkpoint. Its failure counts only if somebody awaits it. */
 export type Requested = { after: Checkpoint; at: Moment; page: Promise<Page> };
 
 export class Source {
+  /** What the answers of Leat say about the prefix of the token. It is empty without one, and missing before the first. */
+  namespace: string | undefined;
   readonly #client: Client;
   readonly #view: Pick<Definition<unknown>, "name" | "query" | "from">;
 
@@ -54,22 +66,41 @@ export class Source {
     }
   }
 
-  /** The last position of the stream. */
-  async head(limits: Limits): Promise<number> {
-    const options = { ...limits, backwards: true, limit: 1, mayBeginLate: true } as const;
-    const page = await this.#client.reader.page(this.#view.query, START, options);
-    return page.head ?? 0;
+  /** The last position of the stream, and its history. */
+  async head(limits: Limits): Promise<Cursor> {
+    const { head, history } = await this.#send(START, { ...limits, backwards: true, limit: 1 });
+    return { position: head, history };
   }
 
-  /** Throws at the first lost event, unless the client skips them. */
-  checkLost({ events }: Page): void {
-    this.#client.reader.accepted(events, "deliver");
+  /** Returns the event for `apply` or `erase`, or nothing if it is lost and the client skips those. */
+  decode(event: Found): Found | undefined {
+    const { declarations, reader } = this.#client;
+    if (event.lost) return reader.accepted([event], "deliver")[0];
+    if (event.metadata?.["leat-type"] !== "reference" || event.erased) return declarations.decode(event);
+    // A view that needs only types and tags can do with the references of a feed.
+    const reference = declarations.decode({ ...event, reference: true });
+    return Object.defineProperty(reference, "data", { enumerable: true, get: refuseReference });
+  }
+
+  typeOf(event: Found): string {
+    return this.#client.declarations.nameOf(event.type);
+  }
+
+  async #send(cursor: Cursor, options: PageOptions): Promise<Page> {
+    try {
+      const page = await this.#client.reader.page(this.#view.query, cursor, { ...options, mayBeginLate: true });
+      this.namespace = page.namespace ?? "";
+      return page;
+    } catch (error) {
+      // Other errors can be those of a gateway, or were made by the reader, and then lack the namespace.
+      if (isOutdated(error) && cursor.position === null) this.namespace ??= (error as LeatError).namespace ?? "";
+      throw hasCode(error, "permission_denied") && asksForAll(this.#view.query) ? this.#denied(error) : error;
+    }
   }
 
   async #page(cursor: Cursor, options: PageOptions): Promise<Page> {
     const { connection, reader } = this.#client;
-    const large = { ...options, limit: LARGE_PAGE_EVENTS, mayBeginLate: true };
-    const send = () => reader.page(this.#view.query, cursor, large);
+    const send = () => this.#send(cursor, { ...options, limit: options.limit ?? LARGE_PAGE_EVENTS });
     // During an upgrade, the next attempt may reach a later release.
     const isEarlierRelease = (error: unknown) => isUnknownField(error, "since");
     const page = await connection.retry(send, isEarlierRelease, options.signal).catch((error: unknown) => {
@@ -83,6 +114,13 @@ export class Source {
     throw page.edition === undefined ? this.#noIndex() : this.#marksUnsupported();
   }
 
+  /** Leat would advise to send no query, which is what the user has done. */
+  #denied(cause: unknown): LeatError {
+    const fact = `${titleOf(this.#view)} is for all events, which this token or link may not read.`;
+    const remedy = "If that is limited to some events, give the view a query with their tags or types.";
+    return new LeatError("permission_denied", `${fact} ${remedy}`, { status: (cause as LeatError).status, cause });
+  }
+
   #noIndex(): LeatError {
     const { options, path } = this.#client;
     const fact = `${titleOf(this.#view)} needs an index of ${JSON.stringify(options.stream)} to notice erasures.`;
@@ -93,6 +131,16 @@ export class Source {
     const fact = `${titleOf(this.#view)} cannot notice erasures with this release of Leat.`;
     return new LeatError("marks_unsupported", `${fact} Upgrade it to 0.1.5 or later.`);
   }
+}
+
+/** Whether the tables may have something that the stream has not, if a request has failed with this error. */
+export function isOutdated(error: unknown): boolean {
+  return OUTDATED_CODES.some((code) => hasCode(error, code));
+}
+
+function refuseReference(): never {
+  const fact = "The feed has only a reference to this event, without its data.";
+  throw new Error(`${fact} The feed has "bodies": false, or the record is encrypted or too large for it.`);
 }
 
 /** Joins sorted ranges that are close to each other. */

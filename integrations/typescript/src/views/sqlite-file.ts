@@ -5,9 +5,12 @@ import { basename, dirname, join } from "node:path";
 import type { DatabaseSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
 import { retry } from "../retries.js";
-import { quoted } from "./driver.js";
+import { NEIGHBOUR_LOCK_MS } from "./driver.js";
 import type { Mode, Place, Session } from "./driver.js";
-import { Connection, resultCodeOf } from "./sqlite-module.js";
+import { isPassing, judged } from "./failures.js";
+import { Connections } from "./sqlite-connections.js";
+import { BUSY, classified, Connection, READONLY, resultCodeOf } from "./sqlite-module.js";
+import { keepRowids, optimizeSearchTables } from "./sqlite-search.js";
 import { SqliteSession, UNSCRUBBED } from "./sqlite-session.js";
 import { textOf } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
@@ -16,14 +19,10 @@ import { temporaryPath } from "./temporary.js";
 /** Up to this size, a file is scrubbed at once, and can be a copy. */
 export const SMALL_BYTES_MAX = 32 << 20;
 const SCRUB_AFTER_MS = 24 * 3_600_000;
-const LOCK_WAIT_MS = 60_000;
 /** A scrub waits this long for readers. After that, it is left to the next catch-up. */
 const READERS_WAIT_MS = 250;
-const IDLE_CONNECTIONS_MAX = 2;
-const BUSY = 5;
+const CANTOPEN = 14;
 const DAMAGE_CODES = [11, 26];
-/** The result codes for locks, memory, disks and damage. */
-const OUTAGE_CODES = [BUSY, 7, 10, 13, 14, 15, ...DAMAGE_CODES];
 const BEGIN: Record<Mode, string> = {
   read: "PRAGMA query_only = ON; BEGIN",
   write: "PRAGMA foreign_keys = ON; BEGIN IMMEDIATE",
@@ -35,25 +34,31 @@ const BEGIN: Record<Mode, string> = {
 export class SqliteFile implements Place<DatabaseSync> {
   #path: string;
   readonly #isTemporary: boolean;
-  /** Connections that are in use return to the list from which they came, or close if it was replaced. */
-  #idle: DatabaseSync[] = [];
+  readonly #lockWaitMs: number;
+  #connections = new Connections();
   /** Identifies the file that the idle connections have open. */
   #inode: bigint | undefined;
 
   /** Without a path, the file is temporary, and `close` removes it. */
-  constructor(path?: string) {
+  constructor(lockWaitMs: number, path?: string) {
+    this.#lockWaitMs = lockWaitMs;
     this.#path = path ?? temporaryPath();
     this.#isTemporary = path === undefined;
   }
 
+  get location(): { file: string } {
+    return { file: this.#path };
+  }
+
   transaction<Result>(mode: Mode, work: (session: Session<DatabaseSync>) => Promise<Result>): Promise<Result> {
-    return this.#withConnection(async (connection) => {
+    const run = async (connection: DatabaseSync) => {
       const session = new SqliteSession(connection);
       connection.exec(BEGIN[mode]);
       const result = await work(session).finally(() => session.end());
       connection.exec("COMMIT; PRAGMA query_only = OFF");
       return result;
-    });
+    };
+    return this.#withConnection(run, mode);
   }
 
   isMissingTable(error: unknown): boolean {
@@ -61,19 +66,16 @@ export class SqliteFile implements Place<DatabaseSync> {
     return resultCodeOf(error) !== undefined && messageOf(error).includes("no such table: leat_");
   }
 
-  isOutage(error: unknown): boolean {
-    return OUTAGE_CODES.includes(resultCodeOf(error) ?? 0);
-  }
-
   async neighbours(prefix: string): Promise<SqliteFile[]> {
     if (this.#isTemporary) return [];
     const folder = dirname(this.#path);
     const names = readdirSync(folder).filter((name) => name.startsWith(prefix) && name.endsWith(".sqlite"));
-    return names.filter((name) => name !== basename(this.#path)).map((name) => new SqliteFile(join(folder, name)));
+    const others = names.filter((name) => name !== basename(this.#path));
+    return others.map((name) => new SqliteFile(NEIGHBOUR_LOCK_MS, join(folder, name)));
   }
 
   throwaway(): SqliteFile {
-    return new SqliteFile();
+    return new SqliteFile(this.#lockWaitMs);
   }
 
   scrub(): Promise<void> {
@@ -84,6 +86,8 @@ export class SqliteFile implements Place<DatabaseSync> {
       // While a reader is in the way, each attempt would add the whole file to the log.
       if (!(await truncateLog(connection))) return;
       optimizeSearchTables(connection);
+      // `apply` can have created tables.
+      keepRowids(connection);
       connection.exec("VACUUM");
       if (await truncateLog(connection)) connection.prepare(`DELETE FROM ${UNSCRUBBED} WHERE id <= ?`).run(last);
     });
@@ -141,33 +145,24 @@ export class SqliteFile implements Place<DatabaseSync> {
   }
 
   #closeIdle(): void {
-    for (const connection of this.#idle) connection.close();
-    this.#idle = [];
+    this.#connections.close();
+    this.#connections = new Connections();
   }
 
-  async #withConnection<Result>(work: (connection: DatabaseSync) => Promise<Result>): Promise<Result> {
+  async #withConnection<Result>(work: (connection: DatabaseSync) => Promise<Result>, mode?: Mode): Promise<Result> {
     const attempt = async () => {
       // Somebody may have removed the file, and another process may have created it again.
       const inode = statSync(this.#path, { bigint: true, throwIfNoEntry: false })?.ino;
       if (inode === undefined || inode !== this.#inode) this.#closeIdle();
       this.#inode = inode;
-      const idle = this.#idle;
-      const connection = idle.pop() ?? connect(this.#path);
-      let isReusable = false;
-      try {
-        const result = await work(connection);
-        isReusable = idle === this.#idle && idle.length < IDLE_CONNECTIONS_MAX;
-        return result;
-      } finally {
-        // Closing also rolls back.
-        if (isReusable) idle.push(connection);
-        else connection.close();
-      }
+      return this.#connections.use(() => connect(this.#path), work);
     };
     try {
-      return await retry(attempt, { timeoutMs: LOCK_WAIT_MS, mayRepeat: (error) => resultCodeOf(error) === BUSY });
+      return await retry(attempt, { timeoutMs: this.#lockWaitMs, mayRepeat: (error) => resultCodeOf(error) === BUSY });
     } catch (error) {
-      throw this.isOutage(error) ? explained(error, this.#path) : error;
+      const code = resultCodeOf(error);
+      if (mode === "read" && code === READONLY) throw judged(error, "lasting");
+      throw code !== undefined && isPassing(classified(error)) ? explained(error, this.#path) : error;
     }
   }
 }
@@ -192,11 +187,16 @@ function connect(path: string): DatabaseSync {
 /** SQLite does not say which file has failed. */
 function explained(cause: unknown, path: string): Error {
   const errcode = resultCodeOf(cause) ?? 0;
-  const remedy = DAMAGE_CODES.includes(errcode)
-    ? "Stop the processes that use it, and delete it. The view is then built again."
-    : "It needs a local disk with free space, and no other program may keep it locked.";
-  const error = new Error(`The file ${path} of a view has failed: ${messageOf(cause)}. ${remedy}`, { cause });
-  return Object.assign(error, { errcode });
+  const message = `The file ${path} of a view has failed: ${messageOf(cause)}. ${remedyFor(errcode)}`;
+  return Object.assign(new Error(message, { cause }), { errcode });
+}
+
+function remedyFor(code: number): string {
+  if (DAMAGE_CODES.includes(code))
+    return "Stop the processes that use it, and delete it. The view is then built again.";
+  if (code === CANTOPEN)
+    return "The process needs the right to write to its folder, and must not run out of open files.";
+  return "It needs a local disk with free space, and no other program may keep it locked.";
 }
 
 function schemaIn(path: string): string {
@@ -232,15 +232,6 @@ function bytesOf(connection: DatabaseSync): number {
   const sql = `SELECT (page_count - freelist_count) * page_size AS bytes
     FROM pragma_page_count, pragma_freelist_count, pragma_page_size`;
   return Number(connection.prepare(sql).get()?.bytes);
-}
-
-/** An index for full-text search keeps deleted words until its parts are merged. */
-function optimizeSearchTables(connection: DatabaseSync): void {
-  for (const { name, sql } of connection.prepare("SELECT name, sql FROM sqlite_schema WHERE rootpage = 0").all()) {
-    if (!/^CREATE VIRTUAL TABLE\b.*\bUSING\s+\W?fts[345]\b/is.test(String(sql))) continue;
-    const table = quoted(String(name));
-    connection.exec(`INSERT INTO ${table} (${table}) VALUES ('optimize')`);
-  }
 }
 
 /** Returns whether the write-ahead log is empty, which readers can prevent. */

@@ -1,18 +1,28 @@
 // One transaction of SQLite, and its handle for the user.
 
 import type { DatabaseSync, StatementSync } from "node:sqlite";
+import { messageOf } from "../errors.js";
+import { BrokenRule } from "../view.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
+import { isPassing } from "./failures.js";
 import { checkStatements } from "./guards.js";
 import type { Lease } from "./guards.js";
+import { classified } from "./sqlite-module.js";
+import { keepRowids, wordsOf } from "./sqlite-search.js";
 
 /** Has a row for each transaction whose erased bytes may still be in the files. It outlives the other tables. */
 export const UNSCRUBBED = "leat_unscrubbed";
 const CACHED_STATEMENTS_MAX = 200;
 
 type Method = (...values: unknown[]) => unknown;
+/** Calls a method of the driver for the user. */
+type Guard = (method: Method, values: unknown[]) => unknown;
+/** `present` converts each row for the user. */
+type Lending = { guard: Guard; present?: (row: unknown) => unknown };
 
 export class SqliteSession implements Session<DatabaseSync> {
+  outage: unknown;
   readonly #connection: DatabaseSync;
   readonly #statements = new Map<string, StatementSync>();
   readonly #iterators = new Set<Iterator<unknown>>();
@@ -25,8 +35,23 @@ export class SqliteSession implements Session<DatabaseSync> {
     return this.#connection.prepare(sql.replace(/\$\d/g, "?")).all(...values);
   }
 
-  async create(schema: string): Promise<void> {
-    this.#connection.exec(schema);
+  async create(statements: string): Promise<void> {
+    this.#connection.exec(statements);
+  }
+
+  async define(schema: string): Promise<void> {
+    try {
+      this.#connection.exec(schema);
+    } catch (error) {
+      if (!messageOf(error).includes("no such module: fts")) throw classified(error);
+      throw new Error(`Full-text search needs Node 22.16 or later, but this is ${process.version}.`, { cause: error });
+    }
+    const sql = "SELECT schema, name FROM pragma_table_list WHERE schema != 'main' AND name NOT GLOB 'sqlite_*'";
+    const outside = this.#connection.prepare(sql).get();
+    if (outside) {
+      throw new BrokenRule(`A view may create nothing outside its file, which ${outside.schema}.${outside.name} is.`);
+    }
+    keepRowids(this.#connection);
   }
 
   async drop(): Promise<void> {
@@ -45,16 +70,26 @@ export class SqliteSession implements Session<DatabaseSync> {
   async rowsOf(table: string): Promise<string[]> {
     const statement = this.#connection.prepare(`SELECT * FROM ${quoted(table)}`);
     statement.setReadBigInts(true);
-    return statement.all().map((row) => JSON.stringify(row, withoutBigInts));
+    const rows = [...statement.all(), ...wordsOf(this.#connection, table)];
+    return rows.map((row) => JSON.stringify(row, withoutBigInts));
   }
 
   lend(lease: Lease): DatabaseSync {
-    const check = () => {
+    const guard: Guard = (method, values) => {
       lease.check();
       this.settle();
+      try {
+        return method(...values);
+      } catch (error) {
+        if (isPassing(classified(error))) this.outage ??= error;
+        throw error;
+      }
     };
-    return guarded(this.#connection, check, (name, method) => {
-      if (name === "prepare") return (sql, ...options) => this.#prepare(sql as string, options, method, check);
+    // Rows of SQLite have no prototype, which React refuses in the properties of a Client Component.
+    const present = lease.callback === "select" ? asPlainObject : undefined;
+    return guarded(this.#connection, guard, (name, method) => {
+      if (name === "prepare")
+        return (sql, ...options) => this.#prepare(sql as string, options, method, { guard, present });
       if (name === "close" || name === Symbol.dispose) return refuseToClose;
       if (name !== "exec") return method;
       return (sql) => {
@@ -80,11 +115,13 @@ export class SqliteSession implements Session<DatabaseSync> {
   }
 
   /** Compiles each text once for all events of the transaction. */
-  #prepare(sql: string, options: unknown[], compile: Method, check: () => void): StatementSync {
+  #prepare(sql: string, options: unknown[], compile: Method, { guard, present }: Lending): StatementSync {
     const cached = options.length === 0 ? this.#statements.get(sql) : undefined;
     if (cached) return cached;
     checkStatements(String(sql));
-    const statement = guarded(compile(sql, ...options) as StatementSync, check, (name, method) => {
+    const statement = guarded(compile(sql, ...options) as StatementSync, guard, (name, method) => {
+      if (present && name === "get") return (...values) => present(method(...values));
+      if (present && name === "all") return (...values) => (method(...values) as unknown[]).map(present);
       if (name === "run" || name === "get" || name === "all") return method;
       return (...values) => {
         // The statement now has settings or a position, which its next user would not expect.
@@ -92,7 +129,7 @@ export class SqliteSession implements Session<DatabaseSync> {
         const result = method(...values);
         if (name !== "iterate") return result;
         this.#iterators.add(result as Iterator<unknown>);
-        return checked(result as Iterable<unknown>, check);
+        return guardedRows(result as Iterator<unknown>, { guard, present });
       };
     });
     if (options.length === 0 && this.#statements.size < CACHED_STATEMENTS_MAX) this.#statements.set(sql, statement);
@@ -108,10 +145,10 @@ export class SqliteSession implements Session<DatabaseSync> {
   }
 }
 
-/** Stands for an object whose methods call `check` first. `adapt` can replace them. */
+/** Stands for an object whose methods are called by `guard`. `adapt` can replace them. */
 function guarded<Target extends object>(
   target: Target,
-  check: () => void,
+  guard: Guard,
   adapt: (name: string | symbol, method: Method) => Method,
 ): Target {
   const methods = new Map<string | symbol, Method>();
@@ -121,25 +158,30 @@ function guarded<Target extends object>(
     const value: unknown = Reflect.get(target, name);
     if (typeof value !== "function" || name === "constructor") return value;
     const adapted = adapt(name, value.bind(target));
-    methods.set(name, (...values) => {
-      check();
-      return adapted(...values);
-    });
+    methods.set(name, (...values) => guard(adapted, values));
     return methods.get(name);
   };
   return new Proxy(target, { get });
 }
 
-function* checked(rows: Iterable<unknown>, check: () => void): Generator<unknown, void> {
-  check();
-  for (const row of rows) {
-    yield row;
-    check();
+function* guardedRows(rows: Iterator<unknown>, { guard, present }: Lending): Generator<unknown, void> {
+  try {
+    for (;;) {
+      const { done, value } = guard(() => rows.next(), []) as IteratorResult<unknown>;
+      if (done) return;
+      yield present ? present(value) : value;
+    }
+  } finally {
+    rows.return?.();
   }
 }
 
+function asPlainObject(row: unknown): unknown {
+  return row === undefined || Array.isArray(row) ? row : { ...row };
+}
+
 function refuseToClose(): never {
-  throw new TypeError("The db of a view cannot be closed, because the client owns it.");
+  throw new BrokenRule("The db of a view cannot be closed, because the client owns it.");
 }
 
 function withoutBigInts(_name: string, value: unknown): unknown {

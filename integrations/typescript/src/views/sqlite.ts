@@ -6,7 +6,8 @@ import type { Client } from "../folds.js";
 import type { AnyEvent } from "../types.js";
 import type { View, ViewDefinition } from "../view.js";
 import { Copies } from "./copies.js";
-import { checkDefinition, identify } from "./definition.js";
+import { checkDefinition, definitionFor, identify } from "./definition.js";
+import type { Identity } from "./definition.js";
 import { Engine } from "./engine.js";
 import { SqliteFile } from "./sqlite-file.js";
 
@@ -18,22 +19,39 @@ export type SqliteViewDefinition<E extends AnyEvent = AnyEvent> = ViewDefinition
   folder?: string;
 };
 
-/** A client has nothing to close, so its files are closed when it is gone. */
-const openFiles = new FinalizationRegistry<SqliteFile>((file) => file.close());
+/** A client need not be closed, so its temporary files are also removed when it is gone. */
+const temporaryFiles = new FinalizationRegistry<SqliteFile>((file) => file.close());
 
-/** Defines a view. It opens nothing before a client uses it. */
+/**
+ * Defines a view. It opens nothing before a client uses it.
+ *
+ * @example
+ * const members = view({
+ *   name: "members",
+ *   version: 1,
+ *   query: [{ types: ["joined"] }],
+ *   schema: "CREATE TABLE members (position INTEGER PRIMARY KEY)",
+ *   apply: (db, { position }) => db.prepare("INSERT INTO members VALUES (?)").run(position),
+ * });
+ * @throws {TypeError} if a field is missing, wrong or unknown.
+ */
 export function view<E extends AnyEvent = AnyEvent>(given: SqliteViewDefinition<E>): View<E, Db> {
-  const definition = checkDefinition(given, "folder");
+  const checked = checkDefinition(given, "folder");
   if (given.folder !== undefined && (typeof given.folder !== "string" || given.folder === "")) {
     throw new TypeError(`The folder of a view must be a path, but is ${JSON.stringify(given.folder)}.`);
   }
   const folder = given.folder && resolve(given.folder);
   const open = (client: Client) => {
-    const identity = identify(definition, client.options);
-    const place = new SqliteFile(folder && resolve(folder, `${identity.place}.sqlite`));
-    const copies = folder ? undefined : new Copies(client, definition, identity.place, place);
-    const engine = new Engine({ client, definition, identity, place, copies });
-    openFiles.register(engine, place);
+    const definition = definitionFor(checked, client);
+    const { timeoutMs } = definition;
+    if (folder) {
+      const placeFor = ({ place }: Identity) => new SqliteFile(timeoutMs, resolve(folder, `${place}.sqlite`));
+      return new Engine({ client, definition, placeFor });
+    }
+    const file = new SqliteFile(timeoutMs);
+    const copies = new Copies(client, definition, identify(definition, client, "").place, file);
+    const engine = new Engine({ client, definition, placeFor: () => file, copies });
+    temporaryFiles.register(engine, file);
     return engine;
   };
   return { name: given.name, version: given.version, query: given.query, open };

@@ -4,25 +4,39 @@ import { randomUUID } from "node:crypto";
 import { messageOf } from "../errors.js";
 import type { Found } from "../reader.js";
 import type { Cursor } from "../types.js";
-import { Applier, NotErasable, stopped } from "./applier.js";
+import type { ViewStatus } from "../view.js";
+import { Applier, maySetAside, NotErasable, Rejection, stopped } from "./applier.js";
+import type { Decode } from "./applier.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Mode, Place, Session } from "./driver.js";
+import { isPassing, Repeatable } from "./failures.js";
 
 const OWN_SCHEMA = `
   CREATE TABLE leat_view (
-    checkpoint TEXT NOT NULL, label TEXT NOT NULL, code TEXT NOT NULL, used_at_ms BIGINT NOT NULL
+    checkpoint TEXT NOT NULL, label TEXT NOT NULL, code TEXT NOT NULL, used_at_ms BIGINT NOT NULL,
+    built_up_to BIGINT
   );
-  CREATE TABLE leat_erased (position BIGINT PRIMARY KEY);`;
+  CREATE TABLE leat_erased (position BIGINT PRIMARY KEY);
+  CREATE TABLE leat_set_aside (position BIGINT PRIMARY KEY, type TEXT NOT NULL);`;
+const LISTED_EVENTS_MAX = 100;
 const NOTE_USE_EVERY_MS = 3_600_000;
 
 /** The tables have the events up to `position`, and the erasures up to `mark`. Each new build has another `id`. */
 export type Checkpoint = Cursor & { id: string; mark: string | null };
 
-/** What one page changes. `erasures` are events up to the position of `from` that the tables still have. */
-export type Change = { from: Checkpoint; to: Checkpoint; erasures: readonly Found[]; events: readonly Found[] };
+/** What one page changes. */
+export type Change = {
+  from: Checkpoint;
+  to: Checkpoint;
+  /** The erased events up to the position of `from` that the tables do not know as erased. */
+  erasures: readonly Found[];
+  events: readonly Found[];
+  /** Whether `to` is the end of the stream. */
+  isLast: boolean;
+};
 
-type Status = { checkpoint: Checkpoint; label: string; code: string; usedAtMs: number };
+type Status = { checkpoint: Checkpoint; label: string; code: string; usedAtMs: number; isBuilt: boolean };
 
 export class Tables<Db> {
   readonly place: Place<Db>;
@@ -39,6 +53,16 @@ export class Tables<Db> {
 
   status(): Promise<Status | undefined> {
     return this.#inTables("read", statusIn);
+  }
+
+  summary(): Promise<(Status & Pick<ViewStatus, "setAside">) | undefined> {
+    return this.#inTables("read", async (session) => {
+      const status = await statusIn(session);
+      const sql = "SELECT position, type, count(*) OVER () AS total FROM leat_set_aside ORDER BY position LIMIT $1";
+      const rows = await session.query(sql, LISTED_EVENTS_MAX);
+      const events = rows.map(({ position, type }) => ({ position: Number(position), type: String(type) }));
+      return status && { ...status, setAside: { count: Number(rows[0]?.total ?? 0), events } };
+    });
   }
 
   /** Returns the checkpoint, and creates the tables if they are missing. */
@@ -59,10 +83,14 @@ export class Tables<Db> {
     reached: Checkpoint,
     work: (session: Session<Db>, checkpoint: Checkpoint) => Promise<Result>,
   ): Promise<{ result: Result } | undefined> {
-    return this.place.transaction("read", async (session) => {
+    const reading = this.place.transaction("read", async (session) => {
       const status = await statusIn(session).catch((error: unknown) => this.#ignoreMissing(error));
       if (!status || !continues(status.checkpoint, reached)) return undefined;
       return { result: await work(session, status.checkpoint) };
+    });
+    return reading.catch((error: unknown) => {
+      if (!(error instanceof Repeatable)) throw error;
+      return this.read(reached, work);
     });
   }
 
@@ -78,41 +106,46 @@ export class Tables<Db> {
 
   /**
    * Commits the erasures and the first events, and returns the new checkpoint. It returns nothing, and changes nothing,
-   * if the tables are no longer at `from`.
+   * if the page must be requested again, as when the tables are no longer at `from`.
    */
-  async commit({ from, to, erasures, events }: Change): Promise<Checkpoint | undefined> {
+  async commit(change: Change, decode: Decode): Promise<Checkpoint | undefined> {
+    const { from, erasures, events } = change;
     let isApplied = false;
     const work = async (session: Session<Db>) => {
       // This comes first, because it also makes other writers wait.
-      const hasMoved = await move(session, from, to).catch((error: unknown) => this.#ignoreMissing(error));
-      if (!hasMoved) return undefined;
-      const applier = new Applier(this.#definition, this.place, session);
-      const count = await applier.run(erasures, events);
-      const erased = [...erasures, ...events.slice(0, count).filter((event) => event.erased)];
-      const values = erased.map(({ position }) => `(${Number(position)})`);
-      if (values.length > 0) {
-        await session.query(`INSERT INTO leat_erased VALUES ${values.join()}`);
-        // A transaction that was rolled back can have left the bytes of an event that the tables have never had.
-        session.noteErasure?.();
-      }
-      const next = events[count];
-      const reached = next ? { ...to, position: next.position - 1 } : to;
-      if (next) await move(session, to, reached);
+      if (!(await this.#move(session, from, change))) return undefined;
+      const applier = new Applier(this.#definition, session, from.id, decode);
+      const count = await applier.run(await withoutSetAside(session, erasures), events);
+      await noteErased(session, [...erasures, ...events.slice(0, count).filter((event) => event.erased)]);
+      const part = firstPartOf(change, count);
+      if (part !== change) await this.#move(session, change.to, part);
       isApplied = true;
       await applier.checkIdle();
-      return reached;
+      await session.checkConfined?.();
+      return part.to;
     };
     try {
       return await this.place.transaction("write", work);
     } catch (cause) {
+      if (cause instanceof Repeatable) return undefined;
       // A lock has no queue, so the long build of another process can outlast the wait for it.
-      if (this.place.isOutage(cause) && (await this.#hasLeft(from))) return undefined;
-      // A deferred constraint fails only now, and does not tell which event has broken it.
+      if (isPassing(cause) && (await this.#hasLeft(from))) return undefined;
+      // A deferred constraint fails only now.
       const first = events[0] ?? erasures[0];
-      if (!isApplied || !first || this.place.isOutage(cause)) throw cause;
+      if (!isApplied || !first || isPassing(cause)) throw cause;
       const error = stopped(this.#definition, first, "its transaction has failed", cause);
-      throw events.length > 0 ? error : new NotErasable("", { cause: error });
+      if (events.length === 0) throw new NotErasable("", { cause: error });
+      throw new Rejection(error, undefined, maySetAside(this.#definition, first, cause));
     }
+  }
+
+  /** Commits the checkpoint of a change without its one event. It returns whether the tables were at `from`. */
+  setAside(change: Change, event: { position: number; type: string }): Promise<boolean> {
+    return this.place.transaction("write", async (session) => {
+      if (!(await this.#move(session, change.from, change))) return false;
+      await session.query("INSERT INTO leat_set_aside VALUES ($1, $2)", event.position, event.type);
+      return true;
+    });
   }
 
   /** Each commit notes this, too. */
@@ -133,6 +166,16 @@ export class Tables<Db> {
     return isDropped ?? false;
   }
 
+  /** Returns whether the tables were at `from`. `built_up_to` keeps the position at which they first met the end. */
+  async #move(session: Session<Db>, from: Checkpoint, { to, isLast }: Change): Promise<boolean> {
+    const end = isLast ? Number(to.position) : "NULL";
+    const sql = `UPDATE leat_view SET checkpoint = $1, used_at_ms = $2, built_up_to = coalesce(built_up_to, ${end})
+      WHERE checkpoint = $3 RETURNING 1`;
+    const moving = session.query(sql, textOf(to), Date.now(), textOf(from));
+    const rows = await moving.catch((error: unknown) => this.#ignoreMissing(error));
+    return rows?.length === 1;
+  }
+
   async #hasLeft(checkpoint: Checkpoint): Promise<boolean> {
     const status = await this.status().catch(() => undefined);
     return status !== undefined && textOf(status.checkpoint) !== textOf(checkpoint);
@@ -146,13 +189,14 @@ export class Tables<Db> {
       if (status && !isOutdated(status.checkpoint)) return status.checkpoint;
       await session.drop();
       await session.create(OWN_SCHEMA);
-      await session.create(this.#definition.schema).catch((cause: unknown) => {
-        if (this.place.isOutage(cause)) throw cause;
+      await session.define(this.#definition.schema).catch((cause: unknown) => {
+        if (isPassing(cause)) throw cause;
         throw new TypeError(`${titleOf(this.#definition)} has a schema that fails: ${messageOf(cause)}`, { cause });
       });
       const checkpoint = { id: randomUUID(), position: null, history: null, mark: null };
       const { label, code } = this.#identity;
-      await session.query("INSERT INTO leat_view VALUES ($1, $2, $3, $4)", textOf(checkpoint), label, code, Date.now());
+      const sql = "INSERT INTO leat_view VALUES ($1, $2, $3, $4, NULL)";
+      await session.query(sql, textOf(checkpoint), label, code, Date.now());
       this.isNew ||= !status;
       return checkpoint;
     });
@@ -179,20 +223,40 @@ export function continues(checkpoint: Checkpoint, earlier: Checkpoint): boolean 
   return checkpoint.id === earlier.id && (earlier.position !== null || checkpoint.position === null);
 }
 
+/** The erasures of a change, and this many of its events. */
+export function firstPartOf(change: Change, count: number): Change {
+  const next = change.events[count];
+  if (!next) return change;
+  const to = { ...change.to, position: next.position - 1 };
+  return { ...change, to, events: change.events.slice(0, count), isLast: false };
+}
+
 async function statusIn<Db>(session: Session<Db>): Promise<Status | undefined> {
-  const [row] = await session.query("SELECT checkpoint, label, code, used_at_ms FROM leat_view");
+  // The tables of release 0.1.5 have fewer columns, and must be dropped, too.
+  const [row] = await session.query("SELECT * FROM leat_view");
   if (!row) return undefined;
+  const checkpoint: Checkpoint = JSON.parse(String(row.checkpoint));
   return {
-    checkpoint: JSON.parse(String(row.checkpoint)),
+    checkpoint,
     label: String(row.label),
     code: String(row.code),
     usedAtMs: Number(row.used_at_ms),
+    isBuilt: Number(row.built_up_to ?? Infinity) <= (checkpoint.position ?? -1),
   };
 }
 
-/** Returns whether the tables were at `from`. */
-async function move<Db>(session: Session<Db>, from: Checkpoint, to: Checkpoint): Promise<boolean> {
-  const sql = "UPDATE leat_view SET checkpoint = $1, used_at_ms = $2 WHERE checkpoint = $3 RETURNING 1";
-  const rows = await session.query(sql, textOf(to), Date.now(), textOf(from));
-  return rows.length > 0;
+/** Takes erased events off the list of those set aside, and returns the others, which the tables have. */
+async function withoutSetAside<Db>(session: Session<Db>, erased: readonly Found[]): Promise<readonly Found[]> {
+  if (erased.length === 0) return erased;
+  const positions = erased.map(({ position }) => Number(position));
+  const rows = await session.query(`DELETE FROM leat_set_aside WHERE position IN (${positions}) RETURNING position`);
+  const setAside = new Set(rows.map(({ position }) => Number(position)));
+  return erased.filter(({ position }) => !setAside.has(position));
+}
+
+async function noteErased<Db>(session: Session<Db>, erased: readonly Found[]): Promise<void> {
+  if (erased.length === 0) return;
+  await session.query(`INSERT INTO leat_erased VALUES ${erased.map(({ position }) => `(${Number(position)})`)}`);
+  // A transaction that was rolled back can have left the bytes of an event that the tables have never had.
+  session.noteErasure?.();
 }

@@ -12,6 +12,8 @@ const SWEEP_EVERY_MS = 3_600_000;
 const DAY_MS = 24 * 3_600_000;
 /** Until then, a former program can return without a build. */
 const UNUSED_MS_MAX = 30 * DAY_MS;
+/** A read waits for the sweep, and each of a thousand tenants can have a view of one stream. */
+const SWEPT_PLACES_MAX = 20;
 
 type Setup<Db> = { warnings: Warnings; definition: Definition<Db>; identity: Identity; tables: Tables<Db> };
 
@@ -35,20 +37,35 @@ export class Upkeep<Db> {
     this.#sweptAtMs = Date.now();
     await this.#attempt(async () => {
       await tables.noteUse();
-      for (const place of await tables.place.neighbours(identity.prefix)) {
+      if (tables.isNew && (await this.#hasOtherCode())) this.#warnOfOtherCode();
+      const places: Place<Db>[] = [];
+      for (const prefix of identity.prefixes) places.push(...(await tables.place.neighbours(prefix)));
+      for (const place of someOf(places)) {
         await this.#attempt(() => this.#sweep(place, current));
         place.close?.();
       }
     });
   }
 
-  async #sweep(place: Place<Db>, current: Checkpoint): Promise<void> {
+  /** Whether other tables have the name and the version of this view, but were built by other code. */
+  async #hasOtherCode(): Promise<boolean> {
     const { definition, identity, tables } = this.#setup;
+    for (const place of someOf(await tables.place.neighbours(identity.family))) {
+      // The sweep reports the failures.
+      const status = await new Tables(place, definition, identity).status().catch(() => undefined);
+      place.close?.();
+      if (status?.label === identity.label && status.code && identity.code && status.code !== identity.code)
+        return true;
+    }
+    return false;
+  }
+
+  async #sweep(place: Place<Db>, current: Checkpoint): Promise<void> {
+    const { definition, identity } = this.#setup;
     const other = new Tables(place, definition, identity);
     const status = await other.status();
     // A process can have ended between a drop and its scrub.
     if (!status) return place.scrub?.();
-    if (tables.isNew && status.label === identity.label && status.code !== identity.code) this.#warnOfOtherCode();
     const unusedMs = Date.now() - status.usedAtMs;
     if (unusedMs < DAY_MS) return;
     const isAbandoned = status.checkpoint.mark !== current.mark || unusedMs >= UNUSED_MS_MAX;
@@ -73,4 +90,10 @@ export class Upkeep<Db> {
       warnings.once(`cleanup of ${definition.name}`, `${fact}: ${messageOf(error)}`);
     }
   }
+}
+
+/** Begins at a random place, so that each has its turn. */
+function someOf<Db>(places: readonly Place<Db>[]): Place<Db>[] {
+  const first = Math.floor(Math.random() * places.length);
+  return [...places.slice(first), ...places.slice(0, first)].slice(0, SWEPT_PLACES_MAX);
 }

@@ -1,0 +1,64 @@
+// Commits the pages of one catch-up, and finds the events that the tables cannot take.
+
+import { hasCode, messageOf } from "../errors.js";
+import type { Found } from "../reader.js";
+import { Rejection } from "./applier.js";
+import type { Parts } from "./catch-up.js";
+import { titleOf } from "./definition.js";
+import { firstPartOf, textOf } from "./tables.js";
+import type { Change, Checkpoint } from "./tables.js";
+
+export class Committer<Db> {
+  readonly #parts: Parts<Db>;
+  readonly #signal: AbortSignal | undefined;
+  /** `apply` may change its events. Only after a failure does it get copies, which would slow each build down. */
+  #copiesEvents = false;
+
+  constructor(parts: Parts<Db>, signal: AbortSignal | undefined) {
+    this.#parts = parts;
+    this.#signal = signal;
+  }
+
+  /** Returns whether all of the change is in the tables. If it is not, its page must be requested again. */
+  async commit(change: Change): Promise<boolean> {
+    const { source, tables } = this.#parts;
+    const decode = (event: Found) => source.decode(this.#copiesEvents ? structuredClone(event) : event);
+    let rest = change;
+    for (;;) {
+      this.#signal?.throwIfAborted();
+      const reached = await tables.commit(rest, decode).catch((error: unknown) => this.#getPast(error, rest));
+      if (!reached) return false;
+      if (textOf(reached) === textOf(change.to)) return true;
+      const events = rest.events.filter(({ position }) => position > (reached.position ?? -1));
+      rest = { ...rest, from: reached, erasures: [], events };
+    }
+  }
+
+  /** Commits what precedes the event of a rejection. If nothing does, it sets that event aside, or throws. */
+  async #getPast(error: unknown, change: Change): Promise<Checkpoint | undefined> {
+    if (!(error instanceof Rejection)) throw error;
+    const { from, to, events } = change;
+    // A deferred constraint does not tell which event has broken it, so the events are halved until one is left.
+    const count = error.index ?? Math.floor(events.length / 2);
+    const isFirst = count === 0 && (from.position === null || from.mark === to.mark);
+    if (isFirst) return this.#setAside(firstPartOf(change, 1), error);
+    if (!this.#copiesEvents) {
+      this.#copiesEvents = true;
+      return undefined;
+    }
+    const part = firstPartOf(change, count);
+    return (await this.commit(part)) ? part.to : undefined;
+  }
+
+  async #setAside(change: Change, { failure, maySetAside }: Rejection): Promise<Checkpoint | undefined> {
+    const { definition, source, tables, warnings } = this.#parts;
+    const [event] = change.events;
+    if (!event || !maySetAside) throw failure;
+    const { position } = event;
+    if (!(await tables.setAside(change, { position, type: source.typeOf(event) }))) return undefined;
+    const cause = messageOf(hasCode(failure, "bad_event") ? failure : (failure as Error).cause);
+    const fact = `${titleOf(definition)} has set the event at position ${position} aside, and viewStatus lists all such`;
+    warnings.once(`set aside by ${definition.name}`, `${fact} events. The cause: ${cause}`);
+    return change.to;
+  }
+}
