@@ -1,6 +1,7 @@
 """Views in PostgreSQL. This module needs the packages `psycopg` and `psycopg-pool`."""
 
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar, overload
 
@@ -9,10 +10,11 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from .events import AnyQuery, D, Query, StoredEvent, TypedQuery
 from .models import From
-from .views.definition import Progress, View
-from .views.postgres_driver import Pool, PostgresPlace
+from .views.definition import BadEvents, Progress, SetAside, SetAsideEvent, View, ViewStatus
+from .views.postgres_connections import Pool
+from .views.postgres_driver import PostgresPlace
 
-__all__ = ["Progress", "View", "view"]
+__all__ = ["Progress", "SetAside", "SetAsideEvent", "View", "ViewStatus", "view"]
 
 C = TypeVar("C", bound=Connection[Any])
 A = TypeVar("A", bound=AsyncConnection[Any])
@@ -29,6 +31,9 @@ def view(
     erase: Callable[[C, StoredEvent[None]], object] | None = None,
     pool: ConnectionPool[C],
     from_: From = "start",
+    bad_events: BadEvents = "stop",
+    hash_code: bool = True,
+    timeout: timedelta | float | None = None,
     on_progress: Callable[[Progress], object] | None = None,
 ) -> View[C]: ...
 
@@ -44,6 +49,9 @@ def view(
     erase: Callable[[A, StoredEvent[None]], Awaitable[object]] | None = None,
     pool: AsyncConnectionPool[A],
     from_: From = "start",
+    bad_events: BadEvents = "stop",
+    hash_code: bool = True,
+    timeout: timedelta | float | None = None,
     on_progress: Callable[[Progress], object] | None = None,
 ) -> View[A]: ...
 
@@ -58,12 +66,18 @@ def view(
     erase: Callable[[Any, StoredEvent[None]], object] | None = None,
     pool: Pool,
     from_: From = "start",
+    bad_events: BadEvents = "stop",
+    hash_code: bool = True,
+    timeout: timedelta | float | None = None,
     on_progress: Callable[[Progress], object] | None = None,
 ) -> View[Any]:
     """Defines tables that follow the events of a query, as `leat_events.sqlite.view` does.
 
     They are in a schema of their own. `EventStream` needs a `ConnectionPool` and plain functions. `AsyncEventStream`
     needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool.
+
+    Raises `TypeError` or `ValueError` for a wrong argument. The first read raises `ValueError` if the schema fails,
+    creates something in another schema, or has a column of a type such as `public.citext`.
     """
     if not isinstance(pool, ConnectionPool | AsyncConnectionPool):
         fact = f"The pool of the view {name!r} must be a ConnectionPool or AsyncConnectionPool of psycopg_pool"
@@ -84,6 +98,9 @@ def view(
         apply=apply,
         erase=erase,
         from_=from_,
+        bad_events=bad_events,
+        hash_code=hash_code,
+        timeout=timeout,
         on_progress=on_progress,
         place=place,
     )

@@ -3,14 +3,15 @@
 import os
 import sqlite3
 from collections.abc import Callable
+from datetime import timedelta
 from inspect import iscoroutinefunction
 
 from .events import D, Query, StoredEvent, TypedQuery
 from .models import From
-from .views.definition import Progress, View
+from .views.definition import BadEvents, Progress, SetAside, SetAsideEvent, View, ViewStatus
 from .views.sqlite_driver import NamedFolder, SqlitePlace
 
-__all__ = ["Progress", "View", "view"]
+__all__ = ["Progress", "SetAside", "SetAsideEvent", "View", "ViewStatus", "view"]
 
 SQLITE_VERSION_MIN = (3, 38)
 
@@ -25,6 +26,9 @@ def view(
     erase: Callable[[sqlite3.Connection, StoredEvent[None]], object] | None = None,
     folder: str | os.PathLike[str] | None = None,
     from_: From = "start",
+    bad_events: BadEvents = "stop",
+    hash_code: bool = True,
+    timeout: timedelta | float | None = None,
     on_progress: Callable[[Progress], object] | None = None,
 ) -> View[sqlite3.Connection]:
     """Defines tables that follow the events of a query, for `EventStream.select`.
@@ -37,6 +41,23 @@ def view(
     Without a `folder`, the tables are temporary, and a new process begins with a copy that Leat keeps.
 
     With `from_="oldest"`, the view does without events that are gone.
+
+    An event at which `apply` fails stops the view. With `bad_events="set-aside"`, or if `apply` raises `BadEventError`,
+    the view goes on without it, and `view_status` lists it. An outage of the database never does either.
+
+    Other code of the functions or the declared types builds new tables, unless `hash_code` is `False`.
+
+    `timeout` limits each wait for the database. By default it is 30 seconds, or that of the client if that is longer.
+
+    Raises `TypeError` or `ValueError` for a wrong argument, and `RuntimeError` if SQLite is older than 3.38. The first
+    read raises `ValueError` if the schema fails.
+
+    Example:
+        def add(db: Connection, event: StoredEvent) -> None:
+            db.execute("INSERT INTO members VALUES (?)", [event.data["name"]])
+
+        members = view("members", version=1, query=[], schema="CREATE TABLE members (name TEXT)", apply=add)
+        names = club.select(members, lambda db: db.execute("SELECT name FROM members").fetchall())
     """
     if sqlite3.sqlite_version_info < SQLITE_VERSION_MIN:
         fact = f"Views need SQLite 3.38 or later, but this Python has {sqlite3.sqlite_version}"
@@ -54,6 +75,9 @@ def view(
         apply=apply,
         erase=erase,
         from_=from_,
+        bad_events=bad_events,
+        hash_code=hash_code,
+        timeout=timeout,
         on_progress=on_progress,
         place=place,
     )

@@ -2,14 +2,13 @@
 
 import time
 from base64 import b64decode, b64encode
-from typing import Any
 
 from ..api import Json, compact
 from ..events import START
 from ..folding import SAVE_AFTER_EVENTS, SAVE_AFTER_SECONDS, STATE_BYTES_MAX
 from ..routes import Routes
+from .binding import BoundView
 from .database import Copier
-from .definition import View
 from .tables import SELECT_STATUS, Checkpoint, new_checkpoint, now, status_of
 
 # Before compression.
@@ -19,11 +18,13 @@ BYTES_PER_EVENT = 4_096
 # Every gateway returns a state of this size.
 SMALL_STATE_BYTES = 300 << 10
 
-ADOPT = "UPDATE leat_view SET cursor_json = ?, used_at = ? WHERE json_extract(cursor_json, '$[1]') = ? AND code = ?"
+ADOPT = """
+UPDATE leat_view SET cursor_json = ?, used_at = ?, is_built = 0 WHERE json_extract(cursor_json, '$[1]') = ? AND code = ?
+"""
 
 
 class Copies:
-    def __init__(self, routes: Routes, view: View[Any], name: str, copier: Copier) -> None:
+    def __init__(self, routes: Routes, view: BoundView, name: str, copier: Copier) -> None:
         self._routes = routes
         self._view = view
         self._name = name
@@ -90,8 +91,9 @@ class Copies:
             return
         copy, row = exported
         # The tables may have changed since the caller has seen them.
-        checkpoint, _, _, dirty_since = status_of(row)
-        if dirty_since is not None or checkpoint.end == 0:
+        status = status_of(row)
+        checkpoint = status.checkpoint
+        if status.dirty_since is not None or checkpoint.end == 0:
             return
         data = b64encode(copy).decode()
         question = {"name": self._name, "query": self._view.query}

@@ -1,19 +1,32 @@
 """What the engine of views needs from a database."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
+from ..errors import LeatError
+from ..reactions import UnavailableError
+
 T = TypeVar("T")
-# A cleanup is a write that nobody needs, so it hardly waits for locks.
-Mode = Literal["read", "write", "cleanup"]
+# A glance is a read and a cleanup a write that nobody needs, so they hardly wait for locks.
+Mode = Literal["read", "glance", "write", "cleanup"]
 Row = tuple[Any, ...]
 
+READS = ("read", "glance")
+NEEDLESS = ("glance", "cleanup")
 ENDED_TRANSACTION = "The functions of a view must not end its transaction, which also stores how far the view has got"
 
 
 class OutdatedError(Exception):
     """The tables are missing, or the page does not fit them any more. The transaction has had no effect."""
+
+
+class RuleError(RuntimeError):
+    """A function has broken a rule for views. That is no fault of its event, which is therefore never set aside."""
+
+
+class AwaitError(RuleError, TypeError):
+    """A function is asynchronous although it must be plain, or the reverse."""
 
 
 class Transaction(Protocol):
@@ -29,6 +42,9 @@ class Transaction(Protocol):
     async def create(self, script: str) -> None:
         """Runs any number of statements that create tables."""
 
+    async def finish_schema(self) -> None:
+        """Follows the script of the user. Raises `RuleError` if that has created something that would go wrong."""
+
     async def drop(self) -> None:
         """Drops all tables of the view."""
 
@@ -36,7 +52,10 @@ class Transaction(Protocol):
         """Yields the handle for the functions of the user, with which they cannot commit."""
 
     async def result(self, returned: object) -> Any:
-        """The result of such a function. Raises an error if the function has broken a rule."""
+        """The result of such a function. Raises an error if the function has broken a rule, or has hidden an outage."""
+
+    def diagnose(self, error: Exception) -> Exception:
+        """What is behind the error of such a function: an outage, a broken rule, or else that error."""
 
     async def dump(self) -> dict[str, list[str]]:
         """The rows of each table as text."""
@@ -65,7 +84,9 @@ class Database(Protocol):
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs one transaction. A read sees one snapshot, and writes happen one after the other."""
 
-    async def names(self) -> list[str]: ...
+    async def names(self, prefix: str) -> list[str]: ...
+
+    def place_of(self, name: str) -> dict[str, str]: ...
 
     async def scrub(self, name: str, waited_seconds: float) -> bool:
         """Removes what is left of deleted rows. Returns `False` if that has to be tried again later."""
@@ -76,13 +97,16 @@ class Database(Protocol):
     def throwaway(self, name: str) -> AbstractAsyncContextManager["Database"]:
         """Yields a database for tables with this name, and removes them afterwards."""
 
-    def is_outage(self, error: Exception) -> bool:
-        """Whether the database has failed, rather than a statement."""
+    def is_outage(self, error: BaseException) -> bool:
+        """Whether this is an error of the driver that the same statement may not get again."""
+
+    def is_unusable(self, error: BaseException) -> bool:
+        """Whether an outage lasts until somebody changes the setup, so that a follower should report it."""
 
 
 class Folder(Protocol):
-    def path(self) -> str:
-        """Creates the folder if it is missing."""
+    def prefix(self) -> str:
+        """How the paths of the files begin. Creates the folder if it is missing."""
 
 
 class Client(NamedTuple):
@@ -90,4 +114,32 @@ class Client(NamedTuple):
 
     is_async: bool
     timeout: float
+    """That of the view, in seconds."""
     scratch: Folder
+
+
+def is_passing(error: BaseException, database: Database) -> bool:
+    """Only an error that the same code would get again may stop a view, set an event aside, or drop tables."""
+    if isinstance(error, LeatError) and error.code == "view_stopped":
+        return False
+    return any(
+        cause.is_temporary()
+        if isinstance(cause, LeatError)
+        else isinstance(cause, UnavailableError | OSError | MemoryError) or database.is_outage(cause)
+        for cause in causes_of(error)
+    )
+
+
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """The error itself, and those that it wraps."""
+    found = [error]
+    # The list grows during the loop.
+    for current in found:
+        yield current
+        members = current.exceptions if isinstance(current, BaseExceptionGroup) else ()
+        found += [cause for cause in (current.__cause__, *members) if cause is not None and cause not in found]
+
+
+def timed_out(what: str, seconds: float) -> LeatError:
+    fact = f"A view has waited {seconds:g} seconds for {what}"
+    return LeatError(f"{fact}. If that is too short, raise the timeout of the view", code="timed_out")

@@ -1,21 +1,27 @@
-"""The definition of a view, and the identity of its tables."""
+"""The definition of a view, its status, and the identity of its tables."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
 from functools import cached_property
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from hashlib import blake2b
+from typing import Any, Generic, Literal, NamedTuple, Protocol, TypeVar, get_args
 
 from ..api import compact
-from ..events import AnyQuery, QueryItem, StoredEvent, check_choice, typed, without_copied_tag
-from ..fingerprint import digest_of, fingerprint
+from ..checks import check_choice, milliseconds
+from ..events import AnyQuery, Query, QueryItem, StoredEvent
+from ..fingerprint import fingerprint
 from ..models import NAME_BYTES_MAX
+from ..queries import checked_query, normal_query, without_copied_tag
 from ..routes import Routes
 from .database import Client, Database
 
 DB = TypeVar("DB")
+BadEvents = Literal["stop", "set-aside"]
 
 # Change it with our own tables, so that those of an earlier release are not used.
-LAYOUT = 1
+LAYOUT = 2
 # Leat narrows a query for all events to those that a token permits, so shared tables would lack the others.
 # With this redundant item, it refuses such a token instead.
 ALL_EVENTS: QueryItem = {"types": ["leat-all-events"]}
@@ -26,6 +32,34 @@ class Progress(NamedTuple):
 
     position: int
     head: int
+
+
+@dataclass(frozen=True)
+class SetAsideEvent:
+    position: int
+    type: str
+
+
+@dataclass(frozen=True)
+class SetAside:
+    """The events of which nothing has reached the tables, because `apply` has failed."""
+
+    count: int
+    events: Sequence[SetAsideEvent]
+    """The first 100 of them."""
+
+
+@dataclass(frozen=True)
+class ViewStatus:
+    position: int | None
+    """The tables have all events up to here. It is `None` if they are missing, empty, or from another history."""
+    head: int | None
+    """The last position of the stream, unless that has no events."""
+    is_building: bool
+    """Whether the stream has events, and these tables have never reached its end."""
+    set_aside: SetAside
+    place: Mapping[str, str]
+    """`{"file": path}` for SQLite, and `{"schema": name}` for PostgreSQL."""
 
 
 class Place(Protocol):
@@ -47,6 +81,9 @@ class View(Generic[DB]):
         apply: Callable[[DB, StoredEvent[Any]], object],
         erase: Callable[[DB, StoredEvent[None]], object] | None,
         from_: str,
+        bad_events: str,
+        hash_code: bool,
+        timeout: timedelta | float | None,
         on_progress: Callable[[Progress], object] | None,
         place: Place,
     ) -> None:
@@ -61,45 +98,70 @@ class View(Generic[DB]):
             if not callable(function):
                 fact = f"apply, erase and on_progress of the view {name!r} must be functions"
                 raise TypeError(f"{fact}, but one is {function!r}")
-        events = typed(query)
+        if not isinstance(hash_code, bool):
+            raise TypeError(f"hash_code of the view {name!r} must be True or False, but is {hash_code!r}")
+        self.timeout = None if timeout is None else milliseconds(timeout, "timeout") / 1_000
+        if self.timeout == 0:
+            raise ValueError(f"The timeout of the view {name!r} must be at least a millisecond, but is {timeout!r}")
         self.name = name
         self.version = str(version)
-        self.query = [without_copied_tag(item) for item in events.items]
-        if {} in self.query:
-            self.query.append(ALL_EVENTS)
+        self.given_query = checked_query(query)
+        self.query = sent_query(normal_query(query))
         self.schema = schema
         self.apply = apply
         self.erase = erase
         self.from_ = check_choice(from_, ("start", "oldest"), "from_")
+        self.bad_events = check_choice(bad_events, get_args(BadEvents), "bad_events")
+        self.hash_code = hash_code
         self.on_progress = on_progress
         self.place = place
-        self.decode = events.decode
-        self._classes = events.classes
 
     @cached_property
-    def code(self) -> str:
-        """A hash of what should come with a new version. It waits for the first use, when all functions exist."""
-        return fingerprint([compact(self.query), self.schema, self.apply, self.erase, *self._classes])
+    def functions_hash(self) -> str:
+        """It waits for the first use, when all functions exist."""
+        return fingerprint([self.apply, self.erase])
 
 
 class Identity(NamedTuple):
-    """The name of the tables of a view, and the parts with which it begins."""
+    """The name of the tables of a view is fit for a file, and within the 63 bytes of a schema in PostgreSQL."""
 
-    of_stream: str
-    of_version: str
-    name: str
+    basin: str
+    stream: str
+    view: str
+    version: str
+    code: str
+    """A hash of what should come with a new version."""
+    settings: str
+    namespace: str = ""
+    """It stands for the prefix that a token gives the stream."""
+
+    @property
+    def of_stream(self) -> str:
+        """Tables of earlier releases have the same beginning, or nobody would drop them."""
+        return f"leat_{hash_of(self.basin, self.stream, *filter(None, [self.namespace]))[:10]}_"
+
+    @property
+    def of_version(self) -> str:
+        readable = re.sub("[^a-z0-9]+", "_", f"{self.view}_{self.version}".lower())[:20]
+        return f"{self.of_stream}{readable}_{hash_of(self.view, self.version)[:6]}_"
+
+    @property
+    def name(self) -> str:
+        return self.of_version + hash_of(*self)[:18]
 
 
 def identify(view: View[Any], routes: Routes, code_version: str) -> Identity:
-    """The name is fit for a file, and within the 63 bytes of a schema in PostgreSQL."""
-    readable = re.sub("[^a-z0-9]+", "_", f"{view.name}_{view.version}".lower())[:20]
-    of_stream = f"leat_{hash_of(routes.basin, routes.name)[:10]}_"
-    of_version = f"{of_stream}{readable}_{hash_of(view.name, view.version)[:6]}_"
-    whole = hash_of(
-        LAYOUT, routes.basin, routes.name, view.name, view.version, view.code, view.from_, routes.lost, code_version
-    )
-    return Identity(of_stream, of_version, of_version + whole[:18])
+    events = routes.bind(view.given_query)
+    functions = [view.functions_hash, fingerprint(events.code())] if view.hash_code else []
+    code = hash_of(sent_query(events.items), view.schema, events.types(), *functions)
+    settings = hash_of(LAYOUT, view.from_, view.bad_events, routes.lost, code_version)
+    return Identity(routes.basin, routes.name, view.name, view.version, code, settings)
 
 
 def hash_of(*parts: object) -> str:
-    return digest_of([compact(parts)])
+    return blake2b(compact(parts).encode(errors="backslashreplace"), digest_size=12).hexdigest()
+
+
+def sent_query(items: Query) -> list[QueryItem]:
+    sent = [without_copied_tag(item) for item in items]
+    return [*sent, ALL_EVENTS] if {} in sent else sent

@@ -6,13 +6,14 @@ from typing import Any, NamedTuple
 from ..api import Json
 from ..errors import LeatError
 from ..folding import OUTDATED_CURSOR
+from ..reactions import BadEventError
 from ..routes import Routes, count_up_to
 from .copies import Copies
-from .database import OutdatedError
+from .database import OutdatedError, RuleError
 from .definition import Progress, View
 from .nesting import running
 from .pages import Fetched, Pages
-from .tables import Checkpoint, FunctionError, NeedsBuildError, Status, Step, Tables, now
+from .tables import Checkpoint, CommitError, FunctionError, NeedsBuildError, Status, Step, Tables, now
 from .upkeep import Upkeep
 
 RESTARTS_MAX = 3
@@ -34,11 +35,6 @@ class Parts(NamedTuple):
     upkeep: Upkeep | None = None
 
 
-class Stop(NamedTuple):
-    position: int
-    error: LeatError
-
-
 class CatchUp:
     """One catch-up. Any number of them may run at once, in any processes."""
 
@@ -51,7 +47,8 @@ class CatchUp:
         # Tables that have got this far are new enough, whoever has brought them there.
         self._goal: Checkpoint | None = None
         self._end_of_stream = 0
-        self._stop: Stop | None = None
+        # A function has failed in the page that ends here.
+        self._end_of_failed_page = 0
         self.pages_read = 0
 
     async def run(self) -> Checkpoint:
@@ -61,7 +58,7 @@ class CatchUp:
                 if checkpoint := await self._next():
                     return checkpoint
             except OutdatedError:
-                # Another call has advanced, or this one has found an earlier stop. Neither can go on for good.
+                # Another call has advanced, or this one needs a page again. Neither can go on for good.
                 await self._routes.api.pause(CONFLICT_PAUSE_SECONDS)
             except LeatError:
                 if not self._routes.api.is_closed:
@@ -91,6 +88,8 @@ class CatchUp:
         except LeatError as error:
             if checkpoint.end == 0 or error.code not in OUTDATED_CODES:
                 raise
+            if error.code == "other_history":
+                self._warn_about_history()
             await self._restart(checkpoint, error)
         return None
 
@@ -108,12 +107,20 @@ class CatchUp:
         after = before.at(count_up_to(page["head"]), page)
         if not page["has_more"]:
             self._goal = after
-            if after == before and now() - status.used_at < NOTE_USE_SECONDS:
+            if after == before and status.is_built and now() - status.used_at < NOTE_USE_SECONDS:
                 return await self._finish(after, status)
-        step = Step(before, after, await self._pages.erased_before(before, page), page["events"])
-        if stop := self._stop_within(step):
-            await self._take(step.cut_before(stop.position))
-            raise stop.error
+        step = Step(
+            before,
+            after,
+            await self._pages.erased_before(before, page),
+            page["events"],
+            ends_build=not page["has_more"] and not status.is_built,
+            is_repeatable=before.end < self._end_of_failed_page,
+        )
+        lost = next((found for found in step.events if found.get("lost")), None)
+        if lost and self._routes.lost == "error":
+            await self._take(step.cut_before(lost["position"]))
+            raise self._routes.event_lost(lost)
         if not page["has_more"]:
             await self._take(step)
             await self._report(step, after.end)
@@ -130,44 +137,56 @@ class CatchUp:
         if fetched is None or fetched.checkpoint != checkpoint:
             state = self._copies.state_name if self._copies and checkpoint.end == 0 else None
             fetched = await self._pages.after(checkpoint, state=state)
-        if isinstance(fetched.answer, LeatError):
-            raise fetched.answer
+        page = fetched.page()
         self.pages_read += 1
         if self._copies:
-            self._copies.has_gone_events = fetched.answer["oldest"] > 0
-        return fetched.answer
+            self._copies.has_gone_events = page["oldest"] > 0
+        return page
 
-    def _stop_within(self, step: Step) -> Stop | None:
-        """The first event of the step that the view cannot pass."""
-        stops = [self._stop] if self._stop and step.before.end <= self._stop.position < step.after.end else []
-        for found in step.events:
-            if found.get("lost") and self._routes.lost == "error":
-                stops.append(Stop(found["position"], self._routes.event_lost(found)))
-                break
-        return min(stops, key=lambda stop: stop.position, default=None)
+    async def _take(self, whole: Step) -> None:
+        """Commits a step, in several parts if it is slow or fails."""
+        steps = [whole]
+        while steps:
+            step = steps.pop()
+            try:
+                if rest := await self._tables.take(step):
+                    steps.append(rest)
+            except FunctionError as error:
+                steps += reversed(await self._after_failure(step, error))
+        if self._copies:
+            self._copies.unsaved_events += len(whole.events)
 
-    async def _take(self, step: Step) -> None:
-        try:
-            rest: Step | None = step
-            while rest:
-                rest = await self._tables.take(rest)
-        except FunctionError as error:
-            self._stop = Stop(error.position, self._stopped(error))
-        else:
-            if self._copies:
-                self._copies.unsaved_events += len(step.events)
-            return
-        if self._stop.position >= step.before.end:
-            # The events before it are requested again, because `apply` may have changed their data.
-            raise OutdatedError
-        # The tables must not keep what `erase` has failed to remove.
-        await self._tables.reset(step.before)
-        raise self._stop.error
+    async def _after_failure(self, step: Step, error: FunctionError) -> list[Step]:
+        """Returns the steps that take the place of one that was rolled back, unless the view stops."""
+        if error.position < step.before.end:
+            # The tables must not keep what `erase` has failed to remove.
+            await self._tables.reset(step.before)
+            raise self._stopped(error)
+        if (position := where_to_split(step, error)) is not None:
+            if not step.is_repeatable:
+                # The page is requested again, because `apply` may have changed the data of its events.
+                self._end_of_failed_page = step.after.end
+                raise OutdatedError
+            return [step.cut_before(position), step.rest_from(position)]
+        if not self._may_set_aside(error):
+            await self._tables.take(step.cut_before(error.position))
+            raise self._stopped(error)
+        fact = f"The view {self._view.name!r} sets the event at position {error.position} aside"
+        cause = f"because {error.culprit} has failed with {type(error.__cause__).__name__}"
+        self._routes.warn_once(f"bad events of {self._view.name}", f"{fact}, {cause}. view_status lists such events")
+        setting_aside = step.cut_before(error.position + 1)._replace(events=[], set_aside=error.found)
+        return [setting_aside, step.rest_from(error.position + 1)]
+
+    def _may_set_aside(self, error: FunctionError) -> bool:
+        cause = error.__cause__
+        is_unknown = isinstance(cause, LeatError) and cause.code == "unknown_version"
+        if error.found.get("erased") or is_unknown or isinstance(cause, RuleError):
+            return False
+        return self._view.bad_events == "set-aside" or isinstance(cause, BadEventError)
 
     async def _restart(self, checkpoint: Checkpoint, cause: LeatError) -> None:
         await self._tables.reset(checkpoint)
         self._end_of_stream = 0
-        self._stop = None
         self._restarts += 1
         if self._restarts > RESTARTS_MAX:
             raise cause
@@ -194,15 +213,38 @@ class CatchUp:
         if self._view.on_progress is None or step.after.end == step.before.end:
             return
         # Only the last page tells where the stream ends.
-        self._end_of_stream = end_of_stream or self._end_of_stream or await self._pages.end_of_stream()
+        self._end_of_stream = end_of_stream or self._end_of_stream
+        if not self._end_of_stream:
+            last_page = await self._pages.last()
+            self._end_of_stream = count_up_to(last_page["head"])
         progress = Progress(step.after.end - 1, max(step.after.end, self._end_of_stream) - 1)
         with running("on_progress"):
             await self._routes.api.runtime.result(self._view.on_progress(progress), "on_progress")
 
     def _stopped(self, error: FunctionError) -> LeatError:
         cause = error.__cause__
+        if isinstance(cause, LeatError):
+            is_declared = self._routes.declarations.named(error.found["type"] or "") is not None
+            # An event that does not fit the classes of the query counts as a failure of `apply`.
+            if cause.code == "unknown_version" or (cause.code == "bad_event" and is_declared):
+                return cause
         fact = f"The view {self._view.name!r} has stopped at position {error.position} of {self._routes.name!r}"
         message = f"{fact}, because {error.culprit} has failed with {type(cause).__name__}: {cause}"
         stopped = LeatError(message, answer={"position": error.position}, code="view_stopped")
         stopped.__cause__ = cause
         return stopped
+
+    def _warn_about_history(self) -> None:
+        fact = f"The view {self._view.name!r} is built again, because {self._routes.name!r} has another history"
+        causes = "two stores, or tenants with auto_prefix_streams before Leat 0.1.6"
+        remedy = f"Unless the stream was restored or deleted, other streams share its tables, as do {causes}"
+        self._routes.warn_once(f"history of {self._view.name}", f"{fact}. {remedy}")
+
+
+def where_to_split(step: Step, error: FunctionError) -> int | None:
+    """An event is to blame only if it has failed on tables that were committed. Then this returns `None`."""
+    if step.erased or error.position > step.events[0]["position"]:
+        return error.position
+    if isinstance(error, CommitError) and len(step.events) > 1:
+        return int(step.events[len(step.events) // 2]["position"])
+    return None

@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from .database import RuleError
+
 APPLYING = "apply or erase"
 
 # The list is emptied when the function returns, because a task that it has started keeps the context.
@@ -23,10 +25,10 @@ def running(function: str) -> Iterator[None]:
 
 def check_outside_views(method: str) -> None:
     for function in RUNNING.get([]):
-        raise RuntimeError(f"{method} must not be called within {function} of a view. Call it before or afterwards")
+        raise RuleError(f"{method} must not be called within {function} of a view. Call it before or afterwards")
 
 
 def check_outside_apply(method: str) -> None:
     if APPLYING in RUNNING.get([]):
         fact = f"{method} must not be called within {APPLYING} of a view, which run again with each build"
-        raise RuntimeError(f"{fact}. Call it from a reaction")
+        raise RuleError(f"{fact}. Call it from a reaction")

@@ -6,8 +6,9 @@ from ..api import Json
 from ..errors import LeatError
 from ..events import START, Cursor
 from ..reads import LARGE_PAGE_EVENTS
-from ..routes import Routes, count_up_to, cursor_of
-from .definition import View
+from ..routes import Routes, cursor_of
+from .binding import BoundView
+from .definition import ALL_EVENTS
 from .tables import Checkpoint
 
 # Reading this many positions in vain costs less than another request.
@@ -20,9 +21,14 @@ class Fetched(NamedTuple):
     checkpoint: Checkpoint
     answer: Json | LeatError
 
+    def page(self) -> Json:
+        if isinstance(self.answer, LeatError):
+            raise self.answer
+        return self.answer
+
 
 class Pages:
-    def __init__(self, routes: Routes, view: View[Any], before: int | None = None) -> None:
+    def __init__(self, routes: Routes, view: BoundView, before: int | None = None) -> None:
         """`before` is a position at which the stream counts as ended."""
         self._routes = routes
         self._view = view
@@ -52,13 +58,13 @@ class Pages:
                 has_more = again["has_more"]
         return erased
 
-    async def end_of_stream(self) -> int:
-        page = await self._routes.page(self._view.query, START, backwards="true", limit=1)
-        return count_up_to(page["head"])
+    async def last(self) -> Json:
+        """A small page whose `head` is the last position of the stream."""
+        return await self._explained(START, backwards="true", limit=1)
 
     async def _page(self, after: Cursor, **options: Any) -> Json:
         page = await self._request(after, **options)
-        if page["oldest"] > 0 and self._view.from_ != "oldest":
+        if page["oldest"] > 0 and self._view.definition.from_ != "oldest":
             remedy = f'If the view {self._view.name!r} is right without them, give it from_="oldest"'
             raise self._routes.events_gone(page["oldest"], remedy)
         if "edition" in page and "mark" not in page:
@@ -73,13 +79,24 @@ class Pages:
         for seconds in self._routes.api.pauses():
             await self._routes.api.pause(seconds)
             try:
-                return await self._routes.page(self._view.query, after, limit=LARGE_PAGE_EVENTS, **options)
+                return await self._explained(after, limit=LARGE_PAGE_EVENTS, **options)
             except LeatError as error:
                 if error.status != 400 or "unknown field" not in str(error):
                     raise
                 if "unknown field `since`" not in str(error):
                     break
         raise marks_unsupported()
+
+    async def _explained(self, after: Cursor, **options: Any) -> Json:
+        try:
+            return await self._routes.page(self._view.query, after, **options)
+        except LeatError as error:
+            # Leat's advice is for reads, and the user has not written the item that it refuses.
+            fact, has_advice, _ = str(error).partition(", or send no query")
+            if error.code == "permission_denied" and has_advice and ALL_EVENTS in self._view.query:
+                rule = f"The view {self._view.name!r} needs the permitted tags in its own query"
+                error.args = (f"{fact}. {rule}, because its tables can be shared with other tokens",)
+            raise
 
 
 def without_small_gaps(ranges: list[list[int]]) -> list[list[int]]:

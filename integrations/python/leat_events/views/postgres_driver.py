@@ -1,35 +1,53 @@
 """Keeps the tables of each view in a schema of PostgreSQL, with a blocking or an asynchronous pool."""
 
+import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import Any, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
-from psycopg_pool import AsyncConnectionPool, ConnectionPool, PoolClosed
+from psycopg_pool import AsyncConnectionPool, PoolClosed
 
-from .database import ENDED_TRANSACTION, Client, Database, Mode, OutdatedError, Row, Transaction
+from .database import (
+    ENDED_TRANSACTION,
+    NEEDLESS,
+    READS,
+    AwaitError,
+    Client,
+    Database,
+    Mode,
+    OutdatedError,
+    Row,
+    RuleError,
+    Transaction,
+    causes_of,
+    timed_out,
+)
 from .definition import hash_of
+from .postgres_catalog import SELECT_CREATED_OUTSIDE, SELECT_FOREIGN_STRINGS, SELECT_WRITTEN_OUTSIDE
+from .postgres_connections import Pool, Watch, is_outage, settled, transaction_of
 
 T = TypeVar("T")
-Pool = ConnectionPool[Any] | AsyncConnectionPool[Any]
 
-IDLE_MS_MAX = 3_600_000
+# PostgreSQL takes no longer limit.
+LIMIT_MS_MAX = 2**31 - 1
+# A report may take this many times the timeout of its view.
+READ_TIMEOUTS = 10
+# PostgreSQL gives up a lock before the client gives up the connection.
+LOCK_TIMEOUTS = 0.5
 # A backup holds its locks for hours.
 CLEANUP_WAIT_MS = 1_000
 # While the user's functions run, this table breaks its constraint, so that their COMMIT fails.
 GUARD_TABLE = "CREATE TABLE leat_guard (one INTEGER CONSTRAINT leat_forbids_commit UNIQUE INITIALLY DEFERRED)"
-SELECT_NAMES = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, 'leat_') AND pg_has_role(nspowner, 'USAGE')"
+SELECT_NAMES = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, ?) AND pg_has_role(nspowner, 'USAGE')"
 SELECT_TABLES = """
 SELECT relname, quote_ident(relname) FROM pg_class WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r'
 """
-# psycopg counts these as no operational errors. The second one follows a failover.
-OUTAGES = (psycopg.errors.IdleInTransactionSessionTimeout, psycopg.errors.ReadOnlySqlTransaction)
-# These operational errors do not pass by themselves. The first is for a row that is too large for its index.
-LASTING = (psycopg.errors.ProgramLimitExceeded, PoolClosed)
+OUTSIDE = "A view must keep everything in its own schema, because erasures and new builds reach no other"
 
 # The process in which each pool was first seen open.
 OWNERS: WeakKeyDictionary[Pool, int] = WeakKeyDictionary()
@@ -61,24 +79,22 @@ class PostgresDatabase:
         self._timeout = timeout
 
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        async with AsyncExitStack() as stack:
-            connection = await enter(stack, self._pool.connection())
-            # A prepared statement keeps its types, although its text means another table in another schema.
-            stack.callback(setattr, connection, "prepare_threshold", connection.prepare_threshold)
-            connection.prepare_threshold = None
-            await enter(stack, connection.transaction())
-            transaction = PostgresTransaction(connection, name, mode)
-            await transaction.begin(self._timeout)
+        async with transaction_of(self._pool, self._timeout) as watch:
+            transaction = PostgresTransaction(watch, name, mode, self._timeout)
+            await transaction.begin()
             try:
                 return await work(transaction)
             except psycopg.errors.InsufficientPrivilege as error:
-                if mode != "read":
+                if mode not in READS and not transaction.has_lent:
                     error.add_note(f"The role of the pool must own the schema {name}, or be allowed to create it")
                 raise
 
-    async def names(self) -> list[str]:
-        rows = await self.run("pg_catalog", "read", lambda transaction: transaction.sql(SELECT_NAMES))
+    async def names(self, prefix: str) -> list[str]:
+        rows = await self.run("pg_catalog", "glance", lambda transaction: transaction.sql(SELECT_NAMES, prefix))
         return [name for (name,) in rows]
+
+    def place_of(self, name: str) -> dict[str, str]:
+        return {"schema": name}
 
     async def scrub(self, name: str, waited_seconds: float) -> bool:
         """Only `VACUUM FULL` would remove old rows from the files, and that is left to the operator."""
@@ -94,30 +110,47 @@ class PostgresDatabase:
         finally:
             await self.run(name, "write", lambda transaction: transaction.drop())
 
-    def is_outage(self, error: Exception) -> bool:
-        return isinstance(error, (psycopg.OperationalError, *OUTAGES)) and not isinstance(error, LASTING)
+    def is_outage(self, error: BaseException) -> bool:
+        return is_outage(error)
+
+    def is_unusable(self, error: BaseException) -> bool:
+        # `run` adds the note.
+        lacks_schema = isinstance(error, psycopg.errors.InsufficientPrivilege) and hasattr(error, "__notes__")
+        return lacks_schema or isinstance(error, PoolClosed)
 
 
 class PostgresTransaction:
-    def __init__(self, connection: Any, schema: str, mode: Mode) -> None:
-        self._connection = connection
+    def __init__(self, watch: Watch, schema: str, mode: Mode, timeout: float) -> None:
+        self._watch = watch
+        self._connection = watch.connection
         self._schema = schema
         self._mode = mode
-        self._is_async = isinstance(connection, psycopg.AsyncConnection)
+        self._timeout = timeout
+        self._is_read = mode in READS
+        self._is_async = isinstance(watch.connection, psycopg.AsyncConnection)
+        self._time_limit: asyncio.Timeout | None = None
+        # Dropping the schema also changes the tables of others that refer to it.
+        self._changed_by_drop: list[Row] = []
+        self.has_lent = False
 
-    async def begin(self, timeout: float) -> None:
-        # With `public` in the path, a missing table would silently be the application's table of the same name.
-        path = f"SET LOCAL search_path TO {self._schema}, pg_temp"
-        if self._mode == "read":
-            await self._execute(f"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY; {path}")
-            return
-        # Without the lock, two processes that create or drop the schema would fail each other.
-        lock = f"SELECT pg_advisory_xact_lock({int(hash_of(self._schema)[:15], 16)})"
-        # A process that is frozen or cut off must lose its locks before the others stop waiting for them.
-        idle_ms = min(int(timeout * 1_000), IDLE_MS_MAX)
-        wait_ms = CLEANUP_WAIT_MS if self._mode == "cleanup" else 2 * idle_ms
-        limits = f"SET LOCAL idle_in_transaction_session_timeout = {idle_ms}; SET LOCAL lock_timeout = {wait_ms}"
-        await self._execute(f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {path}; {limits}; {lock}")
+    async def begin(self) -> None:
+        seconds = self._timeout * READ_TIMEOUTS if self._mode == "read" else self._timeout
+        statements = [
+            f"SET TRANSACTION ISOLATION LEVEL {'REPEATABLE READ, READ ONLY' if self._is_read else 'READ COMMITTED'}",
+            # With `public` in the path, a missing table would silently be the application's table of the same name.
+            f"SET LOCAL search_path TO {self._schema}, pg_temp",
+            # A process that is frozen or cut off must lose its locks, also in a statement that it has given up.
+            f"SET LOCAL idle_in_transaction_session_timeout = {limit_ms(seconds)}",
+            unless_set("statement_timeout", seconds + 1),
+            f"SET LOCAL lock_timeout = {CLEANUP_WAIT_MS}"
+            if self._mode in NEEDLESS
+            else unless_set("lock_timeout", self._timeout * LOCK_TIMEOUTS),
+        ]
+        if not self._is_read:
+            # Without the lock, two processes that create or drop the schema would fail each other.
+            statements.append(f"SELECT pg_advisory_xact_lock({int(hash_of(self._schema)[:15], 16)})")
+        self._watch.seconds = self._timeout
+        await self._execute("; ".join(statements))
 
     async def sql(self, statement: str, *parameters: object) -> list[Row]:
         try:
@@ -138,47 +171,90 @@ class PostgresTransaction:
             await self._execute(f"CREATE SCHEMA {self._schema}; {GUARD_TABLE}")
         await self._execute(script)
 
+    async def finish_schema(self) -> None:
+        for (name,) in await self.sql(SELECT_CREATED_OUTSIDE, self._schema):
+            raise RuleError(f"{OUTSIDE}, but it creates the {name}. Leave out that schema")
+        for column, kind in await self.sql(SELECT_FOREIGN_STRINGS, self._schema):
+            fact = f"The column {column} has the type {kind}, whose operators are not in the search path of a view"
+            remedy = "Use text with lower(), or create the extension with SCHEMA pg_catalog"
+            raise RuleError(f"{fact}, so PostgreSQL would compare it as text. {remedy}")
+
     async def drop(self) -> None:
         # Reads lock our table first, too. In another order, they could deadlock with this.
         await self._execute(f"DROP TABLE IF EXISTS leat_view; DROP SCHEMA IF EXISTS {self._schema} CASCADE")
+        self._changed_by_drop = await self.sql(SELECT_WRITTEN_OUTSIDE, self._schema)
 
     @asynccontextmanager
     async def lend(self) -> AsyncIterator["Lent"]:
-        if self._mode == "write":
-            await self._execute("INSERT INTO leat_guard VALUES (1), (1)")
+        self.has_lent = True
         lent = Lent(self._connection)
         try:
-            yield lent
-        except Exception as error:
-            for found in (error, error.__cause__):
-                if isinstance(found, psycopg.Error) and found.diag.constraint_name == "leat_forbids_commit":
-                    found.args = (ENDED_TRANSACTION,)
-            raise
+            if self._is_read:
+                self._watch.seconds = self._timeout * READ_TIMEOUTS
+                yield lent
+                return
+            await self._execute("INSERT INTO leat_guard VALUES (1), (1)")
+            async with self._limiting_functions():
+                yield lent
         finally:
             lent.take_back()
-        if self._mode == "write" and not await self._execute(f"DELETE FROM {self._schema}.leat_guard RETURNING 1"):
-            raise RuntimeError(ENDED_TRANSACTION)
+        if not await self._execute(f"DELETE FROM {self._schema}.leat_guard RETURNING 1"):
+            raise RuleError(ENDED_TRANSACTION)
+        for row in await self.sql(SELECT_WRITTEN_OUTSIDE, self._schema):
+            if row not in self._changed_by_drop:
+                raise RuleError(f"{OUTSIDE}, but it creates, changes or refers to {row[0]}. Leave out that schema")
 
     async def result(self, returned: object) -> Any:
         if isinstance(returned, Awaitable) != self._is_async:
             if isinstance(returned, Coroutine):
                 returned.close()
             # A plain function cannot await its statements, which would silently do nothing.
-            raise TypeError("The functions of a view must be asynchronous if its pool is, and otherwise plain")
+            raise AwaitError("The functions of a view must be asynchronous if its pool is, and otherwise plain")
+        self._extend_time_limit()
         result = await returned if isinstance(returned, Awaitable) else returned
+        if self._watch.outage and not self._is_read:
+            raise self._watch.outage
         status = self._connection.pgconn.transaction_status
         if status == TransactionStatus.INERROR:
             raise RuntimeError("A function of the view has caught an error of PostgreSQL outside `db.transaction()`")
         if status != TransactionStatus.INTRANS:
-            raise RuntimeError(ENDED_TRANSACTION)
+            raise self._watch.outage or RuleError(ENDED_TRANSACTION)
         return result
 
+    def diagnose(self, error: Exception) -> Exception:
+        if self._watch.outage and not self._is_read:
+            return self._watch.outage
+        return RuleError(ENDED_TRANSACTION) if any(map(is_refused_end, causes_of(error))) else error
+
     async def dump(self) -> dict[str, list[str]]:
+        self._watch.seconds = self._timeout * READ_TIMEOUTS
         tables = {}
         for name, quoted in await self._execute(SELECT_TABLES):
             rows = await self._execute(f"SELECT ROW(leat_row.*)::text FROM {quoted} leat_row")
             tables[name] = [text for (text,) in rows]
         return tables
+
+    @asynccontextmanager
+    async def _limiting_functions(self) -> AsyncIterator[None]:
+        """Nothing can interrupt a plain function."""
+        if not self._is_async:
+            yield
+            return
+        limit = self._time_limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                yield
+        except TimeoutError:
+            if limit.expired():
+                raise timed_out("apply or erase", self._timeout) from None
+            raise
+
+    def _extend_time_limit(self) -> None:
+        """Gives the next function the whole timeout. A new timer for each event would slow a build down."""
+        if self._time_limit:
+            deadline = asyncio.get_running_loop().time() + self._timeout
+            if (self._time_limit.when() or 0) < deadline:
+                self._time_limit.reschedule(deadline + self._timeout / 10)
 
     async def _execute(self, statement: str, *parameters: object) -> list[Row]:
         """The pool can have other kinds of cursors and rows."""
@@ -206,11 +282,17 @@ class Lent:
         raise AttributeError(f"Setting db.{name} would change a connection of the pool. Use db.cursor(...) instead")
 
 
-async def enter(stack: AsyncExitStack, manager: Any) -> Any:
-    if hasattr(manager, "__aenter__"):
-        return await stack.enter_async_context(manager)
-    return stack.enter_context(manager)
+def limit_ms(seconds: float) -> int:
+    return max(1, min(round(seconds * 1_000), LIMIT_MS_MAX))
 
 
-async def settled(returned: Any) -> Any:
-    return await returned if isinstance(returned, Awaitable) else returned
+def unless_set(setting: str, seconds: float) -> str:
+    return f"SELECT set_config('{setting}', '{limit_ms(seconds)}', true) WHERE current_setting('{setting}') = '0'"
+
+
+def is_refused_end(error: BaseException) -> bool:
+    """The guard fails a COMMIT, and psycopg refuses its own methods."""
+    if not isinstance(error, psycopg.Error):
+        return False
+    is_method = error.sqlstate is None and "forbidden within a Transaction" in str(error)
+    return is_method or error.diag.constraint_name == "leat_forbids_commit"

@@ -12,9 +12,10 @@ from typing import Any, NamedTuple
 from ..errors import LeatError
 from ..routes import Routes, log
 from ..turns import Turns
+from .binding import BoundView
 from .copies import Copies
-from .database import Client, Database, OutdatedError
-from .definition import Identity, View, identify
+from .database import Client, Database, OutdatedError, is_passing
+from .definition import SetAside, View, ViewStatus
 from .engine import CatchUp, Parts
 from .nesting import check_outside_views
 from .pages import Fetched, Pages
@@ -22,7 +23,9 @@ from .scratch import Scratch
 from .tables import Checkpoint, Tables
 from .upkeep import Upkeep
 
+# The pause of a follower doubles during an outage.
 OUTAGE_PAUSE_SECONDS = 1
+OUTAGE_PAUSE_SECONDS_MAX = 16
 
 # Unlike a clock, it orders any two moments of a process.
 TICKS = count()
@@ -51,15 +54,18 @@ class Views:
         check_outside_views(method)
         api = self._routes.api
         api.check_open(None)
-        identity = identify(view, self._routes, self._code_version)
         key = view.name, view.version
-        if key not in self._opened:
-            database = view.place.open(Client(api.runtime.is_async, api.timeout, self._scratch))
-            self._opened.setdefault(key, OpenView(self._routes, view, identity, database))
-        opened = self._opened[key]
-        if opened.identity != identity or opened.place != view.place:
+        opened = self._opened.get(key)
+        if opened and opened.view.definition is view:
+            return opened
+        bound = BoundView(view, self._routes, self._code_version)
+        if opened is None:
+            database = view.place.open(Client(api.runtime.is_async, bound.timeout, self._scratch))
+            opened = self._opened.setdefault(key, OpenView(self._routes, bound, database))
+        if opened.view.identity != bound.identity or opened.view.definition.place != view.place:
             fact = f"This client has another view with the name {view.name!r} and the version {view.version}"
-            raise ValueError(f"{fact}. Define each view once, and give it a name of its own")
+            remedy = "Define each view once, and give it a name of its own"
+            raise ValueError(f"{fact}. {remedy}. For tenants, put the tenant into the name, and its tag into the query")
         return opened
 
     def close(self) -> None:
@@ -69,19 +75,19 @@ class Views:
 class OpenView:
     """Its methods take the view of the call, which can have another `on_progress` than the first."""
 
-    def __init__(self, routes: Routes, view: View[Any], identity: Identity, database: Database) -> None:
-        self.identity = identity
-        self.place = view.place
+    def __init__(self, routes: Routes, view: BoundView, database: Database) -> None:
+        self.view = view
         self._routes = routes
         self._database = database
         self._pages = Pages(routes, view)
-        self._tables = Tables(database, identity.name, view)
-        self._copies = Copies(routes, view, identity.name, database.copier) if database.copier else None
-        self._parts = Parts(routes, self._pages, self._tables, self._copies, Upkeep(routes, view, identity, database))
+        self._copies = Copies(routes, view, view.identity.name, database.copier) if database.copier else None
+        self._use_tables_of("")
         self._turns = Turns(routes.api.runtime)
         self._running: CatchUp | None = None
         # When the latest catch-up that has succeeded began, and its result.
         self._latest: tuple[Moment, Checkpoint] | None = None
+        # When a catch-up has ended with an error that will pass.
+        self._failure: tuple[Moment, Exception] | None = None
 
     async def select(self, view: View[Any], read: Callable[[Any], object], max_age: float | None) -> Any:
         while True:
@@ -94,8 +100,8 @@ class OpenView:
 
     async def follow(self, view: View[Any]) -> None:
         api = self._routes.api
-        checkpoint = None
-        is_in_outage = False
+        checkpoint: Checkpoint | None = None
+        pause: int | None = None
         while not api.is_closed:
             try:
                 began = this_moment()
@@ -103,24 +109,39 @@ class OpenView:
                 polled = await self._pages.after(checkpoint, wait=api.wait_seconds) if checkpoint else None
                 api.check_open(None)
                 checkpoint = await self._catch_up(view, began, polled)
-                is_in_outage = False
+                pause = None
             except Exception as error:
                 if api.is_closed:
                     return
-                if not (error.is_temporary() if isinstance(error, LeatError) else self._database.is_outage(error)):
+                if not self._may_pass(error):
                     raise
-                if not is_in_outage:
+                if pause is None:
                     log.warning("The view %r is not being kept current, and keeps trying: %s", view.name, error)
-                is_in_outage = True
+                pause = OUTAGE_PAUSE_SECONDS if pause is None else min(2 * pause, OUTAGE_PAUSE_SECONDS_MAX)
                 checkpoint = None
-                await api.pause(OUTAGE_PAUSE_SECONDS)
+                await api.pause(pause)
+
+    async def status(self) -> ViewStatus:
+        page = await self._pages.last()
+        self._follow_namespace()
+        head = page["head"]
+        place = self._database.place_of(self.identity.name)
+        report = await self._tables.report()
+        if report is None or report[0].checkpoint.history != page["history"] or head is None:
+            return ViewStatus(None, head, head is not None, SetAside(0, []), place)
+        status, set_aside = report
+        position = status.checkpoint.cursor.position
+        # Somebody can have advanced the tables after the answer.
+        return ViewStatus(position, max(head, position or 0), not status.is_built, set_aside, place)
 
     async def rebuild(self, view: View[Any]) -> None:
         with ExitStack() as turn:
             await self._take_turn(turn)
+            await self._find_tables()
             if self._copies:
                 self._copies.distrust()
             while True:
+                # SQLite has no queue for its lock, which the build of another process can keep.
                 with suppress(OutdatedError):
                     await self._tables.reset(None)
                     break
@@ -151,10 +172,11 @@ class OpenView:
         view = copy(view)
         view.on_progress = None
         async with self._database.throwaway(name) as database:
-            tables = Tables(database, name, view)
+            tables = Tables(database, name, self.view)
             await tables.create()
             if end > 0:
-                await CatchUp(view, Parts(self._routes, Pages(self._routes, view, before=end), tables)).run()
+                pages = Pages(self._routes, self.view, before=end)
+                await CatchUp(view, Parts(self._routes, pages, tables)).run()
             return await tables.dump()
 
     def _recent(self, max_age: float | None) -> Checkpoint | None:
@@ -172,17 +194,64 @@ class OpenView:
             # A catch-up that was under way at the call can have missed what the caller has written.
             if latest and latest[0].tick > called.tick:
                 return latest[1]
+            # Otherwise, each call in the queue would wait once more for the same outage.
+            failure = self._failure
+            if failure and failure[0].tick > called.tick and failure[0].time - called.time >= self.view.timeout / 2:
+                raise failure[1]
             return await self._run(view, since or this_moment(), ahead)
 
     async def _run(self, view: View[Any], began: Moment, ahead: Fetched | None) -> Checkpoint:
-        catch_up = self._running = CatchUp(view, self._parts, ahead)
-        checkpoint = await catch_up.run()
+        try:
+            ahead = await self._find_tables() or ahead
+            catch_up = self._running = CatchUp(view, self._parts, ahead)
+            checkpoint = await catch_up.run()
+        except Exception as error:
+            if is_passing(error, self._database):
+                self._failure = this_moment(), error
+            raise
         self._latest = began, checkpoint
+        self._failure = None
         return checkpoint
+
+    async def _find_tables(self) -> Fetched | None:
+        """Only an answer tells whether the token gives the stream a prefix. Returns the next page if that was it."""
+        fetched = None
+        if self._routes.api.namespace is None and not self._copies:
+            status = await self._tables.status()
+            try:
+                if status is None:
+                    await self._pages.last()
+                else:
+                    fetched = await self._pages.after(status.checkpoint)
+                    fetched.page()
+            except LeatError:
+                # The tables that are found may have to be emptied, so the catch-up must meet the error itself.
+                if self._routes.api.namespace is None:
+                    raise
+        self._follow_namespace()
+        return fetched
+
+    def _follow_namespace(self) -> None:
+        # Temporary tables belong to one client anyway.
+        namespace = self._routes.api.namespace
+        if namespace and namespace != self.identity.namespace and not self._copies:
+            self._use_tables_of(namespace)
+
+    def _use_tables_of(self, namespace: str) -> None:
+        self.identity = self.view.identity._replace(namespace=namespace)
+        self._tables = Tables(self._database, self.identity.name, self.view)
+        upkeep = Upkeep(self._routes, self.view, self.identity, self._database)
+        self._parts = Parts(self._routes, self._pages, self._tables, self._copies, upkeep)
+
+    def _may_pass(self, error: Exception) -> bool:
+        if isinstance(error, LeatError):
+            # During a rolling deployment, the follower still takes erasures.
+            return error.is_temporary() or error.code == "unknown_version"
+        return is_passing(error, self._database) and not self._database.is_unusable(error)
 
     async def _take_turn(self, turn: ExitStack) -> None:
         """Waits while a build advances, and goes on without a turn behind a call that hangs."""
-        timeout = self._routes.api.timeout
+        timeout = self.view.timeout
         while True:
             progress = self._progress()
             deadline = time.monotonic() + timeout

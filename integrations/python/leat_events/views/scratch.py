@@ -13,29 +13,60 @@ from threading import Lock
 PREFIX = "leat-python-views-"
 
 
+class LockedFolder:
+    """Its process holds a lock on it. Unlike the id of a process, that also works between containers."""
+
+    def __init__(self) -> None:
+        remove_abandoned()
+        # It gets its name when it is locked, or another process could take it for abandoned.
+        new = Path(tempfile.mkdtemp(prefix=f"new-{PREFIX}"))
+        descriptor = lock(str(new))
+        self.path = str(new.rename(new.with_name(new.name.removeprefix("new-"))))
+        weakref.finalize(self, remove, self.path, descriptor, os.getpid())
+
+
+# The clients of a process share a folder, because each lock takes an open file. The last of them removes it.
+SHARED: weakref.WeakValueDictionary[tuple[int, str], LockedFolder] = weakref.WeakValueDictionary()
+
+
 class Scratch:
-    """Its process holds a lock on the folder. Unlike the id of a process, that also works between containers."""
+    """The temporary files of one client."""
 
     def __init__(self) -> None:
         self._guard = Lock()
-        self._path = ""
+        self._prefix = ""
         self._remove: Callable[[], object] = lambda: None
 
-    def path(self) -> str:
+    def prefix(self) -> str:
         with self._guard:
-            # A cleaner of the system can remove it at any time.
-            if not os.path.isdir(self._path):
+            # A cleaner of the system can remove the folder at any time.
+            if not os.path.isdir(os.path.dirname(self._prefix)):
                 self._remove()
-                remove_abandoned()
-                # It gets its name when it is locked, or another process could take it for abandoned.
-                new = Path(tempfile.mkdtemp(prefix=f"new-{PREFIX}"))
-                descriptor = lock(str(new))
-                self._path = str(new.rename(new.with_name(new.name.removeprefix("new-"))))
-                self._remove = weakref.finalize(self, remove, self._path, descriptor, os.getpid())
-            return self._path
+                folder = shared_folder()
+                beginning = f"{os.urandom(8).hex()}-"
+                self._prefix = os.path.join(folder.path, beginning)
+                self._remove = weakref.finalize(self, remove_files, folder, beginning, os.getpid())
+            return self._prefix
 
     def close(self) -> None:
-        self._remove()
+        with self._guard:
+            self._remove()
+            self._prefix = ""
+
+
+def shared_folder() -> LockedFolder:
+    key = os.getpid(), tempfile.gettempdir()
+    folder = SHARED.get(key)
+    if folder is None or not os.path.isdir(folder.path):
+        folder = SHARED[key] = LockedFolder()
+    return folder
+
+
+def remove_files(folder: LockedFolder, beginning: str, owner: int) -> None:
+    if owner == os.getpid():
+        for path in list(Path(folder.path).glob(f"{beginning}*")):
+            with suppress(OSError):
+                path.unlink()
 
 
 def lock(path: str) -> int | None:

@@ -5,18 +5,21 @@ a function of the user cannot keep one.
 """
 
 import os
-import re
 import sqlite3
+import time
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from ..runtime import finish
 from .copies import COPY_BYTES_MAX
-from .database import ENDED_TRANSACTION, Client, Copier, Database, Folder, Mode, OutdatedError, Row, Transaction
+from .database import NEEDLESS, READS, Client, Copier, Database, Folder, Mode, OutdatedError, Row, Transaction
 from .scratch import Scratch
+from .sqlite_errors import Watched, is_damage, is_outage, primary_code
+from .sqlite_schema import SELECT_SCHEMA, keep_rowids, quoted, search_indexes
+from .sqlite_transaction import SqliteTransaction
 
 T = TypeVar("T")
 
@@ -27,13 +30,8 @@ SCRUB_WAIT_SECONDS_MAX = 24 * 3_600
 # A reader of an older snapshot holds up a checkpoint, which holds up writers.
 CHECKPOINT_WAIT_MS = 250
 READ_BYTES = 256 << 10
-OUTAGES = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
-# SQLITE_CORRUPT_VTAB is missing, because wrong statements on a table for full text cause it.
-DAMAGES = ("SQLITE_CORRUPT", "SQLITE_CORRUPT_INDEX", "SQLITE_NOTADB")
-SELECT_SCHEMA = """
-SELECT type, name, sql FROM sqlite_schema WHERE type != 'table' OR name NOT GLOB 'sqlite_*' ORDER BY name
-"""
-SELECT_TABLES = "SELECT type, name FROM pragma_table_list WHERE schema = 'main' AND name NOT GLOB 'sqlite_*'"
+CLEANUP_WAIT_SECONDS = 1
+LOCK_PAUSE_SECONDS = 0.01
 
 # The path and the process of each open connection.
 OPEN: dict[object, tuple[Path, int]] = {}
@@ -42,9 +40,9 @@ OPEN: dict[object, tuple[Path, int]] = {}
 class NamedFolder(NamedTuple):
     location: str
 
-    def path(self) -> str:
+    def prefix(self) -> str:
         os.makedirs(self.location, mode=0o700, exist_ok=True)
-        return self.location
+        return os.path.join(self.location, "")
 
 
 class SqlitePlace(NamedTuple):
@@ -64,22 +62,32 @@ class SqliteDatabase:
         return self if self._folder is self._client.scratch else None
 
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        async def transact(db: sqlite3.Connection) -> T:
-            if mode != "read":
-                use_wal(db)
+        timeout = min(CLEANUP_WAIT_SECONDS, self._client.timeout) if mode in NEEDLESS else self._client.timeout
+
+        async def transact(db: Watched) -> T:
+            if mode not in READS:
+                use_wal(db, timeout)
                 db.execute("PRAGMA foreign_keys = ON")
                 take_write_lock(db)
             else:
                 db.execute("PRAGMA query_only = ON")
                 db.execute("BEGIN")
-            result = await work(SqliteTransaction(db))
+            result = await work(SqliteTransaction(db, is_read=mode in READS))
             db.commit()
             return result
 
-        return await self._connected(name, lambda db: finish(transact(db)))
+        # A connection would create the file.
+        if mode in READS and not self._path(name).exists():
+            raise OutdatedError
+        return await self._connected(name, lambda db: finish(transact(db)), timeout)
 
-    async def names(self) -> list[str]:
-        return [path.stem for path in Path(self._folder.path()).glob(f"leat_*{SUFFIX}")]
+    async def names(self, prefix: str) -> list[str]:
+        folder, beginning = os.path.split(self._folder.prefix())
+        found = [file.removeprefix(beginning) for file in os.listdir(folder) if file.startswith(beginning + prefix)]
+        return [file.removesuffix(SUFFIX) for file in found if file.endswith(SUFFIX)]
+
+    def place_of(self, name: str) -> dict[str, str]:
+        return {"file": str(self._path(name))}
 
     async def scrub(self, name: str, waited_seconds: float) -> bool:
         if waited_seconds < SCRUB_WAIT_SECONDS_MAX and await self._connected(name, is_large):
@@ -104,8 +112,11 @@ class SqliteDatabase:
         with closing(Scratch()) as scratch:
             yield SqliteDatabase(scratch, self._client)
 
-    def is_outage(self, error: Exception) -> bool:
-        return primary_code(error) in OUTAGES or is_damage(error)
+    def is_outage(self, error: BaseException) -> bool:
+        return is_outage(error)
+
+    def is_unusable(self, error: BaseException) -> bool:
+        return False
 
     def size(self, name: str) -> int:
         with suppress(FileNotFoundError):
@@ -146,14 +157,14 @@ class SqliteDatabase:
         await self._connected(name, install)
 
     def _path(self, name: str) -> Path:
-        return Path(self._folder.path(), name + SUFFIX)
+        return Path(self._folder.prefix() + name + SUFFIX)
 
-    async def _connected(self, name: str, use: Callable[[sqlite3.Connection], T]) -> T:
+    async def _connected(self, name: str, use: Callable[[Watched], T], timeout: float | None = None) -> T:
         """With asyncio, it takes a thread, which ends by itself after a cancellation."""
 
         def connect_and_use() -> T:
             try:
-                with connection(self._path(name), self._client.timeout) as db:
+                with connection(self._path(name), timeout or self._client.timeout) as db:
                     # After a power failure, a view reads its last pages again, and nobody opens a temporary file.
                     db.execute(f"PRAGMA synchronous = {'OFF' if isinstance(self._folder, Scratch) else 'NORMAL'}")
                     return use(db)
@@ -168,84 +179,8 @@ class SqliteDatabase:
         return await asyncio.to_thread(connect_and_use)
 
 
-class SqliteTransaction:
-    def __init__(self, db: sqlite3.Connection) -> None:
-        self._db = db
-        self._has_refused = False
-
-    async def sql(self, statement: str, *parameters: object) -> list[Row]:
-        cursor = self._db.cursor()
-        cursor.row_factory = None
-        try:
-            return cursor.execute(statement, parameters).fetchall()
-        except sqlite3.OperationalError as error:
-            if str(error) == "no such table: leat_view":
-                raise OutdatedError from None
-            raise
-
-    async def has_tables(self) -> bool:
-        with suppress(OutdatedError):
-            return bool(await self.sql("SELECT 1 FROM leat_view"))
-        return False
-
-    async def create(self, script: str) -> None:
-        """`executescript` would commit."""
-        statement = ""
-        for part in script.split(";"):
-            statement += f"{part};"
-            if sqlite3.complete_statement(statement):
-                self._db.execute(statement)
-                statement = ""
-        self._db.execute(statement)
-
-    async def drop(self) -> None:
-        self._db.execute("PRAGMA defer_foreign_keys = ON")
-        # Dropping a table can delete rows of others, and thus run their triggers.
-        for kind, name, _ in await self.sql(SELECT_SCHEMA):
-            if kind in ("trigger", "view"):
-                self._db.execute(f"DROP {kind} IF EXISTS {quoted(name)}")
-        # A virtual table comes before the tables that have its content, and drops them.
-        for (name,) in await self.sql("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY rootpage > 0"):
-            if not name.startswith("sqlite_"):
-                self._db.execute(f"DROP TABLE IF EXISTS {quoted(name)}")
-
-    @asynccontextmanager
-    async def lend(self) -> AsyncIterator[sqlite3.Connection]:
-        self._db.set_authorizer(self._authorize)
-        try:
-            yield self._db
-        except Exception as error:
-            for found in (error, error.__cause__):
-                # SQLite only says "not authorized".
-                if self._has_refused and isinstance(found, sqlite3.DatabaseError):
-                    found.args = (f"{ENDED_TRANSACTION}. That excludes commit, rollback, executescript and `with db:`",)
-            raise
-        finally:
-            with suppress(sqlite3.ProgrammingError):
-                self._db.set_authorizer(None)
-
-    async def result(self, returned: object) -> Any:
-        if not self._db.in_transaction:
-            raise RuntimeError(ENDED_TRANSACTION)
-        if returned is not None and isinstance(returned, Awaitable):
-            if isinstance(returned, Coroutine):
-                returned.close()
-            raise TypeError("The functions of a view in SQLite must not be asynchronous, also with AsyncEventStream")
-        return returned
-
-    async def dump(self) -> dict[str, list[str]]:
-        names = [name for kind, name in await self.sql(SELECT_TABLES) if kind in ("table", "virtual")]
-        return {name: list(map(repr, await self.sql(f"SELECT * FROM {quoted(name)}"))) for name in names}
-
-    def _authorize(self, action: int, *_: str | None) -> int:
-        if action != sqlite3.SQLITE_TRANSACTION:
-            return sqlite3.SQLITE_OK
-        self._has_refused = True
-        return sqlite3.SQLITE_DENY
-
-
 @contextmanager
-def connection(path: Path, timeout: float) -> Iterator[sqlite3.Connection]:
+def connection(path: Path, timeout: float) -> Iterator[Watched]:
     # SQLite would believe that this process holds the locks of its parent.
     if any(other == path and process != os.getpid() for other, process in OPEN.copy().values()):
         fact = f"This process was forked while another thread was using {path}, and could damage that file"
@@ -253,7 +188,7 @@ def connection(path: Path, timeout: float) -> Iterator[sqlite3.Connection]:
     key = object()
     OPEN[key] = path, os.getpid()
     try:
-        with closing(sqlite3.connect(path, timeout=timeout, check_same_thread=False)) as db:
+        with closing(sqlite3.connect(path, timeout=timeout, check_same_thread=False, factory=Watched)) as db:
             try:
                 yield db
             finally:
@@ -268,14 +203,17 @@ def connection(path: Path, timeout: float) -> Iterator[sqlite3.Connection]:
         del OPEN[key]
 
 
-def use_wal(db: sqlite3.Connection) -> None:
-    try:
-        db.execute("PRAGMA journal_mode = WAL")
-    except sqlite3.OperationalError as error:
-        # Of two processes that create the file, one fails without waiting.
-        if primary_code(error) == sqlite3.SQLITE_BUSY:
-            raise OutdatedError from error
-        raise
+def use_wal(db: sqlite3.Connection, timeout: float) -> None:
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            db.execute("PRAGMA journal_mode = WAL")
+            return
+        except sqlite3.OperationalError as error:
+            # Of two processes that create the file, one fails without waiting.
+            if primary_code(error) != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
+                raise
+        time.sleep(LOCK_PAUSE_SECONDS)
 
 
 def take_write_lock(db: sqlite3.Connection) -> None:
@@ -294,9 +232,10 @@ def scrub(db: sqlite3.Connection) -> bool:
     # Behind a reader that stays, each attempt would add the whole file to the log.
     if not truncate_log(db):
         return False
-    for _, name, sql in db.execute(SELECT_SCHEMA).fetchall():
-        if re.match(r"CREATE VIRTUAL TABLE\s.*?\sUSING\s+\W?fts[345]\b", sql or "", re.IGNORECASE | re.DOTALL):
-            db.execute(f"INSERT INTO {quoted(name)} ({quoted(name)}) VALUES ('optimize')")
+    for name in search_indexes(db):
+        db.execute(f"INSERT INTO {quoted(name)} ({quoted(name)}) VALUES ('optimize')")
+    # `apply` can have created further tables.
+    keep_rowids(db)
     db.commit()
     db.execute("VACUUM")
     return truncate_log(db)
@@ -334,15 +273,3 @@ def decompressed(copy: bytes) -> bytes:
     if not decompressor.eof:
         raise ValueError("it is incomplete or too large")
     return content
-
-
-def primary_code(error: Exception) -> int:
-    return (getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
-
-
-def is_damage(error: Exception) -> bool:
-    return getattr(error, "sqlite_errorname", None) in DAMAGES
-
-
-def quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'

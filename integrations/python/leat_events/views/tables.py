@@ -3,24 +3,35 @@
 import json
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from copy import deepcopy
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ..api import Json, compact
-from ..events import START, Cursor, decode_event
-from .database import Database, OutdatedError, Row, Transaction
-from .definition import View
+from ..errors import LeatError
+from ..events import START, Cursor
+from .binding import BoundView
+from .database import Database, Mode, OutdatedError, Row, Transaction, is_passing
+from .definition import SetAside, SetAsideEvent
 from .nesting import APPLYING, running
 
 # `dirty_since` is set while the files can have erased values. `leat_erased` has the events that were seen erased.
 OWN_TABLES = """
-CREATE TABLE leat_view (cursor_json TEXT NOT NULL, code TEXT NOT NULL, used_at BIGINT NOT NULL, dirty_since BIGINT);
+CREATE TABLE leat_view (
+    cursor_json TEXT NOT NULL, code TEXT NOT NULL, used_at BIGINT NOT NULL, dirty_since BIGINT, is_built INTEGER
+);
+CREATE TABLE leat_set_aside (event_position BIGINT PRIMARY KEY, type_json TEXT NOT NULL);
 CREATE TABLE leat_erased (event_position BIGINT PRIMARY KEY);
 """
-SELECT_STATUS = "SELECT cursor_json, code, used_at, dirty_since FROM leat_view"
+# The tables of release 0.1.5 lack the last column.
+SELECT_STATUS = "SELECT * FROM leat_view"
 MOVE_CURSOR = "UPDATE leat_view SET cursor_json = ?, used_at = ? WHERE cursor_json = ? RETURNING 1"
 NOTE_DIRTY = "UPDATE leat_view SET dirty_since = ? WHERE dirty_since IS NULL"
 NOTE_ERASED = "INSERT INTO leat_erased VALUES (?) ON CONFLICT DO NOTHING RETURNING 1"
+FORGET_SET_ASIDE = "DELETE FROM leat_set_aside WHERE event_position = ? RETURNING 1"
+SELECT_SET_ASIDE = "SELECT event_position, type_json FROM leat_set_aside ORDER BY event_position LIMIT 100"
 # A transaction takes no further event after this time, so that short calls make progress, and others need not wait.
 TRANSACTION_SECONDS = 1
 
@@ -55,6 +66,8 @@ class Status(NamedTuple):
     code: str
     used_at: int
     dirty_since: int | None
+    is_built: int = 0
+    """It is 1 if the tables have ever reached the end of the stream."""
 
 
 class Step(NamedTuple):
@@ -65,22 +78,38 @@ class Step(NamedTuple):
     erased: Sequence[Json]
     """Events before the checkpoint that are erased now. The tables may know some of them."""
     events: Sequence[Json]
+    ends_build: bool = False
+    is_repeatable: bool = False
+    """Whether `apply` gets copies of the events. They cost time, but it may change what it gets."""
+    set_aside: Json | None = None
 
     def cut_before(self, position: int) -> "Step":
-        events = [found for found in self.events if found["position"] < position]
-        return self._replace(after=self.after._replace(end=position), events=events)
+        events = self.events[: self._index_of(position)]
+        return self._replace(after=self.after._replace(end=position), events=events, ends_build=False)
 
     def rest_from(self, position: int) -> "Step":
-        events = [found for found in self.events if found["position"] >= position]
-        return Step(self.after._replace(end=position), self.after, [], events)
+        events = self.events[self._index_of(position) :]
+        return self._replace(before=self.after._replace(end=position), erased=[], events=events)
+
+    def _index_of(self, position: int) -> int:
+        return bisect_left(self.events, position, key=itemgetter("position"))
 
 
 class FunctionError(Exception):
-    """`apply` or `erase` has raised the cause of this error, or has broken a deferred constraint."""
+    """`apply` or `erase` has raised the cause of this error, and would do so again."""
 
-    def __init__(self, found: Json, culprit: str | None = None) -> None:
+    def __init__(self, found: Json) -> None:
+        self.found = found
         self.position: int = found["position"]
-        self.culprit = culprit or ("erase" if found.get("erased") else "apply")
+        self.culprit = "erase" if found.get("erased") else "apply"
+
+
+class CommitError(FunctionError):
+    """The commit has failed, as at a deferred constraint. The event is only the first one of the transaction."""
+
+    def __init__(self, found: Json) -> None:
+        super().__init__(found)
+        self.culprit = f"the commit after {self.culprit}"
 
 
 class NeedsBuildError(Exception):
@@ -88,14 +117,26 @@ class NeedsBuildError(Exception):
 
 
 class Tables:
-    def __init__(self, database: Database, name: str, view: View[Any]) -> None:
+    def __init__(self, database: Database, name: str, view: BoundView) -> None:
         self.database = database
         self.name = name
         self._view = view
 
-    async def status(self) -> Status | None:
+    async def status(self, mode: Mode = "read") -> Status | None:
         try:
-            return await self.database.run(self.name, "read", status_in)
+            return await self.database.run(self.name, mode, status_in)
+        except OutdatedError:
+            return None
+
+    async def report(self) -> tuple[Status, SetAside] | None:
+        async def work(transaction: Transaction) -> tuple[Status, SetAside]:
+            status = await status_in(transaction)
+            [(count,)] = await transaction.sql("SELECT count(*) FROM leat_set_aside")
+            rows = await transaction.sql(SELECT_SET_ASIDE)
+            return status, SetAside(count, [SetAsideEvent(position, json.loads(name)) for position, name in rows])
+
+        try:
+            return await self.database.run(self.name, "read", work)
         except OutdatedError:
             return None
 
@@ -136,26 +177,32 @@ class Tables:
         async def work(transaction: Transaction) -> Step | None:
             nonlocal has_applied
             await move_cursor(transaction, step.before, step.after)
-            if not step.erased and not step.events:
-                return None
-            with running(APPLYING):
-                async with transaction.lend() as db:
-                    await self._erase(transaction, db, step.erased)
-                    first_left = await self._apply(transaction, db, step.events)
-                    has_applied = True
-            if first_left is None:
-                return None
-            rest = step.rest_from(first_left)
-            await move_cursor(transaction, step.after, rest.before)
-            return rest
+            first_left = None
+            if step.erased or step.events:
+                with running(APPLYING):
+                    async with transaction.lend() as db:
+                        await self._erase(transaction, db, step.erased)
+                        events = map(deepcopy, step.events) if step.is_repeatable else step.events
+                        first_left = await self._apply(transaction, db, events)
+                        has_applied = True
+            if first_left is not None:
+                rest = step.rest_from(first_left)
+                await move_cursor(transaction, step.after, rest.before)
+                return rest
+            if found := step.set_aside:
+                # A type can contain a NUL, which PostgreSQL refuses.
+                row = found["position"], json.dumps(self._view.type_of(found))
+                await transaction.sql("INSERT INTO leat_set_aside VALUES (?, ?)", *row)
+            if step.ends_build:
+                await transaction.sql("UPDATE leat_view SET is_built = 1")
+            return None
 
         try:
             return await self.database.run(self.name, "write", work)
         except Exception as error:
-            if not has_applied or self.database.is_outage(error):
+            if not has_applied or is_passing(error, self.database):
                 raise
-            culprit = "the transaction of this event and those after it"
-            raise FunctionError((step.events or step.erased)[0], culprit) from error
+            raise CommitError((step.events or step.erased)[0]) from error
 
     async def select(self, reached: Checkpoint, read: Callable[[Any], object]) -> Any:
         async def work(transaction: Transaction) -> Any:
@@ -164,7 +211,13 @@ class Tables:
                 raise OutdatedError
             with running("select"):
                 async with transaction.lend() as db:
-                    result = await transaction.result(read(db))
+                    try:
+                        result = await transaction.result(read(db))
+                    except Exception as error:
+                        cause = transaction.diagnose(error)
+                        if cause is error:
+                            raise
+                        raise cause from error
             if isinstance(result, Iterator | AsyncIterator):
                 fact = f"The function of select has returned a {type(result).__name__}, which would be read too late"
                 raise TypeError(f"{fact}. Return the rows, as from fetchall()")
@@ -195,36 +248,36 @@ class Tables:
     async def _create_in(self, transaction: Transaction, dirty_since: int | None) -> None:
         await transaction.create(OWN_TABLES)
         row = compact(new_checkpoint()), self._view.code, now(), dirty_since
-        await transaction.sql("INSERT INTO leat_view VALUES (?, ?, ?, ?)", *row)
+        await transaction.sql("INSERT INTO leat_view VALUES (?, ?, ?, ?, 0)", *row)
         try:
             async with transaction.lend():
-                await transaction.create(self._view.schema)
-        except Exception as error:
-            if self.database.is_outage(error):
-                raise
-            raise ValueError(f"The schema of the view {self._view.name!r} has failed: {error}") from error
+                await transaction.create(self._view.definition.schema)
+            await transaction.finish_schema()
+        except Exception as error:  # noqa: BLE001 (it is raised again)
+            cause = self._lasting_cause(transaction, error)
+            raise ValueError(f"The schema of the view {self._view.name!r} has failed: {cause}") from cause
 
     async def _erase(self, transaction: Transaction, db: object, events: Sequence[Json]) -> None:
         for found in events:
             if not await transaction.sql(NOTE_ERASED, found["position"]):
                 continue
-            try:
-                is_clean = await self._call_erase(transaction, db, found)
-            except Exception as error:
-                if self.database.is_outage(error):
-                    raise
-                raise FunctionError(found) from error
-            if not is_clean:
-                raise NeedsBuildError
+            # An event that was set aside has not reached the tables, but its transaction can have left it in a log.
+            if not await transaction.sql(FORGET_SET_ASIDE, found["position"]):
+                try:
+                    is_clean = await self._call_erase(transaction, db, found)
+                except Exception as error:  # noqa: BLE001 (it is raised again)
+                    raise FunctionError(found) from self._lasting_cause(transaction, error)
+                if not is_clean:
+                    raise NeedsBuildError
             await transaction.sql(NOTE_DIRTY, now())
 
-    async def _apply(self, transaction: Transaction, db: object, events: Sequence[Json]) -> int | None:
+    async def _apply(self, transaction: Transaction, db: object, events: Iterable[Json]) -> int | None:
         """Returns the position of the first event for which there was no time."""
-        apply, decode = self._view.apply, self._view.decode
+        apply, decode = self._view.definition.apply, self._view.decode
         deadline = time.monotonic() + TRANSACTION_SECONDS
         try:
-            for found in events:
-                if time.monotonic() > deadline and found is not events[0]:
+            for index, found in enumerate(events):
+                if time.monotonic() > deadline and index > 0:
                     return int(found["position"])
                 if found.get("lost"):
                     continue
@@ -234,21 +287,32 @@ class Tables:
                     await transaction.sql(NOTE_ERASED, found["position"])
                     await self._call_erase(transaction, db, found)
                 else:
-                    await transaction.result(apply(db, decode(decode_event(found))))
-        except Exception as error:
-            if self.database.is_outage(error):
-                raise
-            raise FunctionError(found) from error
+                    await transaction.result(apply(db, decode(found)))
+        except Exception as error:  # noqa: BLE001 (it is raised again)
+            raise FunctionError(found) from self._lasting_cause(transaction, error)
         return None
 
     async def _call_erase(self, transaction: Transaction, db: object, found: Json) -> bool:
-        """Returns whether the function has removed the event from the tables."""
-        if self._view.erase is None:
+        """Returns whether the event has left the tables."""
+        erase = self._view.definition.erase
+        if erase is None:
             return False
-        outcome = await transaction.result(self._view.erase(db, decode_event(found)))
+        try:
+            event = self._view.decode_without_data(found)
+        except LeatError:
+            # The declarations refuse its type, so `apply` has never got it.
+            return True
+        outcome = await transaction.result(erase(db, event))
         if isinstance(outcome, str) and outcome != "rebuild":
             raise TypeError(f'erase may return "rebuild", but has returned {outcome!r}')
         return not isinstance(outcome, str)
+
+    def _lasting_cause(self, transaction: Transaction, error: Exception) -> Exception:
+        """Raises a cause that will pass, because it must stop nothing."""
+        cause = transaction.diagnose(error)
+        if is_passing(cause, self.database):
+            raise cause
+        return cause
 
 
 async def move_cursor(transaction: Transaction, before: Checkpoint, after: Checkpoint) -> None:

@@ -1,21 +1,28 @@
 """Looks after the tables that other code has left in the database of a view."""
 
+import random
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 from ..routes import Routes
+from .binding import BoundView
 from .database import Database, OutdatedError
-from .definition import Identity, View
+from .definition import Identity
 from .tables import Checkpoint, Tables, now
 
 # Tables are dropped when nobody has used them for this long, and sooner if they have missed an erasure.
 UNUSED_SECONDS_MAX = 30 * 24 * 3_600
 BEHIND_SECONDS_MAX = 24 * 3_600
 SEARCH_EVERY_SECONDS = 3_600
+# A read waits for the search, and a stream can have a view for each of many tenants.
+NEIGHBOURS_MAX = 50
+
+# The hour and the mark of the last search of this process, by the hash of a place and the beginning of the names.
+SEARCHES: dict[tuple[int, str], tuple[int, str | None]] = {}
 
 
 class Upkeep:
-    def __init__(self, routes: Routes, view: View[Any], identity: Identity, database: Database) -> None:
+    def __init__(self, routes: Routes, view: BoundView, identity: Identity, database: Database) -> None:
         self._routes = routes
         self._view = view
         self._identity = identity
@@ -23,39 +30,59 @@ class Upkeep:
         self._searched_at = 0
 
     async def warn_about_other_code(self) -> None:
-        for other in await self._others(self._identity.of_version):
-            # The tables of others can be damaged, which `drop_abandoned` reports.
-            with suppress(Exception):
-                status = await other.status()
+        # The tables of others can be damaged or locked, which `drop_abandoned` reports.
+        with suppress(Exception):
+            for other in await self._others(self._identity.of_version):
+                status = await other.status("glance")
                 if status and status.code != self._view.code:
                     fact = (
                         f"The view {self._view.name!r} is built again, because its code, or a value in it, has changed"
                     )
                     remedy = "Change the version with the code, because the client cannot see every change"
-                    message = f"{fact}, but its version is still {self._view.version}. {remedy}"
+                    message = f"{fact}, but its version is still {self._view.definition.version}. {remedy}"
                     self._routes.warn_once(f"version of {self._view.name}", message)
 
     async def drop_abandoned(self, current: Checkpoint) -> None:
         if abs(now() - self._searched_at) < SEARCH_EVERY_SECONDS:
             return
         self._searched_at = now()
-        for other in await self._others(self._identity.of_stream):
+        await self._search(self._identity.of_stream, current.mark)
+        plain = self._view.identity.of_stream
+        if plain != self._identity.of_stream:
+            # With release 0.1.5, all tenants have left their rows there.
+            await self._search(plain, None)
+
+    async def _search(self, prefix: str, mark: str | None) -> None:
+        if self._database.copier is None:
+            key = hash(self._view.definition.place), prefix
+            search = now() // SEARCH_EVERY_SECONDS, mark
+            if SEARCHES.get(key) == search:
+                return
+            SEARCHES[key] = search
+        try:
+            others = await self._others(prefix)
+        except Exception as error:  # noqa: BLE001 (this view does not need those tables)
+            self._routes.warn_once(prefix, f"The tables {prefix}… may still have erased values: {error}")
+            return
+        for other in others:
             try:
                 with suppress(OutdatedError):
-                    await self._drop_if_abandoned(other, current)
+                    await self._drop_if_abandoned(other, mark)
             except Exception as error:  # noqa: BLE001 (this view does not need those tables)
                 self._routes.warn_once(other.name, f"The tables {other.name} may still have erased values: {error}")
 
-    async def _drop_if_abandoned(self, other: Tables, current: Checkpoint) -> None:
-        status = await other.status()
+    async def _drop_if_abandoned(self, other: Tables, mark: str | None) -> None:
+        status = await other.status("glance")
         if status is None:
             # A process can have ended right after it has dropped them.
             await self._database.scrub(other.name, BEHIND_SECONDS_MAX)
             return
-        is_behind = status.checkpoint.mark != current.mark or status.dirty_since is not None
+        is_behind = status.checkpoint.mark != mark or status.dirty_since is not None
         if now() - status.used_at >= (BEHIND_SECONDS_MAX if is_behind else UNUSED_SECONDS_MAX):
             await other.drop_if_unchanged(status)
 
-    async def _others(self, prefix: str) -> list[Tables]:
-        names = [name for name in await self._database.names() if name.startswith(prefix)]
-        return [Tables(self._database, name, self._view) for name in names if name != self._identity.name]
+    async def _others(self, prefix: str) -> Sequence[Tables]:
+        names = [name for name in await self._database.names(prefix) if name != self._identity.name]
+        # Unlike the module's functions, this leaves the random numbers of the application alone.
+        chosen = random.SystemRandom().sample(names, min(len(names), NEIGHBOURS_MAX))
+        return [Tables(self._database, name, self._view) for name in chosen]

@@ -10,11 +10,13 @@ import tempfile
 import time
 import zlib
 from base64 import b64decode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from unittest.mock import patch
 
+from network import pooler
 from psycopg.rows import dict_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from support import WAIT_SECONDS, ClientCase, InMemory, OnLoop, add_variant, in_loop
@@ -51,29 +53,36 @@ def rows(db, statement):
     return [tuple(row.values()) if isinstance(row, dict) else row for row in db.execute(statement).fetchall()]
 
 
-def joined(*names):
-    return [Event("joined", [f"name:{index}"], name) for index, name in enumerate(names)]
+def joined(*names, tag=None):
+    return [Event("joined", [tag or f"name:{index}"], name) for index, name in enumerate(names)]
+
+
+def new_pool(is_async, address, **options):
+    """Returns a pool with two idle connections, and the function that closes it."""
+    options = {"min_size": 2, "max_size": 8, "open": False, **options}
+    if not is_async:
+        pool = ConnectionPool(kwargs=address, **options)
+        pool.open(wait=True, timeout=WAIT_SECONDS)
+        return pool, pool.close
+    # A view must not rely on the default settings.
+    pool = AsyncConnectionPool(kwargs={"autocommit": True, "row_factory": dict_row, **address}, **options)
+    in_loop(pool.open(wait=True, timeout=WAIT_SECONDS))
+    return pool, lambda: in_loop(pool.close())
 
 
 @cache
 def blocking_pool():
-    pool = ConnectionPool(min_size=2, max_size=8, open=True)
-    atexit.register(pool.close)
+    pool, close = new_pool(False, {})
+    atexit.register(close)
     return pool
 
 
 @cache
 def async_pool():
-    """It has other settings than the default, which a view must not rely on."""
-
-    async def opened():
-        pool = AsyncConnectionPool(min_size=2, max_size=8, open=False, kwargs=settings)
-        await pool.open()
-        atexit.register(lambda: in_loop(pool.close()))
-        return pool
-
-    settings = {"autocommit": True, "row_factory": dict_row}
-    return in_loop(opened())
+    """All tests of the client for asyncio go through PgBouncer."""
+    pool, close = new_pool(True, pooler())
+    atexit.register(close)
+    return pool
 
 
 class Awaited:
@@ -85,8 +94,8 @@ class Awaited:
     def __getattr__(self, name):
         method = getattr(self._target, name)
 
-        def call(*arguments):
-            result = in_loop(method(*arguments))
+        def call(*arguments, **options):
+            result = in_loop(method(*arguments, **options))
             return Awaited(result) if name == "execute" else result
 
         return call
@@ -125,8 +134,11 @@ class ViewCase(ClientCase):
         functions = {"apply": self.adapted(apply), "erase": self.adapted(erase)}
         options = {"version": 1, "query": QUERY, "schema": SCHEMA, **functions, **options}
         if self.place == "postgres":
-            return postgres.view(name, pool=async_pool() if self.client is OnLoop else blocking_pool(), **options)
+            return postgres.view(name, pool=self.pool(), **options)
         return sqlite.view(name, folder=self.folder / "views" if self.place == "folder" else None, **options)
+
+    def pool(self):
+        return async_pool() if self.client is OnLoop else blocking_pool()
 
     def select(self, view, read, stream=None, **options):
         return (stream or self.stream).select(view, self.adapted(read), **options)
@@ -154,6 +166,11 @@ class ViewCase(ClientCase):
 
     def blocking(self, function):
         return asyncio.to_thread(function) if self.client is OnLoop else function()
+
+    def in_thread(self, function):
+        """A function of a view may not call a client in its own thread."""
+        with ThreadPoolExecutor() as threads:
+            return threads.submit(function).result()
 
     def small_pages(self, events=2):
         self.enterContext(patch("leat_events.views.pages.LARGE_PAGE_EVENTS", events))
@@ -208,3 +225,10 @@ def in_places(*places):
         return case
 
     return add
+
+
+def in_databases(case):
+    """For rules that do not depend on the store. The case must run in memory."""
+    case.place = "folder"
+    add_variant(case, "Postgres", client=OnLoop, place="postgres")
+    return case

@@ -1,8 +1,10 @@
 """Several processes on one view, with kills, lost answers, erasures, a restore, and two versions of its code.
 
+There are also bad events, timeouts, locks, and connections that are cut or silent. Half of those go through PgBouncer.
 A seed chooses the faults, and the system the order of the processes. LEAT_TEST_SEEDS=100-200 runs other seeds.
 """
 
+import json
 import multiprocessing
 import os
 import shutil
@@ -18,6 +20,7 @@ from unittest import TestCase, skipUnless
 from uuid import uuid4
 
 import worker
+from network import direct, pooler
 from places import QUERY, bytes_in, ending_a_hang
 from support import TIMEOUT_SECONDS, TOKEN, WAIT_SECONDS
 
@@ -27,6 +30,8 @@ from leat_events.runtime import finish
 
 ROUNDS = 8
 CODES = ["first", "first", "first", "second"]
+OUTAGES = [(point, kind) for point in ["function", "before commit", "after commit"] for kind in ["cut", "silence"]]
+OUTAGES += [("function", "time out")] * 3
 
 # A process starts as a fork of one that has imported the libraries, but has no thread.
 PROCESSES = multiprocessing.get_context("forkserver")
@@ -78,7 +83,13 @@ class World:
         self.stream = EventStream(url, self.basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS, erased="deliver")
         self.stream.set_up()
         settings = url, self.basin, self.folder, place
-        self.workers = [Worker(*settings, code=code, is_async=index % 2 == 1) for index, code in enumerate(CODES)]
+        databases = [direct(), pooler()] if place == "postgres" else [None, None]
+        self.workers = [
+            Worker(*settings, databases[index // 2], code=code, is_async=index % 2 == 1)
+            for index, code in enumerate(CODES)
+        ]
+        # The id of the shared tables of the first code, by the history of the stream.
+        self.builds = {}
         self.secrets = []
 
     def run(self):
@@ -111,7 +122,8 @@ class World:
 
     def change_stream(self):
         kinds = self.random.choices(["joined", "other"], [4, 1], k=self.random.randint(1, 9))
-        self.end = self.stream.append([Event(kind, data=self.new_secret()) for kind in kinds]).last + 1
+        events = [Event(kind, ["bad"] * (self.random.random() < 0.15), self.new_secret()) for kind in kinds]
+        self.end = self.stream.append(events).last + 1
         if self.random.random() < 0.6:
             self.stream.erase(positions=[self.random.randrange(self.end) for _ in range(self.random.randint(1, 3))])
 
@@ -123,37 +135,51 @@ class World:
             faults["answer", random.randint(1, 3)] = random.choice(kinds)
         if random.random() < 0.2:
             faults[random.choice(["answer", "before commit", "after commit"]), random.randint(1, 2)] = ["kill"]
+        if random.random() < 0.4:
+            point, kind = random.choice(OUTAGES)
+            faults[point, random.randint(1, 2)] = [kind]
+        elif random.random() < 0.2:
+            faults["lock"] = True
         return faults
 
     def read_at_once(self, workers, faults):
         before = self.stream.read(QUERY).events
-        for one in workers:
-            one.ask(faults())
+        plans = [faults() for _ in workers]
+        for one, plan in zip(workers, plans, strict=True):
+            one.ask(plan)
         answers = [one.answer() for one in workers]
         after = self.stream.read(QUERY).events
-        for one, answer in zip(workers, answers, strict=True):
+        for one, plan, answer in zip(workers, plans, answers, strict=True):
             if isinstance(answer, str):
-                self.case.assertRegex(f"{one.code} {answer}", "^second erase_needed")
+                if not (plan and answer.startswith("outage")):
+                    self.case.assertRegex(f"{one.code} {answer}", "^second erase_needed")
             elif answer:
-                self.check(one.code, *answer, before, after)
+                self.check_build(one.code, answer[0])
+                self.check(one.code, *answer[1:], before, after)
 
-    def check(self, code, people, trail, before, after):
+    def check_build(self, code, checkpoint):
+        """With `erase`, only a restore is a reason for a new build."""
+        tables_id, _, history, *_ = json.loads(checkpoint)
+        if code == "first" and self.place != "temporary":
+            self.case.assertEqual(self.builds.setdefault(history, tables_id), tables_id)
+
+    def check(self, code, people, trail, set_aside, before, after):
         """The tables must be a build of a prefix. An erasure during the call may or may not be in them."""
         count, positions = trail[0], [int(position) for position in trail[1].split()]
-        end = max([event.position + 1 for event in before if not event.erased] + [at + 1 for at in positions] + [0])
+        end = max([event.position for event in before if not event.erased] + positions + set_aside + [-1]) + 1
         prefix = [event for event in after if event.position < end]
-        present = dict(people)
+        present = {*dict(people), *set_aside}
         was_erased = {event.position for event in before if event.erased}
         secrets = {event.position: event.data for event in [*after, *before] if not event.erased}
         suffix = "" if code == "first" else "!"
-        expected = [
-            (event.position, secrets[event.position] + suffix)
-            for event in prefix
-            if not event.erased or (event.position in present and event.position not in was_erased)
-        ]
-        self.case.assertEqual(people, expected)
+        kept = [event.position for event in prefix if not event.erased or event.position in present - was_erased]
+        bad = {event.position for event in prefix if "bad" in event.tags}
+        self.case.assertEqual(people, [(at, secrets[at] + suffix) for at in kept if at not in bad])
+        self.case.assertEqual(set_aside, [at for at in kept if at in bad])
         self.case.assertEqual(count, len(people))
-        self.case.assertEqual(positions, [event.position for event in prefix] if code == "first" else list(present))
+        # `erase` has noted a bad event only if that was erased before `apply` could get it.
+        noted = [event.position for event in prefix if event.position not in bad - (set(positions) - set(kept))]
+        self.case.assertEqual(positions, noted if code == "first" else list(dict(people)))
 
     def check_that_erased_values_have_left(self):
         for one in self.workers:
@@ -163,7 +189,7 @@ class World:
         self.case.assertEqual([one for one in self.secrets if one not in kept and one.encode() in content], [])
 
     def saved_copies(self):
-        for name in {path.stem for path in Path(self.folder).glob("*/*.sqlite")}:
+        for name in {path.stem.rpartition("-")[2] for path in Path(self.folder).glob("*/*.sqlite")}:
             page = finish(self.stream._core._routes.page(QUERY, START, state=name))
             if "state" in page:
                 yield zlib.decompress(b64decode(page["state"]["data"]))

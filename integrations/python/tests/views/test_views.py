@@ -454,7 +454,8 @@ class Mistakes(ViewCase):
         self.assertEqual(self.names(self.view(apply=join_in_capitals, version=2)), ["ANN", "BOB"])
 
     def test_bad_arguments_are_named(self):
-        for name, value in {"version": None, "schema": "", "query": "a", "from_": "end", "on_progress": 1}.items():
+        wrong = {"version": None, "schema": "", "query": "a", "from_": "end", "on_progress": 1}
+        for name, value in {**wrong, "bad_events": "skip", "hash_code": "no", "timeout": 0}.items():
             self.assertRaisesRegex((TypeError, ValueError), name, self.view, **{name: value})
         self.assertRaisesRegex(TypeError, "needs a view", self.stream.select, "people", len)
         self.assertRaisesRegex(ValueError, "max_age", self.names, self.view(), max_age=-1)
@@ -500,12 +501,10 @@ class Sharing(ViewCase):
             self.assertIn("a", self.stored_names(view))
 
         def report(progress):
-            # A function of a view may not call a client in its own thread.
-            return progress.position == 1 and self.blocking(lambda: threads.submit(replace_tables).result())
+            return progress.position == 1 and self.blocking(lambda: self.in_thread(replace_tables))
 
         view = self.view(on_progress=report)
-        with ThreadPoolExecutor() as threads:
-            self.assertEqual(self.names(view), ["b", "c"])
+        self.assertEqual(self.names(view), ["b", "c"])
 
     def test_clients_that_begin_at_once_apply_each_event_once(self):
         self.small_pages(5)

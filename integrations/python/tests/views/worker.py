@@ -3,20 +3,26 @@
 import logging
 import os
 import signal
+import sqlite3
 import tempfile
 import threading
 from collections import Counter
+from contextlib import ExitStack, closing, suppress
+from unittest.mock import patch
 
-from places import as_coroutine, async_pool, blocking_pool, rows
+import psycopg
+from network import Relay
+from places import as_coroutine, new_pool, rows
 from support import TIMEOUT_SECONDS, TOKEN, OnLoop
 
-from leat_events import Event, EventStream, LeatError, postgres, sqlite
+from leat_events import BadEventError, Event, EventStream, LeatError, postgres, sqlite
 from leat_events.connections import Connections
 from leat_events.views import pages, tables
 from leat_events.views.tables import Tables
 
 SCHEMA = """
 CREATE TABLE people (at BIGINT PRIMARY KEY, secret TEXT UNIQUE);
+CREATE TABLE notes (at BIGINT REFERENCES people DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE trail (events BIGINT, positions TEXT);
 INSERT INTO trail VALUES (0, '');
 """
@@ -27,17 +33,18 @@ class Faults:
 
     # A kill must not interrupt the erasure of another thread, which would then land at any later time.
     lock = threading.Lock()
+    relay = None
 
     def plan(self, faults, stream):
         self.planned = faults
         self.stream = stream
         self.passages = Counter()
 
-    def at(self, point):
+    def at(self, point, db=None):
         with self.lock:
-            self._pass(point)
+            self._pass(point, db)
 
-    def _pass(self, point):
+    def _pass(self, point, db):
         self.passages[point] += 1
         match self.planned.get((point, self.passages[point])):
             case ["kill"]:
@@ -48,9 +55,37 @@ class Faults:
                 self.stream.erase(positions=[position])
             case ["append", secret]:
                 self.stream.append([Event("joined", data=secret)])
+            case ["cut"] if self.relay:
+                self.relay.cut()
+            case ["silence"] if self.relay:
+                self.relay.silence()
+            case ["time out"]:
+                # The function hides the error, as a careless one would.
+                with suppress(psycopg.Error, sqlite3.Error):
+                    self._time_out(db)
+
+    def _time_out(self, db):
+        if self.relay:
+            db.execute("SET LOCAL statement_timeout = 1; SELECT pg_sleep(100)")
+        else:
+            db.set_progress_handler(lambda: db.set_progress_handler(None, 1) or True, 1)
+            db.execute("SELECT count(*) FROM people")
 
 
 FAULTS = Faults()
+
+
+def lock_tables(place, held):
+    """Lets another connection keep a lock on the tables, for which the view then hardly waits."""
+    if "schema" in place:
+        other = held.enter_context(closing(psycopg.connect()))
+        with suppress(psycopg.Error):
+            other.execute(f"LOCK TABLE {place['schema']}.leat_view IN SHARE MODE")
+        held.enter_context(patch("leat_events.views.postgres_driver.LOCK_TIMEOUTS", 1e-6))
+    elif os.path.exists(place["file"]):
+        connect = sqlite3.connect
+        held.enter_context(closing(connect(place["file"], timeout=TIMEOUT_SECONDS))).execute("BEGIN IMMEDIATE")
+        held.enter_context(patch("sqlite3.connect", lambda path, **options: connect(path, **options | {"timeout": 0})))
 
 
 def note(db, event):
@@ -61,6 +96,8 @@ def note(db, event):
 def apply_first(db, event):
     note(db, event)
     db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}') ON CONFLICT DO NOTHING")
+    if "bad" in event.tags:
+        raise BadEventError
 
 
 def erase_first(db, event):
@@ -74,13 +111,25 @@ def erase_first(db, event):
 
 
 def apply_second(db, event):
-    """This code has the same version, other rows, and no `erase`."""
+    """This code has the same version, other rows, and no `erase`. Its bad events fail at the commit."""
     note(db, event)
     db.execute(f"INSERT INTO people VALUES ({event.position}, '{event.data}!') ON CONFLICT DO NOTHING")
+    if "bad" in event.tags:
+        db.execute("INSERT INTO notes VALUES (-1)")
 
 
 def read(db):
-    return rows(db, "SELECT * FROM people ORDER BY at"), rows(db, "SELECT * FROM trail")[0]
+    [(checkpoint,)] = rows(db, "SELECT cursor_json FROM leat_view")
+    set_aside = [position for (position,) in rows(db, "SELECT event_position FROM leat_set_aside ORDER BY 1")]
+    return checkpoint, rows(db, "SELECT * FROM people ORDER BY at"), rows(db, "SELECT * FROM trail")[0], set_aside
+
+
+def with_faults(function):
+    def call(db, event):
+        FAULTS.at("function", db)
+        return function(db, event)
+
+    return function and call
 
 
 def inject_faults():
@@ -105,7 +154,7 @@ def inject_faults():
     Connections.send, Tables.take, Tables._apply = faulty_send, faulty_take, faulty_apply
 
 
-def serve(pipe, url, basin, folder, place, code, is_async):
+def serve(pipe, url, basin, folder, place, database, code, is_async):
     # The warning about the unchanged version is expected.
     logging.disable(logging.WARNING)
     tempfile.tempdir = folder
@@ -116,10 +165,14 @@ def serve(pipe, url, basin, folder, place, code, is_async):
     inject_faults()
     adapted = as_coroutine if place == "postgres" and is_async else lambda function: function
     apply, erase = (apply_first, erase_first) if code == "first" else (apply_second, None)
-    options = {"version": 1, "query": [{"types": ["joined"]}], "schema": SCHEMA}
-    options |= {"apply": adapted(apply), "erase": adapted(erase)}
+    # With the hash, each process would get other tables, because its functions name its faults.
+    options = {"version": 1, "query": [{"types": ["joined"]}], "schema": f"{SCHEMA} -- {code}", "hash_code": False}
+    options |= {"apply": adapted(with_faults(apply)), "erase": adapted(with_faults(erase))}
+    options |= {"bad_events": "stop" if code == "first" else "set-aside"}
     if place == "postgres":
-        view = postgres.view("people", pool=async_pool() if is_async else blocking_pool(), **options)
+        FAULTS.relay = Relay(database)
+        pool, _ = new_pool(is_async, FAULTS.relay.address, min_size=1)
+        view = postgres.view("people", pool=pool, **options)
     else:
         view = sqlite.view("people", folder=f"{folder}/views" if place == "folder" else None, **options)
     stream = (OnLoop if is_async else EventStream)(url, basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS)
@@ -127,9 +180,14 @@ def serve(pipe, url, basin, folder, place, code, is_async):
     while True:
         FAULTS.plan(pipe.recv(), writer)
         try:
-            answer = stream.select(view, adapted(read))
+            with ExitStack() as held:
+                if "lock" in FAULTS.planned:
+                    lock_tables(stream.view_status(view).place, held)
+                answer = stream.select(view, adapted(read))
         except LeatError as error:
-            answer = f"{error.code}: {error}"
+            answer = f"{'outage' if error.code == 'timed_out' else error.code}: {error}"
+        except (psycopg.Error, sqlite3.Error) as error:
+            answer = f"outage: {error!r}"
         # A request that the read has given up can still be under way, and its fault belongs to this round.
         for thread in threading.enumerate():
             if thread.name == "leat-events":

@@ -1,0 +1,53 @@
+"""A view as one client sees it: with its declared types, and an identity."""
+
+from dataclasses import replace
+from typing import Any
+
+from ..api import Json
+from ..event_json import decode_event
+from ..events import StoredEvent
+from ..routes import Routes
+from .definition import View, identify, sent_query
+
+TIMEOUT_SECONDS = 30
+
+
+class BoundView:
+    def __init__(self, view: View[Any], routes: Routes, code_version: str) -> None:
+        self.definition = view
+        self.name = view.name
+        self.timeout = view.timeout or max(TIMEOUT_SECONDS, routes.api.timeout)
+        self.identity = identify(view, routes, code_version)
+        """It is that for a token without a prefix."""
+        self.code = self.identity.code
+        self._routes = routes
+        self._events = routes.bind(view.given_query)
+        self.query = sent_query(self._events.items)
+
+    def decode(self, found: Json) -> StoredEvent[Any]:
+        """The event for `apply`. Raises `LeatError` with `unknown_version` or `bad_event`."""
+        if "metadata" in found and found["metadata"].get("leat-type") == "reference":
+            reference = object.__new__(Reference)
+            vars(reference).update(vars(self.decode_without_data(found)))
+            return reference
+        return self._events.decode(decode_event(found))
+
+    def decode_without_data(self, found: Json) -> StoredEvent[Any]:
+        event = self._routes.declarations.read(decode_event(found))
+        return replace(event, type=self.type_of(found))
+
+    def type_of(self, found: Json) -> str:
+        """The name in the code."""
+        return self._events.declarations.name_of(found["type"] or "")
+
+
+class Reference(StoredEvent[Any]):
+    """An event of a feed that lacks the data of its record. A view that needs only its type and tags can use it."""
+
+    @property
+    def data(self) -> Any:
+        fact = f"The feed has only a reference at position {self.position}, without the data of the event"
+        raise ValueError(f'{fact}, because that is encrypted or too large, or the feed has "bodies": false')
+
+    def __repr__(self) -> str:
+        return f"Reference(type={self.type!r}, position={self.position})"
