@@ -7,13 +7,14 @@ from uuid import uuid4
 from leat_events import AsyncEventStream, MemoryStore
 
 from commands import forget, order, pay, register, schedule
-from events import Price, Ticket
+from events import SHOP, Price, Ticket
 from views import CUSTOMERS, REVENUE, SPENDING, best_customers, revenue_of_shows, search_customers
 
 
 class Views(IsolatedAsyncioTestCase):
     async def connect(self):
-        shop = AsyncEventStream(self.store, self.basin, "shop", token=os.environ.get("LEAT_TOKEN"), erased="skip")
+        token = os.environ.get("LEAT_TOKEN")
+        shop = AsyncEventStream(self.store, self.basin, "shop", token=token, events=SHOP, erased="skip")
         return await self.enterAsyncContext(shop)
 
     async def asyncSetUp(self):

@@ -24,6 +24,8 @@ async def count(db: AsyncConnection) -> int:
 def blocking(stream: EventStream, pool: ConnectionPool) -> None:
     seats = view("seats", version=1, query=[], schema="", apply=insert, pool=pool)
     assert_type(stream.select(seats, lambda db: db.execute("TABLE seats").fetchall()), list[tuple[Any, ...]])
+    assert_type(stream.view_status(seats).set_aside.events[0].position, int)
+    view("seats", version=1, query=[], schema="", apply=insert, pool=pool, bad_events="skip")  # type: ignore[call-overload]
     stream.select(seats, count)  # type: ignore[arg-type, unused-coroutine]
 
 

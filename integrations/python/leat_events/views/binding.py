@@ -3,9 +3,10 @@
 from dataclasses import replace
 from typing import Any
 
+from ..annotations import check_annotation
 from ..api import Json
 from ..event_json import decode_event
-from ..events import StoredEvent
+from ..events import StoredEvent, TypedQuery
 from ..routes import Routes
 from .definition import View, identify, sent_query
 
@@ -14,6 +15,8 @@ TIMEOUT_SECONDS = 30
 
 class BoundView:
     def __init__(self, view: View[Any], routes: Routes, code_version: str) -> None:
+        if not isinstance(view.given_query, TypedQuery):
+            check_annotation(routes, view.apply, 1, f"apply of the view {view.name!r}")
         self.definition = view
         self.name = view.name
         self.timeout = view.timeout or max(TIMEOUT_SECONDS, routes.api.timeout)

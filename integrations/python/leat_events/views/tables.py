@@ -312,6 +312,8 @@ class Tables:
         cause = transaction.diagnose(error)
         if is_passing(cause, self.database):
             raise cause
+        if cause is not error:
+            cause.__cause__ = error
         return cause
 
 
@@ -329,7 +331,8 @@ async def status_in(transaction: Transaction) -> Status:
 
 
 def status_of(row: Row) -> Status:
-    return Status(Checkpoint(*json.loads(row[0])), *row[1:])
+    """The tables of a later release can have further columns."""
+    return Status(Checkpoint(*json.loads(row[0])), *row[1:5])
 
 
 def new_checkpoint() -> Checkpoint:

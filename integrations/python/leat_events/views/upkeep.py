@@ -15,10 +15,7 @@ UNUSED_SECONDS_MAX = 30 * 24 * 3_600
 BEHIND_SECONDS_MAX = 24 * 3_600
 SEARCH_EVERY_SECONDS = 3_600
 # A read waits for the search, and a stream can have a view for each of many tenants.
-NEIGHBOURS_MAX = 50
-
-# The hour and the mark of the last search of this process, by the hash of a place and the beginning of the names.
-SEARCHES: dict[tuple[int, str], tuple[int, str | None]] = {}
+NEIGHBOURS_MAX = 20
 
 
 class Upkeep:
@@ -53,12 +50,6 @@ class Upkeep:
             await self._search(plain, None)
 
     async def _search(self, prefix: str, mark: str | None) -> None:
-        if self._database.copier is None:
-            key = hash(self._view.definition.place), prefix
-            search = now() // SEARCH_EVERY_SECONDS, mark
-            if SEARCHES.get(key) == search:
-                return
-            SEARCHES[key] = search
         try:
             others = await self._others(prefix)
         except Exception as error:  # noqa: BLE001 (this view does not need those tables)

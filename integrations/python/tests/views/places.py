@@ -191,6 +191,8 @@ class ViewCase(ClientCase):
     def held_page(self, view, stream):
         """The page that a read gets, which it does not apply. `change_pages` can deliver it late."""
         pages = []
+        # The first request of a client can be another one.
+        stream.last([{"types": ["none"]}])
         with self.change_pages(lambda page: pages.append(page) or 1 / 0):
             self.assertRaises(ZeroDivisionError, self.names, view, stream)
         return pages[0]

@@ -7,7 +7,7 @@ from unittest.mock import patch
 from places import SCHEMA, ViewCase, in_databases, join, joined, rows
 from support import InMemory, call, methods, recorded_requests
 
-from leat_events import BadEventError, Event, event_type
+from leat_events import BadEventError, Event, StoredEvent, event_type
 from leat_events.memory.stream import MemoryStream
 from leat_events.sqlite import SetAside, SetAsideEvent
 
@@ -184,6 +184,14 @@ class Declared(InMemory, BadCase):
                 self.assertEqual(self.names(view, stream), expected)
                 stream.check_view(view)
             self.stream.erase(positions=[0])
+
+    def test_an_annotation_with_a_class_that_apply_would_not_get_is_reported(self):
+        def apply(db, event: StoredEvent[Member]):
+            pass
+
+        with self.assertLogs("leat_events", logging.WARNING) as log:
+            self.names(self.view(apply=apply))
+        self.assertRegex(*log.output, "apply of the view 'people'.*Member")
 
     def test_a_copy_is_saved_for_all_stored_names(self):
         self.place = "temporary"

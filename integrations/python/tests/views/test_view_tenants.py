@@ -105,7 +105,7 @@ class Many(InMemory, ViewCase):
             self.assertEqual(self.names(view, other), ["bob"])
         self.assertRegex(*log.output, "share its tables.*two stores")
 
-    def test_a_process_looks_at_the_tables_of_other_tenants_once_an_hour_and_at_a_limited_number(self):
+    def test_a_read_looks_only_at_a_limited_number_of_the_tables_of_other_tenants(self):
         self.place = "folder"
         self.stream.append(joined("ann"))
         views = [self.view(f"tenant {number}") for number in range(5)]
@@ -117,10 +117,8 @@ class Many(InMemory, ViewCase):
             return status(tables, mode)
 
         with patch.object(Tables, "status", counted), patch("leat_events.views.upkeep.NEIGHBOURS_MAX", 3):
-            for hour in range(2):
-                with patch("time.time", lambda hour=hour: 1.8e9 + 3_600 * hour):
-                    self.assertEqual([self.names(view) for view in views], [["ann"]] * 5)
-        self.assertEqual(len(glances), 3)
+            self.assertEqual([self.names(view) for view in views], [["ann"]] * 5)
+        self.assertEqual(len(glances), 0 + 1 + 2 + 3 + 3)
 
     def test_the_tables_of_release_0_1_5_are_dropped_like_any_others(self):
         self.place = "folder"
