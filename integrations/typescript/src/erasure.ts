@@ -57,7 +57,7 @@ export async function erase(client: Client, query: Query, options: EraseOptions)
       if (answer.is_complete) return { events: answer.records, copies: answer.copies, isComplete: true };
     }
   } catch (cause) {
-    if (!hasBegun) throw cause;
+    if (!hasBegun) throw declarations.explainDenial(cause, query);
     const reason = isAbort(cause, signal) || !(cause instanceof Error) ? "The signal has aborted." : cause.message;
     throw new LeatError(
       STALLED,

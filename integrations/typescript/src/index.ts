@@ -9,4 +9,4 @@ export { capacity } from "./models.js";
 export { BadEventError, UnavailableError } from "./reactions.js";
 export { EventStream } from "./stream.js";
 export type * from "./types.js";
-export type { SelectOptions, View, ViewDefinition } from "./view.js";
+export type { SelectOptions, View, ViewDefinition, ViewStatus } from "./view.js";

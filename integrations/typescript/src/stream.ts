@@ -25,7 +25,7 @@ import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, D
 import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
 import type { RangeOptions, ReadEvent, ReadOptions, StateOptions } from "./types.js";
 import { checkNotNested, OpenViews } from "./view.js";
-import type { SelectOptions, View } from "./view.js";
+import type { SelectOptions, View, ViewStatus } from "./view.js";
 import { Warnings } from "./warnings.js";
 import { withFirstId, Writer } from "./writer.js";
 
@@ -207,6 +207,28 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   async checkView<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<void> {
     checkOptions("checkView", options, ["signal"]);
     await this.#views.open("checkView", view).check(options.signal);
+  }
+
+  /**
+   * Tells how far the tables of a view are, and where. It makes one request, and neither catches up nor waits for a
+   * build.
+   *
+   * @throws {LeatError} if Leat cannot be read, or `timed_out` if the database does not answer.
+   */
+  async viewStatus<Db>(view: View<E, Db>, options: { signal?: AbortSignal } = {}): Promise<ViewStatus> {
+    checkOptions("viewStatus", options, ["signal"]);
+    return this.#views.open("viewStatus", view).status(options);
+  }
+
+  /**
+   * Ends `followView`, waits for the other calls of views, and closes their files. A later call opens them again.
+   *
+   * @throws {TypeError} inside a function of a view.
+   */
+  close(): Promise<void>;
+  close(options?: object): Promise<void> {
+    this.#warnAboutUnknown("close", options);
+    return this.#views.close();
   }
 
   /**

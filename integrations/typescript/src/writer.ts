@@ -118,7 +118,7 @@ export class Writer {
   /** Leat compares the stored form, and its advice to choose another id would store the events of a repeat twice. */
   #explain(error: unknown, events: readonly NewEvent[], query: Query): unknown {
     if (!hasCode(error, "id_in_use") || !events.some(({ type }) => this.#declarations.has(type))) {
-      return this.#declarations.explainDenial(error, query);
+      return this.#declarations.explainDenial(error, [...query, { types: events.map(({ type }) => type) }]);
     }
     const { status, position } = error as LeatError;
     const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;

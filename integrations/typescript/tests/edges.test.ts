@@ -117,6 +117,7 @@ test("each method warns once about each option that it ignores", async (context)
     decide: () => stream.decide(count, () => [], odd),
     dropStates: () => stream.dropStates(odd),
     unsubscribe: () => stream.unsubscribe("a", odd),
+    close: () => Reflect.apply(stream.close, stream, [odd]),
   };
   for (const call of [...Object.values(calls), ...Object.values(calls)]) await call();
   assert.deepEqual(
