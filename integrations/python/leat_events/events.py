@@ -133,24 +133,3 @@ class Link:
     """A time in the form of RFC 3339."""
     events_url: str
     """The whole address, for `fetch` or `EventSource`."""
-
-
-def __getattr__(name: str) -> Any:
-    """Serves the files of views, until they import these names from their new modules."""
-    if name.startswith("_"):
-        raise AttributeError(name)
-    from . import checks, event_json, queries
-
-    def typed(query: AnyQuery) -> TypedQuery[Any]:
-        checked = queries.checked_query(query)
-        return checked if isinstance(checked, TypedQuery) else TypedQuery(checked, lambda event: event)
-
-    moved = {
-        "typed": typed,
-        "check_choice": checks.check_choice,
-        "decode_event": event_json.decode_event,
-        "without_copied_tag": queries.without_copied_tag,
-    }
-    if name not in moved:
-        raise AttributeError(name)
-    return moved[name]
