@@ -5,7 +5,7 @@ import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple, Protocol
 
@@ -95,15 +95,13 @@ class Reception:
         return envelope
 
     async def resolve(self, envelope: Json) -> Delivery:
-        delivery = await self.resolve_stored(envelope)
-        return replace(delivery, events=[self._routes.declarations.read(event) for event in delivery.events])
-
-    async def resolve_stored(self, envelope: Json) -> Delivery:
         """Reads the events that were too large to send, and applies the options for those without content."""
         name = envelope["subscription_id"]
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
-        events = list(self._routes.accepted(present, erased=self._erased, lost=self._lost))
+        stored = self._routes.accepted(present, erased=self._erased, lost=self._lost)
+        # No reaction may come before an unknown version, or it would run again with each repeat of the batch.
+        events = list(map(self._routes.declarations.read, stored))
         for event in found:
             if "expired" in event:
                 await self._report(Gap(name, event["position"], event["expired"]))

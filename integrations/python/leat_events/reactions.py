@@ -190,12 +190,11 @@ class Reactor:
     async def _react(self, envelope: Json, call: Call, begun: list[int]) -> None:
         """`begun` gets the position of each event before its reaction."""
         call.raise_if_ended()
-        delivery = await self._reception.resolve_stored(envelope)
+        delivery = await self._reception.resolve(envelope)
         context = ReactionContext(delivery.subscription, delivery.is_resent, delivery.history, call)
-        for stored in delivery.events:
+        for event in delivery.events:
             call.raise_if_ended()
-            begun.append(stored.position)
-            event = self._receiver.routes.declarations.read(stored)
+            begun.append(event.position)
             result = self._reactions[delivery.subscription](event, context)
             await complete(self.runtime, result, f"The reaction to {delivery.subscription!r}")
 
