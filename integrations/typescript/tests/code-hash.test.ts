@@ -94,6 +94,10 @@ for (const [what, from, to, plain, minified] of EDITS) {
   });
 }
 
+test("the very large bundle has names with three characters", () => {
+  assert.match(String(LAYOUTS.minified(`${otherCode(4_000)} ${PROGRAM}`)), /cents=[\w$]{3}\(/);
+});
+
 test("the texts that bundlers make of one function have one hash", async () => {
   const texts = [
     // Terser and SWC use a name again where the outer variable is not needed.

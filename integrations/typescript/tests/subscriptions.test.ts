@@ -26,8 +26,8 @@ async function setUpReceiver(context: TestContext) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`;
   context.after(async () => {
-    for (const name of ["a", "b", "c"]) await parts.stream.unsubscribe(name);
     server.close().closeAllConnections();
+    for (const name of ["a", "b", "c"]) await parts.stream.unsubscribe(name);
   });
   const deliverUntil = async (handler: WebhookHandler, isDone: () => boolean) => {
     current = handler;

@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { test } from "node:test";
+import { after, test } from "node:test";
 import { EventStream } from "leat-events";
 import type { Batch, Options } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
@@ -23,6 +23,9 @@ if (memory) {
 }
 /** A test that needs what the store in memory lacks: tokens, retention, deletion, or the placeholders of a repair. */
 export const testOfLeat = memory ? test.skip : test;
+
+// A test that fails can leave a follower or a server behind, which would keep its file running.
+after(() => void setTimeout(() => process.exit(1), 30_000).unref());
 
 export const TAG = "größe:1 +&%";
 export const MINE = [{ tags: [TAG] }];
