@@ -15,7 +15,8 @@ TIMEOUT_SECONDS = 30
 
 class BoundView:
     def __init__(self, view: View[Any], routes: Routes, code_version: str) -> None:
-        if not isinstance(view.given_query, TypedQuery):
+        is_typed = isinstance(view.given_query, TypedQuery)
+        if not is_typed:
             check_annotation(routes, view.apply, 1, f"apply of the view {view.name!r}")
         self.definition = view
         self.name = view.name
@@ -25,6 +26,7 @@ class BoundView:
         self.code = self.identity.code
         self._routes = routes
         self._events = routes.bind(view.given_query)
+        self._has_classes = is_typed or bool(routes.declarations.all)
         self.query = sent_query(self._events.items)
 
     def decode(self, found: Json) -> StoredEvent[Any]:
@@ -33,7 +35,8 @@ class BoundView:
             reference = object.__new__(Reference)
             vars(reference).update(vars(self.decode_without_data(found)))
             return reference
-        return self._events.decode(decode_event(found))
+        event = decode_event(found)
+        return self._events.decode(event) if self._has_classes else event
 
     def decode_without_data(self, found: Json) -> StoredEvent[Any]:
         event = self._routes.declarations.read(decode_event(found))

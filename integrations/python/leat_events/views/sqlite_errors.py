@@ -35,9 +35,9 @@ def is_outage(error: BaseException) -> bool:
 
 
 def noting_outages(method: Callable[..., Any]) -> Any:
-    def call(self: Any, *arguments: object) -> Any:
+    def call(self: Any, statement: str, parameters: object = (), /) -> Any:
         try:
-            return method(self, *arguments)
+            return method(self, statement, parameters)
         except sqlite3.Error as error:
             db = getattr(self, "connection", self)
             if db.outage is None and is_outage(error):
