@@ -29,9 +29,9 @@ from leat_events.events import START
 from leat_events.runtime import finish
 
 ROUNDS = 8
-CODES = ["first", "first", "first", "second"]
+# The second code needs a blocking process, whose transactions have several events.
+CODES = ["first", "first", "second", "first"]
 OUTAGES = [(point, kind) for point in ["function", "before commit", "after commit"] for kind in ["cut", "silence"]]
-OUTAGES += [("function", "time out")] * 3
 
 # A process starts as a fork of one that has imported the libraries, but has no thread.
 PROCESSES = multiprocessing.get_context("forkserver")
@@ -135,6 +135,9 @@ class World:
             faults["answer", random.randint(1, 3)] = random.choice(kinds)
         if random.random() < 0.2:
             faults[random.choice(["answer", "before commit", "after commit"]), random.randint(1, 2)] = ["kill"]
+        # Of the processes that share tables, usually only one gets to call a function.
+        if random.random() < 0.4:
+            faults["function", random.randint(1, 3)] = ["time out"]
         if random.random() < 0.4:
             point, kind = random.choice(OUTAGES)
             faults[point, random.randint(1, 2)] = [kind]
