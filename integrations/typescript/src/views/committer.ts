@@ -57,7 +57,7 @@ export class Committer<Db> {
     const { position } = event;
     if (!(await tables.setAside(change, { position, type: source.typeOf(event) }))) return undefined;
     const cause = messageOf(hasCode(failure, "bad_event") ? failure : (failure as Error).cause);
-    const fact = `${titleOf(definition)} has set the event at position ${position} aside, and viewStatus lists all such`;
+    const fact = `${titleOf(definition)} has set the event at position ${position} aside. viewStatus lists all such`;
     warnings.once(`set aside by ${definition.name}`, `${fact} events. The cause: ${cause}`);
     return change.to;
   }

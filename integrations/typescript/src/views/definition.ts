@@ -74,8 +74,9 @@ export function checkDefinition<E extends AnyEvent, Db>(given: ViewDefinition<E,
   if (!["stop", "set-aside"].includes(badEvents)) {
     throw invalid(`badEvents must be "stop" or "set-aside", but is ${JSON.stringify(badEvents)}`);
   }
-  if (typeof hashCode !== "boolean")
+  if (typeof hashCode !== "boolean") {
     throw invalid(`hashCode must be true or false, but is ${JSON.stringify(hashCode)}`);
+  }
   if (timeoutMs !== undefined && !(Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX)) {
     throw invalid(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${JSON.stringify(timeoutMs)}`);
   }

@@ -29,7 +29,7 @@ const OUTDATED_CODES = [
 export type Requested = { after: Checkpoint; at: Moment; page: Promise<Page> };
 
 export class Source {
-  /** What the answers of Leat say about the prefix of the token. It is empty without one, and missing before the first. */
+  /** Stands for the prefix of the token, and is empty without one. It is missing until Leat has answered. */
   namespace: string | undefined;
   readonly #client: Client;
   readonly #view: Pick<Definition<unknown>, "name" | "query" | "from">;

@@ -192,10 +192,12 @@ function explained(cause: unknown, path: string): Error {
 }
 
 function remedyFor(code: number): string {
-  if (DAMAGE_CODES.includes(code))
+  if (DAMAGE_CODES.includes(code)) {
     return "Stop the processes that use it, and delete it. The view is then built again.";
-  if (code === CANTOPEN)
+  }
+  if (code === CANTOPEN) {
     return "The process needs the right to write to its folder, and must not run out of open files.";
+  }
   return "It needs a local disk with free space, and no other program may keep it locked.";
 }
 

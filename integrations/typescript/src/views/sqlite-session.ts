@@ -88,8 +88,9 @@ export class SqliteSession implements Session<DatabaseSync> {
     // Rows of SQLite have no prototype, which React refuses in the properties of a Client Component.
     const present = lease.callback === "select" ? asPlainObject : undefined;
     return guarded(this.#connection, guard, (name, method) => {
-      if (name === "prepare")
+      if (name === "prepare") {
         return (sql, ...options) => this.#prepare(sql as string, options, method, { guard, present });
+      }
       if (name === "close" || name === Symbol.dispose) return refuseToClose;
       if (name !== "exec") return method;
       return (sql) => {

@@ -54,8 +54,9 @@ export class Upkeep<Db> {
       // The sweep reports the failures.
       const status = await new Tables(place, definition, identity).status().catch(() => undefined);
       place.close?.();
-      if (status?.label === identity.label && status.code && identity.code && status.code !== identity.code)
+      if (status?.label === identity.label && status.code && identity.code && status.code !== identity.code) {
         return true;
+      }
     }
     return false;
   }
