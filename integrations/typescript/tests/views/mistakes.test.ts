@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import type { View } from "leat-events";
 import { view as postgresView } from "leat-events/postgres";
+import type { Db } from "leat-events/postgres";
 import pg from "pg";
 import { pool, sql } from "./places.js";
-import { barrier, inEachPlace, names, PEOPLE, setUpView, test } from "./support.js";
+import { barrier, inEachPlace, names, PEOPLE, schemaOf, setUpView, test } from "./support.js";
 import type { Definition, Joined } from "./support.js";
 
 inEachPlace(
@@ -20,6 +21,9 @@ inEachPlace(
         [{ schema: "BEGIN; CREATE TABLE a (b TEXT); COMMIT" }, /cannot have BEGIN/],
         [{ apply: function* () {} }, /no generator/],
         [{ from: "end" }, /from must be/],
+        [{ badEvents: "skip" }, /badEvents must be/],
+        [{ hashCode: "no" }, /hashCode must be/],
+        [{ timeoutMs: 0 }, /timeoutMs must be/],
         [{ onErase() {} }, /no option "onErase"/],
       ];
       for (const [change, message] of wrong) assert.throws(() => define(change), { name: "TypeError", message });
@@ -193,6 +197,61 @@ inEachPlace(() => {
     assert.match(String(warn.mock.calls[0]?.arguments), /will try again.*lock timeout/);
     released.open();
     await backup;
+  });
+
+  test("a view creates and changes nothing outside its schema", async () => {
+    const { client, define, add } = await setUpView("postgres", { badEvents: "set-aside" });
+    const name = `public.outside_${process.pid}`;
+    await pool?.query(`CREATE TABLE ${name} (name TEXT PRIMARY KEY)`);
+    await add("ann", "bob");
+    const schemas = [
+      `CREATE TABLE ${name}_2 (name TEXT)`,
+      `CREATE TABLE a (name TEXT REFERENCES ${name})`,
+      `DO $$ BEGIN CREATE TYPE ${name}_3 AS ENUM ('a'); EXCEPTION WHEN duplicate_object THEN NULL; END $$`,
+      `CREATE FUNCTION ${name}_4() RETURNS int LANGUAGE sql AS 'SELECT 1'`,
+    ];
+    const message = /nothing outside its own schema, which .*public\.outside_/;
+    for (const schema of schemas) await assert.rejects(names(client, define({ version: schema, schema })), { message });
+    const writing = define({ apply: (db, { data }) => sql(db, `INSERT INTO ${name} VALUES ($1)`, data) });
+    await assert.rejects(names(client, writing), { code: "view_stopped", position: 0, message });
+    assert.deepEqual((await pool?.query(`TABLE ${name}`))?.rows, []);
+  });
+
+  test("a table that refers to a view does not prevent a new build", async () => {
+    const schema = "CREATE TABLE people (at INTEGER PRIMARY KEY, name TEXT)";
+    const { client, view, add } = await setUpView("postgres", { schema });
+    await add("ann");
+    await names(client, view);
+    await pool?.query(
+      `CREATE TABLE refers_${process.pid} (at INTEGER REFERENCES ${await schemaOf(client, view)}.people)`,
+    );
+    await client.rebuild(view);
+    assert.deepEqual(await names(client, view), ["ann"]);
+  });
+
+  test("a type that would be compared as text is refused, and other extensions work", async () => {
+    const { client, define } = await setUpView("postgres");
+    await pool?.query("CREATE EXTENSION IF NOT EXISTS citext");
+    for (const type of ["public.citext", "public.citext[]", "address"]) {
+      const schema = `CREATE DOMAIN address AS public.citext; CREATE TABLE people (at INTEGER, name ${type})`;
+      await assert.rejects(names(client, define({ version: type, schema })), /people.name has the type public.citext/);
+    }
+    const schema = `CREATE EXTENSION IF NOT EXISTS pg_trgm SCHEMA public; ${PEOPLE.schema};
+      CREATE INDEX ON people USING gin (name public.gin_trgm_ops)`;
+    assert.deepEqual(await names(client, define({ schema })), []);
+  });
+
+  test("a named statement does not keep the types of another build", async () => {
+    const { client, view, add, forget } = await setUpView("postgres", {
+      pool: new pg.Pool({ max: 1, allowExitOnIdle: true }),
+      schema: "CREATE TYPE known AS ENUM ('ann', 'bob'); CREATE TABLE people (at INTEGER, name known)",
+      apply: (db, { data }) => (db as Db).query({ name: "add", text: "INSERT INTO people VALUES (0, $1)" }, [data]),
+      erase: undefined,
+    });
+    await add("ann", "bob");
+    await names(client, view);
+    await forget("ann");
+    assert.deepEqual(await names(client, view), ["bob"]);
   });
 
   test("a view does not see the tables of the application", async () => {

@@ -1,7 +1,10 @@
-// One way to write a view for all places. LEAT_TEST_PLACES selects some of them.
+// One way to write a view for all places.
+//
+// LEAT_TEST_PLACES selects some of them. With LEAT_TEST_POOLER=1, PostgreSQL is behind PgBouncer.
 
 import type { AnyEvent, View, ViewDefinition } from "leat-events";
 import * as postgres from "leat-events/postgres";
+import { startPooler } from "./pooler.js";
 
 export type PlaceName = "temporary" | "folder" | "postgres";
 export type Row = Record<string, unknown>;
@@ -10,16 +13,18 @@ type Value = string | number | null;
 export const PLACES = (process.env.LEAT_TEST_PLACES ?? "temporary folder postgres").split(" ") as PlaceName[];
 const sqlite = PLACES.some((place) => place !== "postgres") ? await import("leat-events/sqlite") : undefined;
 const pg = PLACES.includes("postgres") ? await import("pg") : undefined;
+const address = pg && process.env.LEAT_TEST_POOLER ? await startPooler(4) : {};
 /** The variables of `pg_virtualenv` name its database. */
-export const pool = pg && new pg.Pool({ allowExitOnIdle: true }).on("error", () => {});
+export const pool = pg && new pg.Pool({ ...address, allowExitOnIdle: true }).on("error", () => {});
 
 export function viewIn<E extends AnyEvent>(
   place: PlaceName,
   folder: string,
-  definition: ViewDefinition<E, unknown>,
+  definition: ViewDefinition<E, unknown> & { pool?: postgres.Pool },
 ): View<E, unknown> {
-  if (place === "postgres") return postgres.view<E>({ ...definition, pool: pool! });
-  return sqlite!.view<E>({ ...definition, folder: place === "folder" ? folder : undefined });
+  const { pool: ownPool, ...common } = definition;
+  if (place === "postgres") return postgres.view<E>({ ...common, pool: ownPool ?? pool! });
+  return sqlite!.view<E>({ ...common, folder: place === "folder" ? folder : undefined });
 }
 
 /** Runs a statement with the values `$1`, `$2` and so on. Only PostgreSQL returns a promise. */

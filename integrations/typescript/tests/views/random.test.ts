@@ -1,4 +1,5 @@
 // Runs several processes on one view, with kills, lost answers, erasures, a restore and two versions of its code.
+// Its databases get locks, and connections that are cut or fall silent.
 // Each process has the view in all places, because its start costs more than its work.
 //
 // A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS=100-200 runs other seeds.
@@ -8,7 +9,7 @@ import { execFile, fork } from "node:child_process";
 import type { ChildProcess } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, readdirSync } from "node:fs";
 import { createServer } from "node:http";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -19,14 +20,20 @@ import { promisify } from "node:util";
 import { EventStream } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { accessToken, memory, range } from "../support.js";
-import { PLACES } from "./places.js";
+import { PLACES, pool } from "./places.js";
+import { Relay } from "./relay.js";
 import { bytesIn, bytesOfCopy, root, test } from "./support.js";
 import type { Answer, Order, Setup } from "./worker.js";
 
 const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
 const STEPS = 80;
+const TYPES = [...Array<string>(7).fill("noted"), "other", "other", "bad"];
 /** Optimizing the code of Node would take longer than the little work of a process. */
 const WORKER_FLAGS = ["--liftoff-only", "--no-opt"];
+/** What a call may fail with while its database is locked, slow or cut off. */
+const OUTAGE_CODES = ["timed_out", "55P03", "57014", "25P03", "40P01", "ECONNRESET", "EPIPE"];
+const OUTAGE_MESSAGES =
+  /^Error: (Connection terminated|Client has encountered|Query read timeout|.*database is locked)/;
 
 /** The times are the steps at which a request has begun, and at which it was answered. */
 type Span = { begun: number; done: number };
@@ -41,6 +48,10 @@ class World {
   readonly histories: History[] = [{ notes: [], ended: Infinity }];
   readonly options = { basin: `test-${randomUUID().slice(0, 8)}`, stream: "notes", accessToken };
   readonly gateway = createServer((request, response) => void this.#forward(request, response));
+  readonly relay = new Relay();
+  readonly folder = join(root, this.options.basin);
+  /** Each ends a lock. */
+  readonly #unlocks: (() => unknown)[] = [];
   readonly #url = LEAT_TEST_FOLDER_URL ?? "http://memory.invalid";
   /** Stands for Leat if there is no server on a folder. */
   #store = memory || !LEAT_TEST_FOLDER_URL ? new MemoryStore() : undefined;
@@ -97,6 +108,27 @@ class World {
       await this.#leat("restore", "--from", `./${basin}`, basin, stream, "--yes");
     }
     former.ended = this.step;
+  }
+
+  /** Keeps the processes from writing to their shared tables, until `unlock`. */
+  async lock(): Promise<void> {
+    for (const name of readdirSync(this.folder).filter((name) => name.endsWith(".sqlite"))) {
+      const { DatabaseSync } = await import("node:sqlite");
+      const file = new DatabaseSync(join(this.folder, name));
+      this.#unlocks.push(() => file.close());
+      file.exec("PRAGMA busy_timeout = 60000; BEGIN IMMEDIATE");
+    }
+    const connection = await pool?.connect();
+    if (!connection) return;
+    this.#unlocks.push(() => connection.release(true));
+    const { rows } = await connection.query("SELECT schemaname FROM pg_tables WHERE tablename = 'notes'");
+    const tables = rows.map(({ schemaname }) => `${schemaname}.notes`);
+    // A table can be gone by now.
+    await connection.query(`BEGIN; LOCK TABLE ${tables} IN SHARE MODE`).catch(() => undefined);
+  }
+
+  unlock(): void {
+    for (const unlock of this.#unlocks.splice(0)) unlock();
   }
 
   /** The values that were erased before this step. */
@@ -207,7 +239,9 @@ async function check(world: World, worker: Worker, order: Omit<Order, "id">): Pr
     const isRestoring = world.histories.length > 1 && world.histories[0]!.ended >= begun;
     // Erasures and the rebuilds of others can both keep a build from ending.
     const isDisturbed = !world.isCalm && ["erase_needed", "other_edition"].includes(answer.code);
-    const isExpected = isDisturbed || (isRestoring && answer.code === "stream_not_found");
+    // On a busy machine, a time limit can also pass when all is calm.
+    const isOutage = OUTAGE_CODES.includes(answer.code) || OUTAGE_MESSAGES.test(answer.message ?? "");
+    const isExpected = isDisturbed || isOutage || (isRestoring && answer.code === "stream_not_found");
     if (!isExpected) world.faults.push(`${order.place}: ${answer.message}`);
   } else if (answer.rows && !world.histories.some((history) => fits(history, answer, version, read))) {
     const details = JSON.stringify({ read, answer, histories: world.histories });
@@ -227,6 +261,8 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
   };
   const inAllPlaces = (worker: Worker, order: Omit<Order, "id" | "place">) =>
     PLACES.map((place) => check(world, worker, { ...order, place }));
+  const [lockStep, silentStep] = [5 + below(STEPS - 15), below(STEPS)];
+  const cutSteps = range(4).map(() => below(STEPS));
   await world.append(["noted"]);
   for (world.step = 1; world.step < STEPS; world.step++) {
     const index = below(workers.length);
@@ -234,10 +270,14 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
     if (workers[index]!.isDead) await revive(index);
     const worker = workers[index]!;
     const place = PLACES[world.step % PLACES.length]!;
+    if (world.step === lockStep) await world.lock();
+    if (world.step === lockStep + 8) world.unlock();
+    if (cutSteps.includes(world.step)) world.relay.failAt("cut", below(12));
+    if (world.step === silentStep) world.relay.failAt("silence", below(12));
     if (world.step === 25) await world.backUp();
     else if (world.step === 45) await world.restore();
     else if (world.step === 60) await worker.kill();
-    else if (choice < 30) await world.append(range(1 + below(6)).map(() => (below(4) ? "noted" : "other")));
+    else if (choice < 30) await world.append(range(1 + below(6)).map(() => TYPES[below(TYPES.length)]!));
     else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
     else if (choice < 44) calls.push(...inAllPlaces(worker, { call: "rebuild" }));
     else if (choice < 47) calls.push(check(world, worker, { place, call: "select", dieAfter: 1 + below(3) }));
@@ -253,9 +293,13 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
     const selectAll = () => Promise.all(inAllPlaces(workers[index]!, { call: "select", dieAfter: 1e9 }));
     while ((await selectAll()).includes(false)) {
       assert.deepEqual(world.faults, []);
-      await revive(index);
+      signal.throwIfAborted();
+      if (workers[index]!.isDead) await revive(index);
     }
-    await Promise.all(inAllPlaces(workers[index]!, { call: "checkView" }));
+    while ((await Promise.all(inAllPlaces(workers[index]!, { call: "checkView" }))).includes(false)) {
+      assert.deepEqual(world.faults, []);
+      signal.throwIfAborted();
+    }
   }
 }
 
@@ -268,13 +312,19 @@ for (let seed = firstSeed; seed <= lastSeed; seed++) {
     await world.client.setUp();
     await once(world.gateway.listen(0, "127.0.0.1"), "listening");
     const url = `http://127.0.0.1:${(world.gateway.address() as AddressInfo).port}`;
-    const folder = join(root, world.options.basin);
+    const { folder } = world;
     mkdirSync(folder);
+    const address = await world.relay.start();
     const common = { options: { ...world.options, url }, folder };
-    const versions = [1, 1, 2] as const;
-    const workers = versions.map((version, index) => new Worker({ ...common, version, follows: index === 0 }));
+    const workers = [
+      new Worker({ ...common, database: address, version: 1, follows: true }),
+      new Worker({ ...common, database: { ...address, query_timeout: 750 }, version: 1, follows: false }),
+      new Worker({ ...common, database: address, version: 2, follows: false }),
+    ];
     context.after(async () => {
       await Promise.all(workers.map((worker) => worker.kill()));
+      world.unlock();
+      world.relay.close();
       world.gateway.close().closeAllConnections();
     });
     await Promise.all(workers.map(({ ready }) => ready));

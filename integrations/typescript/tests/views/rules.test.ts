@@ -35,7 +35,7 @@ function delayFirst() {
 inEachPlace(
   (place) => {
     test("a read sees the writes before it, and takes one request when the view is current", async () => {
-      const { client, view, add, writer, requests } = await setUpView(place);
+      const { client, open, view, add, writer, requests } = await setUpView(place);
       assert.deepEqual(await names(client, view), []);
       await add("ann", "bob");
       await writer.append([{ type: "other", data: "cy" }]);
@@ -44,7 +44,8 @@ inEachPlace(
       requests.length = 0;
       assert.deepEqual(await names(client, view), ["ann", "bob", "dan"]);
       assert.deepEqual(await names(client, view), ["ann", "bob", "dan"]);
-      assert.deepEqual(requests, ["GET", "GET"]);
+      assert.deepEqual(await names(open(), view), ["ann", "bob", "dan"]);
+      assert.deepEqual(requests, ["GET", "GET", "GET"]);
     });
 
     test("overlapping reads share only a catch-up that has begun after them", async () => {
@@ -311,7 +312,8 @@ inEachPlace(
       const issued = await fetch(`${options.url}/v1/access-tokens`, { method: "POST", headers, body });
       const tenant = open(undefined, { accessToken: (await issued.json()).access_token });
       const all = define({ name: "all", query: [] });
-      for (const each of [limited, tenant]) await assert.rejects(names(each, all), { code: "permission_denied" });
+      const advice = { code: "permission_denied", message: /give the view a query with their tags or types\.$/ };
+      for (const each of [limited, tenant]) await assert.rejects(names(each, all), advice);
       assert.deepEqual(await names(tenant, define({ name: "own", query: [{ tags: ["name:bob"] }] })), ["bob"]);
       assert.deepEqual(await names(client, all), ["ann", "bob"]);
     });
@@ -488,10 +490,12 @@ inEachPlace(
       await add("ann");
       const slow = names(open(hook), view);
       await arrived;
-      // This client sees the stream after its deletion.
+      // This client sees the stream after its deletion. Its first request only asks whose stream that is.
       const afterDeletion: Hook = async (url) => {
-        release();
-        await slow;
+        if (url.searchParams.get("limit") !== "1") {
+          release();
+          await slow;
+        }
         if (url.searchParams.has("since")) return refuse(409, "unknown_mark")();
         return Response.json({ events: [], head: null, has_more: false, oldest: 0, history: null });
       };
@@ -502,7 +506,10 @@ inEachPlace(
       const { client, open, view, add } = await setUpView(place);
       await add("ann");
       await names(client, view);
-      const failing = open(refuse(403, "permission_denied"));
+      let isRefused = false;
+      const failing = open((_url, forward) => (isRefused ? refuse(403, "permission_denied")() : forward()));
+      await names(failing, view);
+      isRefused = true;
       await assert.rejects(failing.rebuild(view), { code: "permission_denied" });
       assert.deepEqual(await names(client, view, { maxAgeMs: DAY_MS }), ["ann"]);
     });

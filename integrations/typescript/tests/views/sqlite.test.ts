@@ -347,3 +347,56 @@ test("tables with foreign keys and SQL views are built again", async () => {
   await client.rebuild(view);
   assert.deepEqual(await names(client, view), ["ann"]);
 });
+
+test("select returns plain objects", async () => {
+  const { client, add } = await setUpView("temporary");
+  await add("ann");
+  const rows = await client.select(sqliteView<Joined>(PEOPLE), (db) => {
+    const statement = db.prepare("SELECT name FROM people");
+    return [statement.get(), ...statement.all(), ...statement.iterate()];
+  });
+  assert.deepEqual(rows, Array(3).fill({ name: "ann" }));
+});
+
+test("a schema creates nothing outside its file", async () => {
+  const { client, view } = await setUpView("folder", { schema: "CREATE TEMP TABLE people (at INTEGER, name TEXT)" });
+  await assert.rejects(names(client, view), /nothing outside its file, which temp.people is/);
+});
+
+test("a search on a table without a key finds the right row after an erasure, also in a copy", async () => {
+  const schema = `${PEOPLE.schema};
+    CREATE VIRTUAL TABLE search USING fts5 (name, content = 'people');
+    CREATE TRIGGER added AFTER INSERT ON people BEGIN
+      INSERT INTO search (rowid, name) VALUES (new.rowid, new.name);
+    END;
+    CREATE TRIGGER removed AFTER DELETE ON people BEGIN
+      INSERT INTO search (search, rowid, name) VALUES ('delete', old.rowid, old.name);
+    END`;
+  const { client, open, view, add, forget } = await setUpView("temporary", { schema });
+  await add("ann", "bob", "cy");
+  await names(client, view);
+  await forget("ann");
+  for (const each of [client, open()]) {
+    const found = await each.select(view, (db) => sql(db, "SELECT name FROM search WHERE search MATCH 'bob'"));
+    assert.deepEqual(found, [{ name: "bob" }]);
+  }
+  await client.checkView(view);
+});
+
+for (const module of [
+  "fts5 (name, content = 'people')",
+  "fts5 (name, content = '')",
+  "fts4 (name, content='people')",
+]) {
+  test(`checkView finds a word that erase has left in an index: ${module}`, async () => {
+    const schema = `${PEOPLE.schema}; CREATE VIRTUAL TABLE search USING ${module};
+      CREATE TRIGGER added AFTER INSERT ON people BEGIN
+        INSERT INTO search (rowid, name) VALUES (new.rowid, new.name);
+      END`;
+    const { client, view, add, forget } = await setUpView("folder", { schema });
+    await add("ann", "zed");
+    await client.checkView(view);
+    await forget("zed");
+    await assert.rejects(client.checkView(view), { code: "view_differs", message: /table search has the row/ });
+  });
+}

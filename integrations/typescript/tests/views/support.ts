@@ -1,5 +1,6 @@
 // What the tests of views share: a view of people, and a stream whose requests they see.
 
+import assert from "node:assert/strict";
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,12 +9,13 @@ import type { TestContext } from "node:test";
 import { brotliDecompressSync } from "node:zlib";
 import { EventStream } from "leat-events";
 import type { Options, View, ViewDefinition } from "leat-events";
+import type { Pool } from "leat-events/postgres";
 import { gate, memory, setUp } from "../support.js";
 import { PLACES, sql, viewIn } from "./places.js";
 import type { PlaceName } from "./places.js";
 
 export type Joined = { type: "joined" | "other"; data: string };
-export type Definition = ViewDefinition<Joined, unknown>;
+export type Definition = ViewDefinition<Joined, unknown> & { pool?: Pool };
 export type People = EventStream<Joined>;
 /** Can delay a request, or change its answer. */
 export type Hook = (url: URL, forward: () => Promise<Response>, init: RequestInit) => Promise<Response>;
@@ -90,6 +92,11 @@ export function inEachPlace(tests: (place: PlaceName) => void, places: readonly 
 export async function names(client: People, view: View<Joined, unknown>, options = {}): Promise<unknown[]> {
   const rows = await client.select(view, (db) => sql(db, "SELECT name FROM people ORDER BY at"), options);
   return rows.map(({ name }) => name);
+}
+
+export async function schemaOf(client: People, view: View<Joined, unknown>): Promise<string> {
+  const { place } = await client.viewStatus(view);
+  return "schema" in place ? place.schema : assert.fail("The view is not in PostgreSQL.");
 }
 
 export async function setUpView(place: PlaceName, changes: Partial<Definition> = {}) {

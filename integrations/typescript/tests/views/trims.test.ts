@@ -17,8 +17,9 @@ inEachPlace(
         await names(client, current);
         await forget("cy", "dan");
         await call("POST", "/records", { records: [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x03" }] });
-        while (await writer.read([{ types: ["other"] }]).catch(() => undefined))
+        while (await writer.read([{ types: ["other"] }]).catch(() => undefined)) {
           await sleep(250, undefined, { signal });
+        }
         assert.deepEqual(await names(client, overtaken), ["eve"]);
         assert.deepEqual(await names(client, current), ["ann", "bob", "cy", "eve"]);
       },
