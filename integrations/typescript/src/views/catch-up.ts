@@ -2,7 +2,7 @@
 
 import { setImmediate } from "node:timers/promises";
 import type { Limits } from "../connection.js";
-import { LeatError } from "../errors.js";
+import { hasCode, LeatError } from "../errors.js";
 import type { Found, Page } from "../reader.js";
 import type { Warnings } from "../warnings.js";
 import { NotErasable } from "./applier.js";
@@ -88,6 +88,7 @@ export class CatchUp<Db> {
       } catch (error) {
         const needsBuild = error instanceof NotErasable || isOutdated(error);
         if (!needsBuild || checkpoint.position === null) throw error;
+        if (hasCode(error, "other_history") && !this.#parts.copies) this.#warnOfHistory();
         await tables.reset(checkpoint);
         if (error instanceof NotErasable && error.cause) throw error.cause;
         reason = error instanceof NotErasable ? undefined : error;
@@ -151,6 +152,15 @@ export class CatchUp<Db> {
     const ahead = this.#ahead;
     this.#ahead = undefined;
     return ahead && textOf(ahead.after) === textOf(checkpoint) ? ahead : undefined;
+  }
+
+  /** Streams that share tables would build them again for each other without end. */
+  #warnOfHistory(): void {
+    const { definition, warnings } = this.#parts;
+    const fact = `${titleOf(definition)} is built again, because its stream has another history.`;
+    const causes = "two stores, or tenants with auto_prefix_streams before Leat 0.1.6";
+    const hint = `Unless the stream was restored or deleted, other streams share its tables, as do ${causes}.`;
+    warnings.once(`history of ${definition.name}`, `${fact} ${hint}`);
   }
 
   async #report(position: number, page: Page): Promise<void> {

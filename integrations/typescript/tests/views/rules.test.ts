@@ -215,7 +215,8 @@ inEachPlace(
     });
 
     for (const code of ["other_history", "unknown_mark", "basin_deletion_pending"]) {
-      test(`${code} builds the view again`, async () => {
+      test(`${code} builds the view again`, async (context) => {
+        const warn = context.mock.method(console, "warn", () => {});
         const { open, view, add, writer, applied } = await setUpView(place);
         const faults: (() => Promise<Response>)[] = [];
         const client = open((_url, forward) => (faults.shift() ?? forward)());
@@ -228,6 +229,7 @@ inEachPlace(
         faults.push(refuse(409, code));
         assert.deepEqual(await names(client, view), ["ann"]);
         assert.deepEqual(applied, ["ann", "ann"]);
+        assert.equal(warn.mock.callCount(), code === "other_history" && place === "postgres" ? 1 : 0);
       });
     }
 
