@@ -14,6 +14,9 @@ info:
     ignored, but misspelled ones are refused. The routes for events refuse unknown ones, too.
     Request bodies may be compressed with `gzip` or `zstd`.
 
+    Each response to a token with `auto_prefix_streams` has the header `leat-namespace`, a hash of the prefix. A client can tell by it
+    that one name means different streams for two tokens.
+
     ## Errors
 
     Errors are JSON with `code` and `message`. Decide by the status and the code, not by the message. An operation lists the
@@ -666,6 +669,12 @@ paths:
           in: query
           description: Only events before this position
           schema: { $ref: '#/components/schemas/OptionalPosition' }
+        - name: until
+          in: query
+          description: >-
+            Only events whose timestamp is below this one, in milliseconds since 1970. It acts like `before` with the position of the
+            first other event. It cannot be combined with `state`, `wait` or server-sent events, and a feed refuses it
+          schema: { $ref: '#/components/schemas/Number' }
         - name: history
           in: query
           description: The `history` of an earlier page. The read gets 409 if the stream has another one
@@ -3108,6 +3117,7 @@ components:
         batch_events: { type: integer, minimum: 1, maximum: 1000 }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000 }
         position: { $ref: '#/components/schemas/Number' }
+        query: { $ref: '#/components/schemas/SubscriptionQuery', description: Selects the events from the position on. Parked events stay }
         url: { type: string }
         queue: { type: string, description: 'Name, URL or ARN of an allowed queue of Amazon SQS, instead of `url`' }
         batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }

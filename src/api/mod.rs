@@ -49,6 +49,7 @@ pub use crate::api::http::forward::Forwarder;
 pub(crate) use crate::api::http::gateway::DecodedPath;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
 pub(crate) use crate::api::http::memory::Window;
+use crate::api::http::namespace::NAMESPACE;
 use crate::api::http::next::{Next, answer};
 use crate::api::http::request_log::RequestLog;
 use crate::api::http::respond::REQUEST_ID;
@@ -106,7 +107,7 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         &s2::EXPOSED_HEADERS,
         &[events::REPEAT],
         &durable::EXPOSED_HEADERS,
-        &[events::HISTORY],
+        &[events::HISTORY, NAMESPACE],
     ]
     .concat();
     let cors = Cors::new(api.options.browsers.clone(), &exposed);

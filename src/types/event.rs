@@ -360,6 +360,8 @@ pub struct EventRead {
     pub direction: Direction,
     /// The read may miss events that other processes have appended within this time. It then needs no request to find the end.
     pub max_age: Duration,
+    /// Only events whose timestamp is below this one.
+    pub(crate) until: Option<u64>,
     /// The read begins after the state with this name, if there is a valid one.
     pub(crate) state: Option<StateName>,
     /// Each page says what was erased after this mark.

@@ -113,8 +113,9 @@ fn resolve(mut value: &Value) -> &Value {
 }
 
 fn must_be_documented(name: &str) -> bool {
-    // Servers send it to each other.
-    name != "leat-forwarded" && OWN_HEADERS.iter().any(|own| name.starts_with(own))
+    // Servers send the first to each other. The second can be in any response, so the introduction describes it.
+    !["leat-forwarded", "leat-namespace"].contains(&name)
+        && OWN_HEADERS.iter().any(|own| name.starts_with(own))
 }
 
 fn check_parameters(

@@ -211,7 +211,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/api/*",
         ],
     ),
-    // The local folder backend needs hashes for its locks, and servers need them to distribute streams.
+    // The local folder backend needs hashes for its locks, and servers need them to distribute streams and to name prefixes.
     (
         "blake3",
         &[
@@ -219,6 +219,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/store/local/*",
             "src/service/s2/encryption.rs",
             "src/api/http/forward/mod.rs",
+            "src/api/http/namespace.rs",
         ],
     ),
     ("aegis", &["src/service/s2/encryption.rs"]),

@@ -23,13 +23,14 @@ use crate::types::state::StateName;
 pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
 /// Parameters that replace headers.
 const COMMON: [&str; 2] = ["basin", "link"];
-const READ: [&str; 13] = [
+const READ: [&str; 14] = [
     "tag",
     "type",
     "stream",
     "query",
     "after",
     "before",
+    "until",
     "history",
     "backwards",
     "limit",
@@ -84,6 +85,7 @@ impl Params {
                 query: selection(query)?,
                 after: position(query, "after")?,
                 before: position(query, "before")?,
+                until: query.u64("until")?,
                 history,
                 direction: direction(query)?,
                 max_age: max_age(query)?,
@@ -104,6 +106,11 @@ impl Params {
                 "`state` cannot be combined with `after`, `before`, `backwards` or `wait`: send it for the first page, and only `after` for further ones",
             ));
         }
+        if read.until.is_some() && (read.state.is_some() || wait.is_some()) {
+            return Err(Error::invalid(
+                "`until` reads the past, and cannot be combined with `state` or `wait`",
+            ));
+        }
         Ok(params)
     }
 
@@ -117,6 +124,11 @@ impl Params {
         if self.read.state.is_some() {
             return Err(Error::invalid(
                 "server-sent events cannot begin with a `state`: read a page with it, and follow after its `head`",
+            ));
+        }
+        if self.read.until.is_some() {
+            return Err(Error::invalid(
+                "server-sent events cannot end at `until`: read pages instead",
             ));
         }
         self.is_slice = false;

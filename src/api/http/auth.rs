@@ -13,6 +13,7 @@ use http_body::{Body as _, Frame};
 
 use crate::api::http::access::Access;
 use crate::api::http::error::{Code, HttpError, see_log};
+use crate::api::http::namespace::add_namespace;
 use crate::api::http::next::{Next, answer};
 use crate::api::http::protected::Protected;
 use crate::api::http::rights::Client;
@@ -123,8 +124,8 @@ pub(crate) fn authenticate(
                     .left_future()
                     .right_future();
             }
-            let watch = move |response| own.watch_body(root, response, credential, ends_at_ms);
-            response.map(watch).right_future().right_future()
+            let finish = move |response| own.finish(root, response, credential, ends_at_ms);
+            response.map(finish).right_future().right_future()
         }
         Err(
             error @ HttpError {
@@ -154,21 +155,24 @@ impl Authentication {
     ) -> Response {
         tokio::select! {
             biased;
-            response = response => self.watch_body(root, response, credential.clone(), ends_at_ms),
+            response = response => self.finish(root, response, credential.clone(), ends_at_ms),
             () = self.wait_until_invalid(root, credential.clone(), ends_at_ms) => {
                 challenge(refused("the token or link has expired or was revoked while the request was waiting"))
             }
         }
     }
 
-    /// Lets a streamed response fail when its credential becomes invalid.
-    fn watch_body(
+    /// Adds the namespace of the credential to a response, and lets a streamed one fail when the credential becomes invalid.
+    fn finish(
         self: &Arc<Self>,
         root: &RootToken,
-        response: Response,
+        mut response: Response,
         credential: Credential,
         ends_at_ms: Option<u64>,
     ) -> Response {
+        if let Credential::Issued(issued) = &credential {
+            add_namespace(&mut response, issued.token.stream_prefix());
+        }
         if response.body().size_hint().exact().is_some() {
             return response;
         }

@@ -18,6 +18,7 @@ pub(crate) mod gateway;
 pub(crate) mod header_spelling;
 pub(crate) mod link;
 pub(crate) mod memory;
+pub(crate) mod namespace;
 pub(crate) mod next;
 pub(crate) mod permitted_events;
 pub(crate) mod protected;

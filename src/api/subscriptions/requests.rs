@@ -96,19 +96,19 @@ impl Create {
         if let Some(tag) = &self.group_by_tag {
             check_length("`group_by_tag`", tag.len(), 1..=TERM_BYTES_MAX).map_err(invalid)?;
         }
-        let settings = Settings {
+        let mut settings = Settings {
             delivery: Delivery::Events.into(),
             url: self.url,
             group_by_tag: self.group_by_tag,
             stream: self.stream,
             prefix,
             types: types.into_iter().collect(),
-            query: query.items().iter().cloned().map(Into::into).collect(),
             has_event_format: self.format == Some(Format::Events),
             batch_events: BATCH_RECORDS_MAX as u64,
             timeout_ms: TIMEOUT_MS_MAX,
             ..Settings::default()
         };
+        settings.set_query(&query);
         let update = Update {
             queue: self.queue,
             batch_events: self.batch_events,
@@ -133,6 +133,7 @@ pub(super) struct Update {
     history: Option<String>,
     url: Option<String>,
     queue: Option<String>,
+    query: Option<Query>,
     batch_events: Option<u64>,
     batch_bytes: Patch<u64>,
     timeout_ms: Option<u64>,
@@ -165,7 +166,7 @@ impl Update {
         let new_secrets = self.headers != Patch::Keep || self.secret != Patch::Keep;
         json!({
             "name": name.as_str(), "paused": paused, "position": position, "new_url": self.url.is_some(), "queue": queue,
-            "new_secrets": new_secrets, "skip": skip, "park": park, "resend": resend, "discard": discard,
+            "new_query": self.query.is_some(), "new_secrets": new_secrets, "skip": skip, "park": park, "resend": resend, "discard": discard,
         }).to_string()
     }
 
@@ -205,6 +206,9 @@ impl Update {
                 "give only one of `position`, `skip` and `park`",
             ));
         }
+        if let Some(query) = &self.query {
+            query.check().map_err(invalid)?;
+        }
         let headers = match self.headers {
             Patch::Keep => None,
             given => Some(check_headers(given.apply(None).unwrap_or_default())?),
@@ -236,6 +240,7 @@ impl Update {
             position,
             history: parse_history(self.history.as_deref())?,
             url,
+            query: self.query,
             tuning,
             skip,
             park,

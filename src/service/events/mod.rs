@@ -235,6 +235,10 @@ impl Events {
                 None
             }
         };
+        if let (Some(opened), Some(until)) = (&opened, read.until) {
+            let end = Box::pin(opened.first_position_from(until)).await?;
+            read.before = Some(read.before.map_or(end, |before| before.min(end)));
+        }
         if let Some(selection) = self.0.feeds.view().selection() {
             read.query.prefix_streams(selection.hidden_prefix());
         }

@@ -14,7 +14,9 @@ use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::mark::Mark;
 use crate::types::query::{Pattern, Query, Source};
-use crate::types::record::{Header, ReadLimits, SequencedRecord};
+use crate::types::record::{
+    BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord,
+};
 use crate::types::state::{Edition, Fold, StateName};
 use crate::types::time::Deadline;
 
@@ -371,6 +373,26 @@ impl EventReader {
 }
 
 impl Opened {
+    /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
+    pub(super) async fn first_position_from(&self, timestamp: u64) -> Result<u64> {
+        if self.feed.is_some() {
+            return Err(Error::invalid(
+                "a feed cannot be read `until` a time, because its timestamps say when it has collected the events: \
+                 read their streams, or use `before`"
+                    .to_owned(),
+            ));
+        }
+        let request = ReadRequest {
+            start: ReadStart::Timestamp(timestamp),
+            beyond_tail: BeyondTail::Clamp,
+            limits: ReadLimits::default(),
+            wait_secs: None,
+        };
+        let stream = self.reader.stream();
+        let position = stream.resolve_start(self.reader.version(), &request).await;
+        position.map_err(|error| stream_error(&stream.identity.name, error))
+    }
+
     /// Searches a range. For a feed, it collects the changes that the page needs, and also returns whether some are still missing.
     async fn search(
         &mut self,

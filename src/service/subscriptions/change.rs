@@ -13,7 +13,7 @@ use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{Subscriptions, durable_ref, queues};
 use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};
-use crate::types::{config::Patch, event::History};
+use crate::types::{config::Patch, event::History, query::Query};
 
 /// Streams that a request loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
@@ -118,6 +118,8 @@ pub(crate) struct Change {
     /// History in which the client has read the positions of this change.
     pub(crate) history: Option<History>,
     pub(crate) url: Option<String>,
+    /// Selects the events from the position on.
+    pub(crate) query: Option<Query>,
     pub(crate) tuning: Tuning,
     /// Position of the next event, which is dropped.
     pub(crate) skip: Option<u64>,
@@ -180,7 +182,9 @@ impl Change {
                 Delay::new(source, &doc.settings).check()?;
             }
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
+            Box::pin(self.apply_query(source, &mut doc)).await?;
         } else if self.tuning != Tuning::default()
+            || self.query.is_some()
             || self.skip.or(self.park).is_some()
             || self.resend.is_some()
             || self.discard.is_some()
@@ -195,6 +199,28 @@ impl Change {
             wake.due_ms = source.subscriptions.context.now_ms();
         }
         Ok(doc)
+    }
+
+    /// Replaces the query. Parked events stay, also if they do not match the new one.
+    async fn apply_query(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
+        let Some(query) = &self.query else {
+            return Ok(());
+        };
+        if *query == doc.settings.to_query() {
+            return Ok(());
+        }
+        if doc.settings.stream.is_some() && query.names_stream() {
+            return Err(Error::invalid(
+                "a `stream` in the `query` selects in the feed, and this subscription follows one stream: leave it out",
+            ));
+        }
+        // The stored position can be behind the one that the status shows, by events that the former query has skipped.
+        if self.position.or(self.skip).or(self.park).is_none() {
+            scan(source, doc).await?;
+        }
+        doc.settings.set_query(query);
+        doc.progress.select_again();
+        Ok(())
     }
 
     /// Skips, parks, resends and discards.

@@ -320,6 +320,12 @@ impl Management<'_> {
     ) -> Result<Status> {
         self.subscriptions.check_url(change.url.as_deref()).await?;
         let source = self.subscriptions.collected_source(doc).await?;
+        if let Some(query) = &change.query {
+            let mut settings = doc.settings.clone();
+            settings.set_query(query);
+            // Fails if the stream hides its types and tags.
+            self.required_source(&doc.container, &settings).await?;
+        }
         Positions(&source).check_given(change.history)?;
         let tail = source.tail()?;
         let changed = Documents(self.subscriptions)

@@ -189,3 +189,27 @@ async fn a_feed_takes_queries_within_the_prefix_of_a_token() {
         .await
         .is(403);
 }
+
+#[apply(simulated_test!)]
+async fn answers_and_errors_tell_the_prefixes_of_tokens_apart() {
+    let root = server().await;
+    let ann = token(&root, "ann", "ann/", &["read"]).await;
+    let renewed = token(&root, "renewed", "ann/", &["read", "append"]).await;
+    let bob = token(&root, "bob", "bob/", &["read"]).await;
+    let namespace = get(&ann, "")
+        .await
+        .is(200)
+        .header("leat-namespace")
+        .to_owned();
+    assert_eq!(namespace.len(), 16);
+
+    let appended = post(&renewed, json!({"events": [event("a", &[])]})).await;
+    assert_eq!(appended.is(200).header("leat-namespace"), namespace);
+    let beyond_end = get(&ann, "after=7").await.is(409);
+    assert_eq!(beyond_end.header("leat-namespace"), namespace);
+    assert_ne!(get(&bob, "").await.header("leat-namespace"), namespace);
+    for without_prefix in [token(&root, "all", "", &["read"]).await, root] {
+        let answer = get(&without_prefix, "").await.is(200);
+        assert!(!answer.headers.contains_key("leat-namespace"));
+    }
+}

@@ -10,6 +10,7 @@ mod limits;
 mod losses;
 mod marks;
 mod memory;
+mod past;
 mod permitted;
 mod random_access;
 mod read;

@@ -3,7 +3,7 @@
 use leat::store::Store;
 use serde_json::{Value, json};
 
-use super::{Setup, assert_has};
+use super::{Setup, assert_has, wait};
 
 /// Place of `min_writer` in a stored document.
 pub(super) const MIN_WRITER_AT: usize = 6;
@@ -89,4 +89,84 @@ async fn invalid_queries_and_queries_for_buckets_are_refused() {
     let wakes = json!({"type": "webhook", "pattern": "a/*", "webhook": {"url": "ok"}, "query": [{"tags": ["x"]}]});
     leat.durable("PUT", "s", wakes).await.is(400);
     assert!(leat.keys("documents").await.is_empty());
+}
+
+/// Appends an event of each type to the stream `a`. A receiver takes the type `poison` for a bad event.
+async fn append_types(leat: &Setup, types: &[&str]) {
+    let record = |name: &&str| json!({"headers": [["type", name]], "body": name});
+    let records: Vec<_> = types.iter().map(record).collect();
+    let input = json!({"records": records});
+    leat.client.append("a", input).await.is(200);
+}
+
+#[apply(simulated_test!)]
+async fn a_new_query_keeps_the_position_and_the_parked_events() {
+    let leat = Setup::new().await;
+    append_types(&leat, &["poison", "paid"]).await;
+    let query = json!([{"types": ["poison", "paid"]}]);
+    let settings = json!({"url": "refuses", "stream": "a", "position": 0, "query": query});
+    leat.of_basin("PUT", "s", settings).await.is(201);
+    wait(10).await;
+    append_types(&leat, &["received"]).await;
+    assert_eq!(leat.positions("refuses").await, json!([[0, 1], [1]]));
+    assert_has(&leat.show("s").await, json!({"position": 3}));
+
+    let query = json!([{"types": ["received"]}]);
+    let changed = leat.change(json!({"query": query, "url": "ok"})).await;
+    assert_has(
+        &changed,
+        json!({"query": query, "position": 3, "parked_events": 1}),
+    );
+    append_types(&leat, &["paid", "received"]).await;
+    assert_eq!(leat.positions("ok").await, json!([[4]]));
+    leat.change(json!({"resend": "all"})).await;
+    assert_eq!(leat.positions("ok").await, json!([[0]]));
+
+    leat.change(json!({"query": [], "position": 1})).await;
+    assert_eq!(leat.positions("ok").await, json!([[1, 2, 3, 4]]));
+}
+
+#[apply(simulated_test!)]
+async fn a_call_with_the_former_query_passes_over_no_event_of_the_new_one() {
+    let leat = Setup::new().await;
+    append_types(&leat, &["paid", "received", "paid"]).await;
+    let settings =
+        json!({"url": "slow", "stream": "a", "position": 0, "query": [{"types": ["paid"]}]});
+    leat.of_basin("PUT", "s", settings).await.is(201);
+    assert_eq!(leat.positions("slow").await, json!([[0, 2]]));
+
+    let change = json!({"query": [{"types": ["paid", "received"]}]});
+    assert_has(&leat.change(change.clone()).await, json!({"position": 0}));
+    wait(15).await;
+    // The same query again is no change, so it repeats nothing.
+    leat.change(change).await;
+    wait(30).await;
+    assert_eq!(leat.positions("slow").await, json!([[0, 1, 2]]));
+    assert_has(&leat.show("s").await, json!({"position": 3}));
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_of_a_feed_changes_its_query_and_is_then_closed_to_earlier_releases() {
+    let leat = Setup::new().await;
+    leat.of_basin("PUT", "s", json!({"url": "ok"}))
+        .await
+        .is(201);
+    let query = json!([{"types": ["paid"], "stream": "a"}]);
+    leat.change(json!({"query": query})).await;
+    assert_eq!(min_writer(&leat).await, 7);
+    append_types(&leat, &["placed", "paid"]).await;
+    assert_eq!(leat.positions("ok").await, json!([[2]]));
+}
+
+#[apply(simulated_test!)]
+async fn a_new_query_is_checked_like_the_first_one() {
+    let leat = Setup::following(&["first"], json!({"url": "ok"})).await;
+    for (query, part) in [
+        (json!([{"tags": [""]}]), "tag"),
+        (json!([{"stream": "a"}]), "follows one stream"),
+    ] {
+        let refused = leat.of_basin("PATCH", "s", json!({"query": query})).await;
+        refused.refused(422, "invalid", part);
+    }
+    assert_eq!(leat.show("s").await.get("query"), None);
 }

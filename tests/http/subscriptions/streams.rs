@@ -226,6 +226,9 @@ async fn records_of_an_encrypted_stream_are_sent_and_parked_as_references() {
     )
     .await
     .is(201);
+    leat.of_basin("PATCH", "s", json!({"query": [{"types": ["paid"]}]}))
+        .await
+        .refused(422, "invalid", "encrypted");
     let event = leat.calls("500").await[0]["events"][0].clone();
     assert_has(
         &event,

@@ -229,6 +229,12 @@ impl Progress {
         });
     }
 
+    /// Forgets the batch that is being sent or has failed, because the next one may have other events between its positions.
+    pub(crate) fn select_again(&mut self) {
+        self.end_wake();
+        self.batches.end_search();
+    }
+
     /// Continues after the next event, which is skipped or parked.
     pub(crate) fn pass(&mut self, position: u64) {
         self.end_wake();

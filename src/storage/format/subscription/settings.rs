@@ -125,6 +125,10 @@ impl Settings {
             }
     }
 
+    pub(crate) fn set_query(&mut self, query: &Query) {
+        self.query = query.items().iter().cloned().map(Into::into).collect();
+    }
+
     /// The query that the records of the events must match.
     pub(crate) fn to_query(&self) -> Query {
         query::from_proto(&self.query)

@@ -1,0 +1,70 @@
+//! Reads that end before a time.
+
+use serde_json::{Value, json};
+
+use super::{EVENTS, get, page, positions, server};
+use crate::support::client::Client;
+
+/// Appends an event of type `a` for each timestamp. They are large, so that most of them lie in chunks.
+async fn fill(client: &Client, timestamps: &[u64]) {
+    for timestamp in timestamps {
+        let headers = json!([["type", "a"]]);
+        let record =
+            json!({"timestamp": timestamp, "headers": headers, "body": "1".repeat(40_000)});
+        client
+            .append("s", json!({"records": [record]}))
+            .await
+            .is(200);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn until_ends_a_read_before_the_first_event_of_that_time() {
+    let client = server().await;
+    assert_eq!(page(&client, "until=5").await["head"], Value::Null);
+    fill(&client, &[10, 20, 20, 30]).await;
+    for (query, expected, head) in [
+        ("until=0", vec![], Value::Null),
+        ("until=10", vec![], Value::Null),
+        ("until=11", vec![0], json!(0)),
+        ("until=20", vec![0], json!(0)),
+        ("until=21", vec![0, 1, 2], json!(2)),
+        ("until=31", vec![0, 1, 2, 3], json!(3)),
+        ("until=21&type=b", vec![], json!(2)),
+        ("until=21&after=0", vec![1, 2], json!(2)),
+        ("until=21&before=2", vec![0, 1], json!(1)),
+        ("until=21&before=4", vec![0, 1, 2], json!(2)),
+        ("until=21&backwards=true", vec![2, 1, 0], json!(2)),
+    ] {
+        let found = page(&client, query).await;
+        assert_eq!(
+            (positions(&found), &found["head"]),
+            (expected, &head),
+            "{query}"
+        );
+        assert_eq!(found["has_more"], false, "{query}");
+    }
+    let first = page(&client, "until=21&limit=2").await;
+    assert_eq!(
+        (&first["next"], &first["has_more"]),
+        (&json!(1), &json!(true))
+    );
+}
+
+#[apply(simulated_test!)]
+async fn until_is_refused_where_it_would_mislead() {
+    let client = server().await;
+    fill(&client, &[10]).await;
+    for query in ["until=5&state=sum", "until=5&wait=1"] {
+        get(&client, query).await.refused(422, "invalid", "`until`");
+    }
+    get(&client, "until=2026-03-31").await.is(400);
+    let follow = client.get(&format!("{EVENTS}?until=5"));
+    let follow = follow.header("accept", "text/event-stream");
+    follow.send().await.refused(422, "invalid", "`until`");
+
+    let enable = client.put("/basins/test-basin/feed").json(&json!({}));
+    enable.send().await.is(200);
+    let of_feed = client.get("/streams/$all/events?until=5");
+    of_feed.send().await.refused(422, "invalid", "collected");
+}
