@@ -10,7 +10,7 @@ async fn fill(client: &Client, timestamps: &[u64]) {
     for timestamp in timestamps {
         let headers = json!([["type", "a"]]);
         let record =
-            json!({"timestamp": timestamp, "headers": headers, "body": "1".repeat(40_000)});
+            json!({"timestamp": timestamp, "headers": headers, "body": "x".repeat(40_000)});
         client
             .append("s", json!({"records": [record]}))
             .await
