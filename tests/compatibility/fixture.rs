@@ -29,6 +29,8 @@ pub(crate) const WALLETS_BASIN: &str = "wallets-basin";
 pub(crate) const LARGE_EVENTS: u64 = 4;
 /// Ann's events: a saved state of 30 for the first two, and then a deposit of 5.
 pub(crate) const BALANCE: &str = "/v1/streams/wallets/events?tag=wallet:ann&state=balance-1";
+/// Bob's events, as his token reads them: a saved state of 7, and nothing after it.
+pub(crate) const OWN_BALANCE: &str = "/v1/streams/wallets/events?state=balance-1";
 /// The subscription that sends the deposits as events, a day after their arrival.
 pub(crate) const DELAYED: &str = "/v1/basins/wallets-basin/subscriptions/delayed";
 /// Subscription that wakes a worker for the bucket `chats`.
@@ -55,6 +57,12 @@ pub(crate) struct Fixture {
     /// An access token and a link that may only read the events of Ann.
     #[serde(default)]
     pub(crate) limited: Option<Limited>,
+    /// An access token with `only_events` for the events of Bob, which has saved a state of [`OWN_BALANCE`].
+    #[serde(default)]
+    pub(crate) tenant_token: Option<String>,
+    /// The mark of the stream `shop` before its erasure.
+    #[serde(default)]
+    pub(crate) mark_before_erasure: Option<String>,
     pub(crate) answers: Vec<Recorded>,
 }
 

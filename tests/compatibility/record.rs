@@ -12,7 +12,7 @@ use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
 use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, note, produce};
-use crate::fixture::{DELAYED, LARGE_EVENTS, Limited, WALLETS_BASIN};
+use crate::fixture::{DELAYED, LARGE_EVENTS, Limited, OWN_BALANCE, WALLETS_BASIN};
 use crate::fixture::{ERASED, EVENTS, EVENTS_BASIN, PARKING};
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
 use crate::support::process::{Process, free_port, wait_for};
@@ -26,6 +26,8 @@ const EARLY_RELEASES: [&str; 2] = ["8bc9126", "87075dc"];
 const WITHOUT_EVENTS: &str = "67c712e";
 /// The later releases that have no saved states, delays and limits to a query.
 const WITHOUT_STATES: [&str; 2] = [WITHOUT_EVENTS, "b62a749"];
+/// The later releases that have no marks and no `only_events`.
+const WITHOUT_MARKS: [&str; 3] = [WITHOUT_EVENTS, "b62a749", "ac5da25"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -113,12 +115,18 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
             recorder.write_events().await;
         }
         back_up();
+        if !WITHOUT_MARKS.contains(&release) {
+            recorder.note_mark().await;
+        }
         if release != WITHOUT_EVENTS {
             recorder.park_and_erase().await;
         }
         if !WITHOUT_STATES.contains(&release) {
             recorder.write_wallets().await;
             recorder.issue_limited_credentials().await;
+        }
+        if !WITHOUT_MARKS.contains(&release) {
+            recorder.save_state_of_tenant().await;
         }
         recorder.write_feeds().await;
         recorder.write_busy_basin().await;
@@ -389,6 +397,12 @@ impl Recorder {
         .await;
     }
 
+    async fn note_mark(&mut self) {
+        let read = self.client.root("GET", "/v1/streams/shop/events?limit=1");
+        let page: Value = serde_json::from_str(&send(in_basin(read, EVENTS_BASIN)).await).unwrap();
+        self.fixture.mark_before_erasure = Some(page["mark"].as_str().unwrap().to_owned());
+    }
+
     /// Leaves an erasure that waits for its cleanup.
     async fn park_and_erase(&mut self) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -469,6 +483,23 @@ impl Recorder {
             token: issue("/access-tokens", token, "access_token").await,
             link: issue("/links", link, "link").await,
         });
+    }
+
+    async fn save_state_of_tenant(&mut self) {
+        let scope = json!({
+            "basins": {"exact": WALLETS_BASIN}, "streams": {"exact": "wallets"}, "ops": ["read", "append"],
+            "only_events": [{"tags": ["wallet:bob"]}],
+        });
+        let issue = self.client.post("/access-tokens");
+        let issued = send(issue.json(&json!({"id": "wallet-of-bob", "scope": scope}))).await;
+        let issued: Value = serde_json::from_str(&issued).unwrap();
+        let token = issued["access_token"].as_str().unwrap();
+        let bob = self.client.with_token(token);
+        let call = |method, path| in_basin(bob.root(method, path), WALLETS_BASIN);
+        let page: Value = serde_json::from_str(&send(call("GET", OWN_BALANCE)).await).unwrap();
+        let state = json!({"name": "balance-1", "query": [], "position": page["head"], "edition": page["edition"], "data": 7});
+        send(call("PUT", "/v1/streams/wallets/state").json(&state)).await;
+        self.fixture.tenant_token = Some(token.to_owned());
     }
 
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.

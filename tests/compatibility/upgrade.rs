@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 8] = [
+const RELEASES: [&str; 10] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -30,6 +30,8 @@ const RELEASES: [&str; 8] = [
     "b62a749-folder",
     "ac5da25",
     "ac5da25-folder",
+    "f79ee431",
+    "f79ee431-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -46,6 +48,11 @@ pub(crate) fn releases_with_events() -> &'static [&'static str] {
 /// The fixtures that also have a saved state, a delay, and credentials that are limited to a query.
 pub(crate) fn releases_with_states() -> &'static [&'static str] {
     &RELEASES[6..]
+}
+
+/// The fixtures that also have a list of erased positions, and a token with `only_events`.
+pub(crate) fn releases_with_marks() -> &'static [&'static str] {
+    &RELEASES[8..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.

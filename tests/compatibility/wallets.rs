@@ -4,9 +4,10 @@ use leat::store::Store;
 use serde_json::{Value, json};
 
 use crate::feeds::deliver;
-use crate::fixture::{BALANCE, DELAYED, LARGE_EVENTS, WALLETS_BASIN, in_basin};
+use crate::fixture::{BALANCE, DELAYED, LARGE_EVENTS, OWN_BALANCE, WALLETS_BASIN, in_basin};
+use crate::fixture::{ERASED, EVENTS_BASIN};
 use crate::support::client::{Answer, Client};
-use crate::upgrade::{DAY_MS, Upgraded, releases_with_states};
+use crate::upgrade::{DAY_MS, Upgraded, releases_with_marks, releases_with_states};
 
 async fn get(client: &Client, path: &str) -> Answer {
     let call = in_basin(client.root("GET", path), WALLETS_BASIN);
@@ -46,6 +47,38 @@ async fn a_stream_of_the_release_has_a_mark_that_stays_known_through_an_erasure_
         let path = format!("/v1/streams/wallets/events?limit=1&since={mark}");
         let later = get(&client, &path).await.is(200).json();
         assert_eq!(later["erased"], json!([[1, 1]]));
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_mark_of_the_release_still_leads_to_its_erasure_after_the_cleanup() {
+    for release in releases_with_marks() {
+        let store = Upgraded::open(release).await;
+        let mark = store.fixture.mark_before_erasure.as_ref().unwrap();
+        let path = format!("/v1/streams/shop/events?limit=1&since={mark}");
+        for sweeps_every_ms in [0, 2 * DAY_MS] {
+            store.sweep(sweeps_every_ms).await;
+            let read = in_basin(store.client().root("GET", &path), EVENTS_BASIN);
+            let page = read.send().await.is(200).json();
+            assert_eq!(page["erased"], json!([[ERASED, ERASED]]));
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_token_of_the_release_with_only_events_keeps_to_them_and_to_its_own_state() {
+    for release in releases_with_marks() {
+        let (store, backup) = crate::backups::open(release).await;
+        let restored = crate::backups::restore(&store, &backup).await;
+        let token = store.fixture.tenant_token.as_ref().unwrap();
+        let bob = store.client().with_token(token);
+        let page = get(&bob, OWN_BALANCE).await.is(200).json();
+        assert_eq!(page["state"]["data"], 7, "{page}");
+        for bob in [bob, restored.client().with_token(token)] {
+            let own = get(&bob, "/v1/streams/wallets/events").await;
+            assert_eq!(data_of(&own.is(200).json()), json!([7]));
+            get(&bob, BALANCE).await.is(403);
+        }
     }
 }
 
