@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::list::Break;
 use crate::{read, root};
 
-/// Has a line with the name of each break, and the seed that has caught it last.
+/// Has a line with the name of each break, and the subset and the seed that have caught it last. `cargo test` runs these seeds.
 const FILE: &str = "tests/breaks/seeds.txt";
 /// Seeds within which a break must be caught.
 const SEEDS: Range<u64> = 0..2_000;
@@ -20,10 +20,15 @@ const PLANS: u64 = 1_000_000_000;
 /// remains more promising than others.
 const COURSES: u64 = 20;
 
+struct Catch {
+    subset: String,
+    seed: u64,
+}
+
 pub(crate) struct Seeds {
     /// Those in `LEAT_SEEDS`, which take the place of all others.
     given: Option<Range<u64>>,
-    remembered: Mutex<BTreeMap<String, u64>>,
+    remembered: Mutex<BTreeMap<String, Catch>>,
 }
 
 impl Seeds {
@@ -34,8 +39,12 @@ impl Seeds {
             number(from)..number(to)
         };
         let entry = |line: &str| {
-            let (name, seed) = line.split_once(' ').expect("a name and a seed");
-            (name.to_owned(), number(seed))
+            let words: Vec<_> = line.split(' ').collect();
+            let catch = Catch {
+                subset: words[1].to_owned(),
+                seed: number(words[2]),
+            };
+            (words[0].to_owned(), catch)
         };
         Self {
             given: std::env::var("LEAT_SEEDS").ok().map(range),
@@ -53,7 +62,7 @@ impl Seeds {
         if of.survives.is_some() {
             return SEEDS_OF_SURVIVOR.collect();
         }
-        let last = self.remembered.lock().get(&of.name).copied();
+        let last = self.remembered.lock().get(&of.name).map(|catch| catch.seed);
         let with_same_plan = |last| (0..COURSES).map(move |course| last + course * PLANS);
         last.into_iter()
             .flat_map(with_same_plan)
@@ -66,11 +75,13 @@ impl Seeds {
         if !of.is_simulated() || self.given.is_some() {
             return;
         }
+        let (_, subset) = of.test.rsplit_once("::").expect("a path");
+        let subset = subset.to_owned();
         let mut remembered = self.remembered.lock();
-        remembered.insert(of.name.clone(), seed);
+        remembered.insert(of.name.clone(), Catch { subset, seed });
         let lines: Vec<_> = remembered
             .iter()
-            .map(|(name, seed)| format!("{name} {seed}\n"))
+            .map(|(name, Catch { subset, seed })| format!("{name} {subset} {seed}\n"))
             .collect();
         std::fs::write(root().join(FILE), lines.concat()).expect("written");
     }

@@ -197,7 +197,8 @@ fn thirty_two_processes_share_commits() {
 }
 
 #[test]
-fn thirty_two_processes_share_commits_in_an_express_store() {
+#[ignore = "a larger repeat, which `.ci/nightly` runs"]
+fn at_full_size_processes_share_commits_in_an_express_store() {
     let m = measure(Load {
         class: EXPRESS,
         ..LOAD

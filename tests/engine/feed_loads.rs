@@ -209,7 +209,8 @@ fn a_backlog_in_a_journal_is_collected_although_a_step_takes_only_some_of_its_st
 }
 
 #[test]
-fn the_first_events_of_a_backlog_in_a_journal_need_only_the_streams_that_come_first() {
+#[ignore = "a larger repeat, which `.ci/nightly` runs"]
+fn at_full_size_the_first_events_of_a_backlog_in_a_journal_need_only_the_streams_that_come_first() {
     let (_, gets) = journal_backlog(2_500);
     // Loading all streams would need three for each.
     assert!(gets < 2 * 2_500, "{gets}");

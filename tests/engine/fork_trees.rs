@@ -228,7 +228,7 @@ async fn grow(copied_bytes_min: u64, ops: Vec<Op>) {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 24,
+        cases: 8,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

@@ -29,7 +29,7 @@ struct Sessions {
 
 /// Appends to one stream for some minutes, through two servers that do not forward to each other. Both are busy with other
 /// streams. A session waits this long between two appends.
-fn two_sessions(journal: Option<JournalOptions>, pause: Duration) -> Sessions {
+fn two_sessions(journal: Option<JournalOptions>, pause: Duration, secs: u64) -> Sessions {
     simulate(STANDARD, async |cluster| {
         let cluster = Cluster {
             options: engine::Options {
@@ -43,7 +43,7 @@ fn two_sessions(journal: Option<JournalOptions>, pause: Duration) -> Sessions {
             Arc::new(cluster.process()),
         ];
         servers[0].append("s", &["first"]).await.expect("created");
-        let end = monotonic() + Duration::from_secs(150);
+        let end = monotonic() + Duration::from_secs(secs);
         let others = servers.iter().enumerate().flat_map(|(server, process)| {
             (0..20).map(move |n| {
                 (
@@ -127,6 +127,16 @@ async fn releases(process: &Process) -> usize {
 /// Append sessions that were opened before the servers knew each other stay where they are.
 #[test]
 fn two_sessions_on_one_stream_are_as_fast_as_without_journals() {
+    compare_two_sessions(45);
+}
+
+#[test]
+#[ignore = "a larger repeat, which `.ci/nightly` runs"]
+fn at_full_size_two_sessions_on_one_stream_are_as_fast_as_without_journals() {
+    compare_two_sessions(150);
+}
+
+fn compare_two_sessions(secs: u64) {
     let pause = Duration::from_secs(1);
     let address = Some("http://server".to_owned());
     let with = two_sessions(
@@ -135,8 +145,9 @@ fn two_sessions_on_one_stream_are_as_fast_as_without_journals() {
             ..JournalOptions::default()
         }),
         pause,
+        secs,
     );
-    let without = two_sessions(None, pause);
+    let without = two_sessions(None, pause, secs);
     assert!(
         with.appends * 20 >= without.appends * 19,
         "{with:?} {without:?}"

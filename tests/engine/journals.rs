@@ -383,13 +383,23 @@ async fn other_processes_read_and_take_streams_at_any_time() {
 
 #[test]
 fn a_new_server_goes_on_where_the_last_one_has_ended() {
+    replace_server_of_streams(200);
+}
+
+#[test]
+#[ignore = "a larger repeat, which `.ci/nightly` runs"]
+fn at_full_size_a_new_server_goes_on_where_the_last_one_has_ended() {
+    replace_server_of_streams(1_000);
+}
+
+fn replace_server_of_streams(count: u64) {
     simulate(STANDARD, async |cluster| {
         let options = engine::Options {
             journal: Some(eager()),
             ..cluster.options.clone()
         };
         let cluster = Cluster { options, ..cluster };
-        let streams = streams(1_000);
+        let streams = streams(count as usize);
         let last = with_journal(&cluster, &streams).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         append_to_all(&last, &streams, "a").await;
@@ -404,7 +414,7 @@ fn a_new_server_goes_on_where_the_last_one_has_ended() {
         let counts = next.meter.counts() - before;
         // A manifest GET and a PUT for each stream, and a few requests for the journals.
         assert!(
-            counts.get <= 1_000 + 12 && counts.replace == 1_000 && counts.create <= 1,
+            counts.get <= count + 12 && counts.replace == count && counts.create <= 1,
             "{counts:?}"
         );
         assert_eq!(next.bodies("s7").await, ["0", "1", "2", "a", "b", "c"]);
@@ -412,7 +422,7 @@ fn a_new_server_goes_on_where_the_last_one_has_ended() {
         append_to_all(&next, &streams, "d").await;
         append_to_all(&next, &streams, "e").await;
         let later = next.meter.counts() - before;
-        assert!(later.writes() <= 1_050, "{later:?}");
+        assert!(later.writes() <= count + count / 20, "{later:?}");
     });
 }
 

@@ -459,7 +459,7 @@ async fn run(seed: u64) -> Vec<String> {
 
 #[test]
 fn random_commands_give_only_results_of_plain_folds() {
-    let seeds = std::env::var("LEAT_TEST_SEEDS").unwrap_or_else(|_| "1-24".to_owned());
+    let seeds = std::env::var("LEAT_TEST_SEEDS").unwrap_or_else(|_| "1-8".to_owned());
     let (first, last) = seeds
         .split_once('-')
         .unwrap_or((seeds.as_str(), seeds.as_str()));

@@ -38,6 +38,7 @@ mod tool_races;
 mod workload;
 mod world;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use self::plan::Plan;
@@ -51,6 +52,8 @@ const DAY: u64 = 24 * HOUR;
 
 /// Seeds that differ by a multiple of this have the same plan, and different courses.
 const PLANS: u64 = 1_000_000_000;
+/// The seeds that `cargo test` runs of a subset at which no break aims.
+const FIRST_SEEDS: Range<u64> = 0..8;
 
 fn one_in(n: u32) -> bool {
     fastrand::u32(..n) == 0
@@ -75,25 +78,41 @@ fn run(plan: fn() -> Plan, seed: u64, trace: Trace) {
     Scenario::new(plan, trace).run();
 }
 
-/// The seeds in `LEAT_SEEDS`, or else the fixed ones.
-fn seeds(fixed: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("LEAT_SEEDS") else {
-        return fixed;
-    };
+/// The seeds in `LEAT_SEEDS`.
+fn given_seeds() -> Option<Vec<u64>> {
+    let text = std::env::var("LEAT_SEEDS").ok()?;
     let seeds = match text.split_once("..") {
         Some((from, to)) => from.parse().and_then(|from| Ok(from..to.parse()?)),
         None => text.parse().map(|seed: u64| seed..seed + 1),
     };
     let seeds = seeds.ok().filter(|seeds| !seeds.is_empty());
-    seeds.unwrap_or_else(|| {
+    let seeds = seeds.unwrap_or_else(|| {
         panic!("expected a seed such as `7` or a range such as `0..1000`, got `{text}`")
-    })
+    });
+    Some(seeds.collect())
+}
+
+/// The seeds of a subset that have caught a deliberate break, or else its first ones.
+fn proven_seeds(subset: &str) -> Vec<u64> {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/breaks/seeds.txt");
+    let catches = std::fs::read_to_string(file).expect("the file can be read");
+    let mut seeds = BTreeSet::new();
+    for line in catches.lines() {
+        let words: Vec<_> = line.split(' ').collect();
+        if words[1] == subset {
+            seeds.insert(words[2].parse().expect("a seed"));
+        }
+    }
+    if seeds.is_empty() {
+        seeds.extend(FIRST_SEEDS);
+    }
+    seeds.into_iter().collect()
 }
 
 #[allow(clippy::print_stderr, reason = "names the seeds that fail")]
-fn check_seeds(subset: &str, plan: fn() -> Plan, fixed: Range<u64>) {
-    let seeds = seeds(fixed);
-    let count = seeds.end - seeds.start;
+fn check_seeds(subset: &str, plan: fn() -> Plan) {
+    let seeds = given_seeds().unwrap_or_else(|| proven_seeds(subset));
+    let count = seeds.len();
     let is_replay = std::env::var("LEAT_SEEDS").is_ok_and(|text| !text.contains(".."));
     let mut failed = Vec::new();
     for seed in seeds {
@@ -114,27 +133,27 @@ fn check_seeds(subset: &str, plan: fn() -> Plan, fixed: Range<u64>) {
     );
 }
 
-/// Makes a test for each function of `features`, with the seeds that `cargo test` runs.
+/// Makes a test for each function of `features`.
 macro_rules! subsets {
-    ($($name:ident: $seeds:expr,)*) => {
+    ($($name:ident,)*) => {
         mod seeds_pass_with {
             $(#[test]
             fn $name() {
-                super::check_seeds(stringify!($name), super::features::$name, $seeds);
+                super::check_seeds(stringify!($name), super::features::$name);
             })*
         }
     };
 }
 
 subsets! {
-    everything: 0..100,
-    streams: 0..100,
-    damage: 0..60,
-    events: 0..60,
-    erasure: 0..60,
-    erasure_and_tools: 0..30,
-    marks: 0..8,
-    subscriptions: 0..8,
+    everything,
+    streams,
+    damage,
+    events,
+    erasure,
+    erasure_and_tools,
+    marks,
+    subscriptions,
 }
 
 #[test]
@@ -149,7 +168,8 @@ fn a_seed_gives_the_same_trace_twice() {
         lines.try_iter().collect::<Vec<_>>()
     };
     let mut previous = Vec::new();
-    for seed in seeds(0..100).step_by(7) {
+    let seeds = given_seeds().unwrap_or_else(|| FIRST_SEEDS.collect());
+    for seed in seeds.into_iter().step_by(7) {
         let first = trace(seed);
         let second = trace(seed);
         assert_eq!(
