@@ -41,7 +41,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 class Watch:
-    """Limits the silence of a connection, and remembers its first outage, which a function of the user could hide.
+    """Limits the wait for each answer, and remembers its first outage, which a function of the user could hide.
 
     psycopg runs each exchange as a generator in `wait`, which resumes it ten times a second while nothing arrives.
     """
@@ -57,17 +57,14 @@ class Watch:
 
     def _watched(self, exchange: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
         try:
+            began = time.monotonic()
             wanted = next(exchange)
-            silent_since = time.monotonic()
             while True:
-                ready = yield wanted
-                if ready:
-                    silent_since = time.monotonic()
-                elif time.monotonic() - silent_since > self.seconds:
+                wanted = exchange.send((yield wanted))
+                if time.monotonic() - began > self.seconds:
                     # Its pool replaces a connection that is closed.
                     self.connection.pgconn.finish()
                     raise timed_out("an answer of PostgreSQL", self.seconds)
-                wanted = exchange.send(ready)
         except StopIteration as end:
             return end.value
         except (psycopg.Error, LeatError) as error:

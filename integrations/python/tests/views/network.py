@@ -43,14 +43,15 @@ def pooler():
     if os.geteuid() == 0:
         shutil.chown(folder, "postgres")
         command += ["--user", "postgres"]
-    process = subprocess.Popen(command)
-    atexit.register(lambda: process.kill() or process.wait())
+    # The pipe closes however this process ends, also after a hang.
+    process = subprocess.Popen(["sh", "-c", '"$@" & read -r _; kill -KILL $!', "sh", *command], stdin=subprocess.PIPE)
+    atexit.register(process.communicate)
     address = {"host": str(folder), "port": POOLER_PORT}
     deadline = time.monotonic() + WAIT_SECONDS
     while True:
         with suppress(OSError), connect(**address):
             return address
-        assert process.poll() is None and time.monotonic() < deadline, "PgBouncer has not started"
+        assert time.monotonic() < deadline, "PgBouncer has not started"
         time.sleep(0.01)
 
 
