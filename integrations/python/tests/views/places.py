@@ -2,16 +2,13 @@
 
 import asyncio
 import atexit
-import faulthandler
 import math
 import os
-import sys
 import tempfile
 import time
 import zlib
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from unittest.mock import patch
@@ -105,21 +102,10 @@ def as_coroutine(function):
     return function and (lambda db, *rest: asyncio.to_thread(function, Awaited(db), *rest))
 
 
-@contextmanager
-def ending_a_hang():
-    """A broken engine can loop or wait in any thread. This prints where, and ends the process."""
-    faulthandler.dump_traceback_later(2 * WAIT_SECONDS, exit=True, file=sys.__stderr__)
-    try:
-        yield
-    finally:
-        faulthandler.cancel_dump_traceback_later()
-
-
 class ViewCase(ClientCase):
     place = "temporary"
 
     def setUp(self):
-        self.enterContext(ending_a_hang())
         # Otherwise, the number of transactions and requests would depend on the speed of the machine.
         self.enterContext(patch("leat_events.views.tables.TRANSACTION_SECONDS", math.inf))
         self.enterContext(patch("leat_events.views.copies.SAVE_AFTER_SECONDS", math.inf))

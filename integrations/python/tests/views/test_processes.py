@@ -4,12 +4,14 @@ There are also bad events, timeouts, locks, and connections that are cut or sile
 A seed chooses the faults, and the system the order of the processes. LEAT_TEST_SEEDS=100-200 runs other seeds.
 """
 
+import faulthandler
 import json
 import multiprocessing
 import os
 import shutil
 import signal
 import subprocess
+import sys
 import zlib
 from base64 import b64decode
 from contextlib import closing
@@ -21,7 +23,7 @@ from uuid import uuid4
 
 import worker
 from network import direct, pooler
-from places import QUERY, bytes_in, ending_a_hang
+from places import QUERY, bytes_in
 from support import TIMEOUT_SECONDS, TOKEN, WAIT_SECONDS
 
 from leat_events import Event, EventStream
@@ -203,7 +205,9 @@ class Processes(TestCase):
     def run_seeds(self, place):
         first, _, last = os.environ.get("LEAT_TEST_SEEDS", "1").partition("-")
         for seed in range(int(first), int(last or first) + 1):
-            with self.subTest(seed=seed), ending_a_hang(), closing(World(self, place, seed)) as world:
+            # The time limit of a test holds for each seed.
+            faulthandler.dump_traceback_later(2 * WAIT_SECONDS, exit=True, file=sys.__stderr__)
+            with self.subTest(seed=seed), closing(World(self, place, seed)) as world:
                 world.run()
 
     def test_in_temporary_folders(self):
