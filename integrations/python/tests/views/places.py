@@ -32,6 +32,8 @@ INSERT INTO counts VALUES (0, 0)
 """
 QUERY = [{"types": ["joined"]}]
 DAY = 24 * 3_600
+# The nightly job also runs the variants whose client, store and database each meet a test in another variant.
+WITH_REPEATS = bool(os.environ.get("LEAT_TEST_REPEATS"))
 
 
 def join(db, event):
@@ -200,15 +202,16 @@ def bytes_in(folder):
     return b"".join(Path(parent, name).read_bytes() for parent, _, names in os.walk(folder) for name in names)
 
 
-def in_places(*places):
+def in_places(*places, is_about_driver=False):
     """Each database gets both clients, one of them on Leat and the other in memory."""
     in_sqlite = [place for place in places if place != "postgres"]
 
     def add(case):
         case.place = in_sqlite[0]
         add_variant(case, "InMemoryAsync", InMemory, client=OnLoop, place=in_sqlite[-1])
-        if "postgres" in places:
+        if "postgres" in places and (is_about_driver or WITH_REPEATS):
             add_variant(case, "PostgresInMemory", InMemory, place="postgres")
+        if "postgres" in places:
             add_variant(case, "PostgresAsync", client=OnLoop, place="postgres")
         return case
 

@@ -24,6 +24,7 @@ from places import (
     DAY,
     QUERY,
     SCHEMA,
+    WITH_REPEATS,
     ViewCase,
     async_pool,
     blocking_pool,
@@ -419,7 +420,8 @@ class Counting(Coroutine):
         raise NotImplementedError
 
 
-add_variant(Cancelling, "Folder", place="folder")
+if WITH_REPEATS:
+    add_variant(Cancelling, "Folder", place="folder")
 add_variant(Cancelling, "Postgres", place="postgres")
 
 

@@ -5,7 +5,7 @@ import sqlite3
 from contextlib import closing
 from unittest.mock import patch
 
-from places import DAY, ViewCase, join, joined
+from places import DAY, WITH_REPEATS, ViewCase, join, joined
 from support import InMemory, OnLoop, add_variant, call, recorded_requests
 
 from leat_events import MemoryStore
@@ -74,7 +74,8 @@ class Prefixes(ViewCase):
             self.names(self.view(query=[{"tags": ["name:1"]}]))
 
 
-add_variant(Prefixes, "Postgres", client=OnLoop, place="postgres")
+if WITH_REPEATS:
+    add_variant(Prefixes, "Postgres", client=OnLoop, place="postgres")
 
 
 class Many(InMemory, ViewCase):

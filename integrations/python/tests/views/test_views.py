@@ -398,7 +398,7 @@ class Erasing(ViewCase):
         self.assertEqual(self.names(view), ["ann", "bob"])
 
 
-@in_places("temporary", "folder", "postgres")
+@in_places("temporary", "folder", "postgres", is_about_driver=True)
 class Mistakes(ViewCase):
     def setUp(self):
         super().setUp()
