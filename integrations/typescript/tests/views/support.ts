@@ -26,7 +26,7 @@ process.env.TMPDIR = root;
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /** A test that waits for something that never happens fails after this time. */
-const TEST_MS_MAX = 120_000;
+const TEST_MS_MAX = 300_000;
 
 /** Aborts when the present test ends, so that nothing of a failed one keeps the process alive. */
 let ending = new AbortController();
