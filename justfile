@@ -33,7 +33,7 @@ breaks *names:
 conformance:
     tests/conformance/run.sh
 
-# Repeat the long suites with further emulators, URLs and response modes; needs Node and Python
+# Repeat such tests with the Rust SDK of S2, further emulators, URLs and response modes; needs Node and Python
 repetitions:
     tests/conformance/run.sh repetitions
 
@@ -199,3 +199,7 @@ doc:
 # Run the checks that every change must pass
 ci:
     .ci/run
+
+# Run the repeats of those checks, or the named parts of them
+nightly *parts:
+    .ci/nightly {{parts}}

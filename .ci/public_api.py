@@ -21,7 +21,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -459,15 +458,10 @@ def check_releases(crate: Crate, listings: Path) -> bool:
 
 
 def run_rustdoc() -> Path:
-    """Documents the library with the arguments of the step `documentation` in .ci/run, so no dependency is checked
-    again.
-    """
+    """Documents the library, and returns the file with its items."""
     output = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "doc/leat.json"
     output.unlink(missing_ok=True)
-    # Cargo does not know this output. New flags make it run rustdoc in any case.
-    variables = {"RUSTDOC": str(ROOT / ".ci/rustdoc-json"), "RUSTDOCFLAGS": f"--cfg run_{time.time_ns()}"}
-    command = ["cargo", "doc", "--quiet", "--locked", "--no-deps", "--lib", "--examples"]
-    subprocess.run(command, cwd=ROOT, env=os.environ | variables, check=True)
+    subprocess.run([ROOT / ".ci/rustdoc", "json"], check=True)
     return output
 
 

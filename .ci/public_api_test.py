@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Tests the rules of public_api.py on a small crate. Needs rustdoc."""
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -39,9 +40,10 @@ class Rules(unittest.TestCase):
     def run_script(self, source: str, *command: str) -> subprocess.CompletedProcess[str]:
         library = self.folder / "lib.rs"
         library.write_text(source)
-        rustdoc = [str(HERE / "rustdoc-json"), "--crate-name", "leat", "--edition", "2024"]
-        subprocess.run([*rustdoc, "--out-dir", str(self.folder), str(library)], check=True)
-        script = [sys.executable, str(HERE / "public_api.py"), "--json", str(self.folder / "leat.json")]
+        rustdoc = [str(HERE / "rustdoc"), "--crate-name", "leat", "--edition", "2024", str(library)]
+        variables = {"LEAT_DOC_FORMAT": "json", "CARGO_TARGET_DIR": str(self.folder)}
+        subprocess.run(rustdoc, env=os.environ | variables, check=True)
+        script = [sys.executable, str(HERE / "public_api.py"), "--json", str(self.folder / "doc/leat.json")]
         return subprocess.run(
             [*script, "--listings", str(self.folder), *command], capture_output=True, text=True, check=False
         )

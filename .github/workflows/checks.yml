@@ -10,12 +10,8 @@ permissions:
 
 jobs:
   checks:
-    strategy:
-      fail-fast: false
-      matrix:
-        command: [.ci/run, tests/conformance/run.sh repetitions]
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
@@ -27,9 +23,7 @@ jobs:
           node-version: 20
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
-        with:
-          key: ${{ strategy.job-index }}
-      - run: ${{ matrix.command }}
+      - run: .ci/run
 
   oldest-rust:
     runs-on: ubuntu-24.04

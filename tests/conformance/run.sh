@@ -1,22 +1,29 @@
 #!/usr/bin/env bash
 # Runs Leat with the clients, test suites and emulators of other projects.
 #
-#   tests/conformance/run.sh                every client, suite and emulator
-#   tests/conformance/run.sh repetitions    long suites again, with further emulators, URLs and response modes
-#   tests/conformance/run.sh browser        only installs Chromium
+#   tests/conformance/run.sh                each kind of client, suite and deployment once
+#   tests/conformance/run.sh repetitions    the same kinds again: with the Rust SDK of S2, further emulators, URLs and response modes
+#   tests/conformance/run.sh packages       only installs Chromium, PostgreSQL and PgBouncer
 #
-# Needs node 20 with npm, Python 3.13 with `venv`, Chromium and PostgreSQL. The last two are installed if apt-get is there.
-# Also needs `minio`, or micromamba to install it.
-# The tests install the rest below the target folder, with pinned versions. The first run takes some minutes more,
-# because it builds the Rust SDK of S2 and its tests.
+# Needs node 20 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL and PgBouncer. The last three are installed if apt-get is there.
+# Also needs `minio`, or micromamba to install it. The repetitions need Python 3.13.
+# The tests install the rest below the target folder, with pinned versions.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . .ci/step.sh
 
-# These tests start Node, Python and compilers, which need a CPU each.
-export RUST_TEST_THREADS=2
-# Tests of tests/conformance that repeat the suite of another one.
-repeated=(public_suite_in_a_bucket public_suite_through_a_buffering_function)
+# These tests start Node, Python and compilers. Two keep two processors busy, and the third stands in for one that waits.
+export RUST_TEST_THREADS=3
+# Tests of tests/conformance that repeat the kind of check of another one.
+repeated=(
+    the_rust_sdk_passes
+    the_typescript_sdk_works_on_an_s3_compatible_server
+    public_suite_in_a_bucket
+    public_suite_through_a_
+    function::the_emmett_integration
+    function::the_program_of_the_python_integration
+    unsafe_stores::
+)
 
 # Installs a package of Debian. Without apt-get, the test says what is missing.
 install_package() {
@@ -37,7 +44,12 @@ install_browser() {
     install_package chromium
 }
 
-# Cargo runs only once, because it would wait for a linter that uses the target folder.
+install_packages() {
+    install_browser
+    command -v pg_virtualenv || install_package postgresql
+    PATH=$PATH:/usr/sbin command -v pgbouncer || install_package pgbouncer
+}
+
 build() {
     programs=$(cargo test --locked --no-run --message-format json-render-diagnostics \
         --test conformance --test cli --test lambda --test servers --test store |
@@ -57,41 +69,33 @@ suite() {
 
 checks() {
     suite conformance "${repeated[@]/#/--skip=}"
-    suite lambda node_clients --ignored
-    for emulator in localstack minio; do
-        LEAT_TEST_S3=$emulator suite store s3::
-    done
+    LEAT_TEST_S3=minio suite store s3::
     LEAT_TEST_S3=ministack suite cli setup::
-    LEAT_TEST_S3=localstack suite servers through_four_servers same_match_seq_num a_kill_during_a_commit a_commit_with_a_lost
-    LEAT_TEST_S3=minio suite servers a_killed_owner appends_to_any_server
-    LEAT_TEST_S3=minio suite cli drill
 }
 
 repetitions() {
     suite conformance "${repeated[@]}"
+    suite lambda node_clients --ignored
+    LEAT_TEST_S3=localstack suite store s3::
     LEAT_TEST_S3=ministack suite store s3::
     LEAT_TEST_S3=ministack suite servers
     LEAT_TEST_S3=localstack suite servers
     LEAT_TEST_S3=ministack suite cli drill
+    LEAT_TEST_S3=minio suite cli drill
     LEAT_TEST_S3=ministack suite lambda store_requests:: deadlines::
     # The skipped test needs ten appends a second from one writer, which depends on the disk below MinIO.
     LEAT_TEST_S3=minio suite servers forwarding:: --skip busy_servers_know_each_other
 }
 
-case ${1:-} in
-'')
+case ${1:-checks} in
+checks | repetitions)
+    install_packages
     build
-    install_browser
-    command -v pg_virtualenv || install_package postgresql
-    checks
+    "${1:-checks}"
     ;;
-repetitions)
-    build
-    repetitions
-    ;;
-browser) install_browser ;;
+packages) install_packages ;;
 *)
-    echo "there is no command '$1': choose repetitions, browser or none" >&2
+    echo "there is no command '$1': choose repetitions, packages or none" >&2
     exit 2
     ;;
 esac

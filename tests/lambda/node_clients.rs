@@ -66,20 +66,20 @@ async fn run((script, steps): Script, responses: &str, gateway: Gateway) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs node: run `just conformance`"]
+#[ignore = "needs node: run `just repetitions`"]
 async fn the_typescript_sdk_works_with_streamed_responses() {
     run(SDK, "stream", Gateway::Url).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs node: run `just conformance`"]
+#[ignore = "needs node: run `just repetitions`"]
 async fn the_typescript_sdk_works_with_buffered_responses() {
     run(SDK, "buffer", Gateway::Rest).await;
     run(SDK, "buffer", Gateway::Balancer).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs node and a browser: run `just conformance`"]
+#[ignore = "needs node and a browser: run `just repetitions`"]
 async fn the_console_follows_streams_behind_gateways() {
     run(CONSOLE, "stream", Gateway::Url).await;
     run(CONSOLE, "buffer", Gateway::Rest).await;

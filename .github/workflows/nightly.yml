@@ -1,4 +1,4 @@
-name: Simulation
+name: Nightly
 
 on:
   schedule:
@@ -9,6 +9,21 @@ permissions:
   contents: read
 
 jobs:
+  repeats:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: '3.13'
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: Swatinem/rust-cache@v2
+      - run: .ci/nightly
+
   simulate:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
@@ -26,7 +41,7 @@ jobs:
         run: |
           first=$((GITHUB_RUN_NUMBER * ${{ matrix.seeds }}))
           LEAT_SEEDS="$first..$((first + ${{ matrix.seeds }}))" cargo test --locked --test engine seeds_pass_with::${{ matrix.subset }} -- --nocapture
-      - run: LEAT_SEEDS=0..5000 PROPTEST_CASES=2000 cargo test --locked --test engine -- fork_trees the_same_trace_twice
+      - run: LEAT_SEEDS=0..5000 PROPTEST_CASES=2000 PROPTEST_RNG_SEED=$GITHUB_RUN_NUMBER cargo test --locked --test engine -- fork_trees the_same_trace_twice
         if: matrix.subset == 'subscriptions'
 
   breaks:
