@@ -218,7 +218,9 @@ def delay() -> None:
 def deploy_reactions_of_shop() -> None:
     """Deploys a function with the queue `shop` as its trigger, as the README of the shop describes."""
     esbuild = Path(os.environ["LEAT_EXAMPLE"]) / "node_modules/.bin/esbuild"
-    bundle = subprocess.check_output([esbuild, "lambda.ts", "--bundle", "--platform=node"], cwd=ROOT / "examples/shop")
+    libraries = {"NODE_PATH": os.environ["LEAT_SHOP_PACKAGES"]}
+    command = [esbuild, "lambda.ts", "--bundle", "--minify", "--platform=node"]
+    bundle = subprocess.check_output(command, cwd=ROOT / "examples/shop", env=os.environ | libraries)
     package = io.BytesIO()
     with zipfile.ZipFile(package, "w") as archive:
         archive.writestr("index.js", bundle)
