@@ -295,7 +295,7 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: give new events new ids"
+        "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: if this request repeats it in another form, the events are stored; only other events need other ids"
     )]
     IdInUse {
         /// Position of the event with that id.
