@@ -49,8 +49,10 @@ def text_of(code: CodeType, module: str) -> str:
     codes, functions = parse("".join(lines))
     neighbours = [one for one in codes if (one.co_firstlineno, one.co_name) == (code.co_firstlineno, code.co_name)]
     texts = [str(neighbours.index(code)), *map(ast.unparse, functions[code.co_firstlineno])]
-    # Releases of Python choose different quotes.
-    return "\n".join(texts).replace('"', "'")
+    nodes = (node for function in functions[code.co_firstlineno] for node in ast.walk(function))
+    quoting = [node.value for node in nodes if isinstance(node, ast.Constant) and re.search("['\"]", str(node.value))]
+    # Releases of Python choose different quotes around a string. Those within it count.
+    return "\n".join(texts).replace('"', "'") + ascii(quoting)
 
 
 @lru_cache(maxsize=16)

@@ -222,6 +222,11 @@ class Processes(FolderCase):
         self.assertNotEqual(fingerprint([module.apply]), before)
         self.assertEqual(fingerprint([module.apply]), fingerprint([self.load("\ndef apply(): return 30").apply]))
 
+    def test_a_quote_within_a_string_counts(self):
+        # In SQL, the first is a column, and the second a text.
+        modules = [self.load(f"def apply(db): db.execute({sql!r})") for sql in ['SELECT "a"', "SELECT 'a'"]]
+        self.assertNotEqual(*(fingerprint([module.apply]) for module in modules))
+
     def test_a_module_in_a_zip_file_has_the_same_hash(self):
         archive = Path(self.enterContext(tempfile.TemporaryDirectory()), "program")
         zipped = self.load("def apply(): return 4", lambda: shutil.make_archive(str(archive), "zip", self.folder))
