@@ -18,9 +18,9 @@ COLLECTIONS = (*MUTABLE, tuple, frozenset, MappingProxyType)
 MODULES_OF_VALUES = frozenset(["datetime", "decimal", "fractions", "operator", "uuid", "zoneinfo"])
 # In these attributes, libraries keep what the program gives them: wrapped functions, annotations and fields.
 PARTS = frozenset(
-    """__qualname__ __wrapped__ __func__ __self__ func args keywords fget dispatcher registry pattern flags _value_
-    __origin__ __args__ __metadata__ __value__ __supertype__ _type annotation default default_factory validation_alias
-    metadata converter hashed_code""".split()  # noqa: SIM905
+    """__qualname__ __wrapped__ __func__ __self__ func args keywords fget dispatcher register registry pattern flags
+    _value_ __origin__ __args__ __metadata__ __value__ __supertype__ _type annotation default default_factory
+    validation_alias metadata converter hashed_code""".split()  # noqa: SIM905
 )
 DECLARATIONS = """__dataclass_fields__ __pydantic_fields__ __pydantic_decorators__ __private_attributes__ _member_map_
     __attrs_attrs__ __struct_defaults__ __struct_encode_fields__""".split()  # noqa: SIM905
@@ -126,6 +126,9 @@ class Walk:
         names = parts_in(kind).union(PARTS.intersection(vars(value)) if kind.__dictoffset__ else ())
         for name in sorted(names):
             yield getattr(value, name, None)
+        # A wrapper holds what it calls, such as the instance of a `singledispatchmethod`.
+        held = [value_of(name, value) for name in value.__code__.co_freevars] if kind is FunctionType else []
+        yield from (one for one in held if self._is_own(one) or self._is_own(type(one)))
         if "default" in names:
             self._attributes.update(fields_of(type(value.default)))
 

@@ -40,6 +40,21 @@ EDITS = [
     (FOLDS_AGAIN, "@functools.singledispatch\ndef apply(n, _): ...\n@apply.register\ndef _(n: int, _): return $"),
     (FOLDS_AGAIN, "rounded = [None, math.floor, math.ceil][$]\napply = lambda total, _: rounded(total)"),
     (FOLDS_AGAIN, "def a(): ...\nclass B: ...\nc = $\napply = lambda total, _: [a, B, math, c]"),
+    (
+        FOLDS_AGAIN,
+        (
+            "class R:\n    @functools.singledispatchmethod\n    def on(self, n, _): ...\n"
+            "    @on.register\n    def _(self, n: int, _): return $\n"
+            "    @on.register\n    def _(self, n: str, _): ...\napply = R().on"
+        ),
+    ),
+    (
+        FOLDS_AGAIN,
+        (
+            "class R:\n    @functools.singledispatchmethod\n    def on(self, n, _): return self.fee\n"
+            "R1 = R()\nR1.fee = $\napply = R1.on"
+        ),
+    ),
     (DOES_NOT, "def apply(total, event):\n    # Comment $\n    return total"),
     (DOES_NOT, "def other(): return $\napply = lambda total, event: total"),
     (DOES_NOT, "def add(total): return total\ndef other(): return $\n---\napply = lambda n, _: rules.add(n)"),
