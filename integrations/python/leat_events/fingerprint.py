@@ -79,8 +79,7 @@ class Walk:
     def _parts_of(self, value: Any, kind: type) -> Iterator[object]:
         yield (value if issubclass(kind, type) else kind).__qualname__
         if issubclass(kind, COLLECTIONS):
-            is_large = len(value) > ELEMENTS_MAX and not self._is_whole
-            yield from [len(value), self._digest_once(value)] if is_large else elements_of(value)
+            yield from self._parts_of_collection(value)
         if kind in COLLECTIONS:
             return
         if self._is_own(value):
@@ -96,6 +95,15 @@ class Walk:
             yield from [value.__wrapped__] if "__wrapped__" in parts_in(kind) else []
         elif not issubclass(kind, type):
             yield from self._parts_of_library_object(value, kind)
+
+    def _parts_of_collection(self, collection: Any) -> Iterator[object]:
+        is_large = len(collection) > ELEMENTS_MAX
+        is_deferred = is_large and not self._is_whole
+        parts = [len(collection), self._digest_once(collection)] if is_deferred else elements_of(collection)
+        yield from parts
+        # Code can return or compare a record as a whole. The walk of a large collection does not know what code names.
+        for part in parts:
+            self._attributes.update(fields_of(type(part)), getattr(part, "__dict__", ()) if is_large else ())
 
     def _parts_of_function(self, function: FunctionType) -> Iterator[object]:
         source = source_of(function.__code__, function.__globals__.get("__name__"))
