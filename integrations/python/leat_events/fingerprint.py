@@ -18,12 +18,14 @@ COLLECTIONS = (*MUTABLE, tuple, frozenset, MappingProxyType)
 MODULES_OF_VALUES = frozenset(["datetime", "decimal", "fractions", "operator", "uuid", "zoneinfo"])
 # In these attributes, libraries keep what the program gives them: wrapped functions, annotations and fields.
 PARTS = frozenset(
-    """__qualname__ __wrapped__ __func__ __self__ func args keywords fget dispatcher register registry pattern flags
-    _value_ __origin__ __args__ __metadata__ __value__ __supertype__ _type annotation default default_factory
-    validation_alias metadata converter hashed_code""".split()  # noqa: SIM905
+    """__qualname__ __wrapped__ __func__ __self__ func args keywords fget fset dispatcher register registry pattern
+    flags template _value_ __origin__ __args__ __metadata__ __value__ __supertype__ _type annotation default
+    default_factory init compare eq validation_alias serialization_alias exclude validate_default discriminator
+    union_mode coerce_numbers_to_str metadata converter hashed_code""".split()  # noqa: SIM905
 )
-DECLARATIONS = """__dataclass_fields__ __pydantic_fields__ __pydantic_decorators__ __private_attributes__ _member_map_
-    __attrs_attrs__ __struct_defaults__ __struct_encode_fields__""".split()  # noqa: SIM905
+DECLARATIONS = """__dataclass_fields__ __dataclass_params__ __pydantic_fields__ __pydantic_decorators__
+    __pydantic_config__ __private_attributes__ _member_map_ __attrs_attrs__ __struct_defaults__
+    __struct_encode_fields__""".split()  # noqa: SIM905
 # With these, code can call a function whose name it computes, such as `f"on_{event.type}"`.
 LOOKUPS = frozenset(["getattr", "methodcaller", "vars", "__dict__"])
 # A larger collection counts as it was at its first use, because each call would pay for its elements.
@@ -80,7 +82,7 @@ class Walk:
         yield (value if issubclass(kind, type) else kind).__qualname__
         if issubclass(kind, COLLECTIONS):
             yield from self._parts_of_collection(value)
-        if kind in COLLECTIONS:
+        if kind in COLLECTIONS and kind is not defaultdict:
             return
         if self._is_own(value):
             yield from self._parts_of_function(value) if kind is FunctionType else self._parts_of_class(value)
