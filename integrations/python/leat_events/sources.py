@@ -14,6 +14,8 @@ from typing import NamedTuple
 NAME = re.compile(r"\.?\w+\b(?! [-+]?= )")
 # Finds `log` in `log.append(…)`, and `self.counts` in `self.counts[key] += 1`.
 FILLED = re.compile(r"[\w.]+(?=\.(?:add|append(?:left)?|clear|extend|insert|update)\()|(?<=  )[\w.]+(?=\[.*\] [-+]?= )")
+# Finds `cache` in `cache.setdefault(…)`, `cache[key].append(…)` and `value = cache[key] = …`, which may also read it.
+CACHED = re.compile(r"[\w.]+(?=\.(?:pop\w*|setdefault)\(|\[.*\]\.append\()|(?<== )[\w.]+(?=\[.*\] = )")
 
 
 class Source(NamedTuple):
@@ -32,9 +34,11 @@ def source_of(code: CodeType, module: str) -> Source:
         text = text_of(code, module)
     except Exception:  # noqa: BLE001 (there is no source, or it does not compile to the code that runs)
         return Source(ascii(bytecode_of(code)), sorted(names), names, names, set())
-    targets = [target.split(".") for target in FILLED.findall(text) if code.co_name != "__init__"]
+    targets = [
+        target.split(".") for target in FILLED.findall(text) + CACHED.findall(text) if code.co_name != "__init__"
+    ]
     filled = {target[-1] for target in targets if target[0] in names | {"self", "cls"}}
-    assigned = {name for name in names if re.search(rf"(?s)\b(global|nonlocal) .*\n +{name} [-+]?= ", text)}
+    assigned = {name for name in names if re.search(rf"(?s)\b(global|nonlocal) .*\n +{name} [-+*|]?= ", text)}
     mentioned, read = set(NAME.findall(text)), set(NAME.findall(FILLED.sub("_", text)))
     # Python renames what begins with two underscores.
     variables = [name for name in sorted(names - assigned) if name in mentioned or "__" in name]

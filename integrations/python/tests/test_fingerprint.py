@@ -79,6 +79,7 @@ EDITS = [
     (DOES_NOT, "KINDS = {'a', 'b', 'c', 'd'}\napply = lambda _, event: event.type in KINDS & {'a', 'b', 'c'}"),
     (DOES_NOT, "log = [$]\ndef apply(total, event): log.append(event)"),
     (DOES_NOT, "counts = {'requests': $}\ndef apply(total, event): counts['events'] += 1"),
+    (DOES_NOT, "seen = {$}\ndef apply(total, event):\n    global seen\n    seen |= {event.type}"),
     (DOES_NOT, "calls = $\ndef apply(total, event):\n    global calls\n    calls += 1\n    print(calls)"),
     (DOES_NOT, "@dataclass\nclass S:\n    fee: int\n    pid: int\nS1 = S(0, $)\napply = lambda n, _: n + S1.fee"),
     # Classes
@@ -288,6 +289,14 @@ def apply(kind):
             hashes.append(fingerprint([module.apply]))
         module.apply("a")
         self.assertEqual((len(set(hashes)), fingerprint([module.apply])), (3, hashes[-1]))
+
+    def test_each_way_to_fill_a_cache_keeps_the_hash_and_its_first_content_counts(self):
+        for line in ["CACHE.setdefault(1, [])", "n = CACHE[1] = CACHE.get(1)", "CACHE[0].append(1)", "CACHE.pop(0)"]:
+            module, edited = (self.load(f"CACHE = {{0: [{n}]}}\ndef apply():\n    {line}") for n in (1, 2))
+            before = fingerprint([module.apply])
+            module.apply()
+            self.assertEqual(fingerprint([module.apply]), before, line)
+            self.assertNotEqual(fingerprint([edited.apply]), before, line)
 
     def test_odd_values_raise_no_error_and_hide_no_others(self):
         class Hostile(type):
