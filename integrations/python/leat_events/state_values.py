@@ -7,17 +7,17 @@ from .conversion import imported
 
 
 def encode_value(value: Any) -> dict[str, Any] | None:
-    """Returns `None` for any other value. A subclass, such as that of a frozen clock, comes back as its base."""
+    """Returns `None` for any other value. A subclass of a time, as of a frozen clock, comes back as its base."""
     if isinstance(value, datetime | time):
         return encode_time(value)
     if isinstance(value, date):
         return {"$date": value.isoformat()}
     if isinstance(value, timedelta):
         return {"$timedelta": [value.days, value.seconds, value.microseconds]}
-    for module, name in [("decimal", "Decimal"), ("uuid", "UUID")]:
-        if imported(module, name) in type(value).__mro__:
-            return {f"${module}": str(value)}
-    return None
+    # A subclass for money can round, so a fold would depend on when its state was saved.
+    if type(value) is imported("decimal", "Decimal"):
+        return {"$decimal": str(value)}
+    return {"$uuid": str(value)} if imported("uuid", "UUID") in type(value).__mro__ else None
 
 
 def encode_time(value: datetime | time) -> dict[str, Any] | None:

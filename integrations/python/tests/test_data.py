@@ -208,4 +208,5 @@ class States(TestCase):
 
         self.assertRaisesRegex(TypeError, "state.password is a SecretStr", self.saved, Login(password="x"), Login)
         self.assertRaisesRegex(TypeError, "state is a datetime", self.saved, datetime(2030, 1, 1, tzinfo=Summer()))
+        self.assertRaisesRegex(TypeError, "state is a Money", self.saved, type("Money", (Decimal,), {})(1))
         self.assertRaisesRegex(TypeError, r"classes=\[Seat\]", self.saved, Seat(row=1))
