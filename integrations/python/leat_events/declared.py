@@ -15,6 +15,7 @@ from .conversion import changed_path, conversion_of
 from .errors import ErrorCode, LeatError
 from .event_json import check_keys
 from .events import Event, StoredEvent
+from .tags import COMMAND_PREFIX
 
 VERSION_KEY = "client-event-version"
 VERSION = re.compile("[1-9][0-9]{0,8}")
@@ -113,7 +114,10 @@ class Declared:
         if stored.type not in self.stored_names:
             return False
         instance = self._load(event.data)
-        if not set(event.tags) - set(self._tags(instance)) <= set(stored.tags):
+        given = set(self._tags(instance))
+        # If the type gives tags, another deployment can have given others.
+        others = [] if given else [tag for tag in stored.tags if not tag.startswith(COMMAND_PREFIX)]
+        if not set(event.tags) - given <= set(stored.tags) or not set(others) <= set(event.tags):
             return False
         # A default such as the time makes two instances of the same JSON differ.
         is_identical = event.data == stored.data and event.metadata.get(VERSION_KEY) == stored.metadata.get(VERSION_KEY)

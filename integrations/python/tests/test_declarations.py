@@ -252,6 +252,17 @@ class Clients(InMemory, ClientCase):
         self.assert_fails("id_in_use", deposit, tagged, "till:1")
         self.assertEqual(["lacks a tag" in text for text in self.warnings()], [True])
 
+    def test_a_command_with_fewer_tags_is_no_repeat_if_its_type_gives_none(self):
+        events = event_type("deposited", InEuros)
+
+        def deposit(*tags):
+            decision = lambda _: [events.event(InEuros("a", 1), tags)]
+            return self.stream.decide(Model("balance", events.query(), 0, add), decision, command_id="c")
+
+        deposit("till:1", "till:2")
+        self.assertTrue(deposit("till:2", "till:1").is_repeat)
+        self.assert_fails("id_in_use", deposit, "till:1")
+
     def test_an_id_in_another_stored_form_does_not_advise_another_id(self):
         self.stream.append([V1.event(InEuros("a", 1), id="x")])
         error = self.assert_fails("id_in_use", self.stream.append, [V2.event(InCents("a", 100), id="x")])
