@@ -106,7 +106,8 @@ export class Declarations {
     }
     const metadata = without(stored.metadata, VERSION_KEY, ...(commandTag === undefined ? [] : [MARK]));
     if (Object.keys(metadata).length > 0) event.metadata = metadata;
-    if (stored.erased || stored.lost || stored.reference) return event;
+    const isReference = stored.reference || stored.metadata?.["leat-type"] === "reference";
+    if (stored.erased || stored.lost || isReference) return event;
     const parsed = parse(type, cast(type, stored));
     if (parsed.fault !== undefined) throw withIssues(badEvent(stored, parsed.fault), parsed.issues);
     if (parsed.value !== undefined) event.data = parsed.value;

@@ -181,6 +181,19 @@ test("the types follow the option erased, and an erased event needs no known ver
   assert.throws(() => delivering.events.map(({ data }) => data.toFixed()), TypeError);
 });
 
+test("a reference of a feed gets its name in the code, and no data from an upcaster", async () => {
+  const { stream, options } = await setUp();
+  await stream.append([{ type: "added", data: 5 }]);
+  const asReference = async (url: string, init: RequestInit) => {
+    const text = await (await fetch(url, init)).text();
+    return new Response(text.replace('"data":5', '"metadata":{"leat-type":"reference"}'));
+  };
+  const upcast = { 1: (euros = 0) => 100 * euros };
+  const events = defineEvents({ paid: { schema: z.number(), version: 2, upcast, storedAs: ["added"] } });
+  const { event } = await new EventStream({ ...options, events, fetch: asReference }).last();
+  assert.deepEqual([event?.type, event?.data], ["paid", undefined]);
+});
+
 test("no event passes for a declared type under another name", async () => {
   const store = new MemoryStore();
   const shop = store.open({ events: renamed });
