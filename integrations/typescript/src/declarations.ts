@@ -177,7 +177,7 @@ export class Declarations {
 }
 
 /** Returns a copy of the stored data in the version that the declaration writes. */
-function cast({ version, upcast, downcast }: EventType, stored: Found): unknown {
+function cast({ schema, version, upcast, downcast }: EventType, stored: Found): unknown {
   const text = stored.metadata?.[VERSION_KEY] ?? "1";
   const isNumber = /^[1-9]\d*$/.test(text);
   const storedVersion = Number(text);
@@ -188,12 +188,16 @@ function cast({ version, upcast, downcast }: EventType, stored: Found): unknown 
     const fact = `has ${isNumber ? `the version ${text}` : "a version"}, which this release does not know`;
     throw new LeatError("unknown_version", `${titleOf(stored)} ${fact}. ${remedy}`, { position: stored.position });
   }
+  if (stored.data_base64 && (schema || storedVersion !== version)) {
+    throw badEvent(stored, "has bytes that are no JSON, which no schema or upcaster can read");
+  }
   let data = copyOf(stored.data);
   for (let from = storedVersion; from !== version; from += step) {
     try {
-      data = casts[from]!(data);
-      checkData({ type: stored.type, data });
-      data = copyOf(data);
+      const result = casts[from]!(data);
+      if (result === undefined && data !== undefined) throw new TypeError("It has returned nothing.");
+      checkData({ type: stored.type, data: result });
+      data = copyOf(result);
     } catch (cause) {
       const name = `${step > 0 ? "upcast" : "downcast"}[${from}]`;
       throw badEvent(stored, `fails in ${name}, which has thrown or has returned no JSON`, { cause });

@@ -286,8 +286,19 @@ test("an upcaster may change its argument, but must return JSON", async () => {
     return [{ type: "paid", data: {} }];
   });
   assert.deepEqual(seen, Array(2).fill({ amount: 200 }));
-  for (const upcast of [() => ({ amount: NaN }), () => Promise.resolve({}), () => assert.fail(SECRET)]) {
+  for (const upcast of [() => ({ amount: NaN }), () => Promise.resolve({}), () => assert.fail(SECRET), () => {}]) {
     await assert.rejects(open(upcast).read(), { code: "bad_event", message: /^[^@]*upcast\[1\][^@]*$/ });
+  }
+});
+
+test("an upcaster or a schema does not take bytes for missing data", async () => {
+  const store = new MemoryStore();
+  await store.open().append([{ type: "scanned", data_base64: "/w==" }]);
+  const read = (scanned: object) => store.open({ events: defineEvents({ scanned }) }).last();
+  assert.equal((await read({})).event?.data_base64, "/w==");
+  const upcast = { 1: (data: object) => ({ ...data, pages: 1 }) };
+  for (const declaration of [{ version: 2, upcast }, { schema: z.number().default(0) }]) {
+    await assert.rejects(read(declaration), { code: "bad_event", message: /bytes/ });
   }
 });
 
