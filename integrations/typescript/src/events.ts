@@ -98,9 +98,10 @@ type Written<Schemas> = {
  * const bank = new EventStream({ url, basin, stream, events });
  * @throws {TypeError} if a declaration has an unknown or wrong field, a gap in its versions, or the name of another.
  */
-export function defineEvents<Schemas>(declarations: {
-  [Name in keyof Schemas]: EventDeclaration<Schemas[Name]>;
-}): DeclaredEvents<Read<Schemas>, Written<Schemas>> {
+export function defineEvents<Schemas, Names extends string = never>(
+  // If all declarations have only functions, the compiler infers nothing for `Schemas`, not even their names.
+  declarations: Record<Names, unknown> & { [Name in keyof Schemas]: EventDeclaration<Schemas[Name]> },
+): DeclaredEvents<Read<Schemas & Record<Names, unknown>>, Written<Schemas & Record<Names, unknown>>> {
   if (typeof declarations !== "object" || declarations === null || Array.isArray(declarations)) {
     throw new TypeError("defineEvents needs an object with a declaration for the name of each type.");
   }

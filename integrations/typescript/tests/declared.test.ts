@@ -163,6 +163,12 @@ test("reads, counted items, links and erasures get all stored names, within one 
   assert.deepEqual(await typesOf(shop), ["booked", "paid", "booked"]);
 });
 
+test("declarations that have only tags give the compiler their names", async () => {
+  const shop = new MemoryStore().open({ events: defineEvents({ paid: { tags: ({ by }) => [`by:${by}`] } }) });
+  await shop.append([{ type: "paid", data: { by: "ann" } }]);
+  assert.deepEqual((await shop.last([{ types: ["paid"] }])).event?.tags, ["by:ann"]);
+});
+
 test("the types follow the option erased, and an erased event needs no known version", async () => {
   const store = new MemoryStore();
   const { events } = cents((euros) => euros);
