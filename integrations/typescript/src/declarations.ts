@@ -108,11 +108,12 @@ export class Declarations {
     if (Object.keys(metadata).length > 0) event.metadata = metadata;
     const isReference = stored.reference || stored.metadata?.["leat-type"] === "reference";
     if (stored.erased || stored.lost || isReference) return event;
-    const parsed = parse(type, cast(type, stored));
+    const data = cast(type, stored);
+    this.#checkTags(type, stored, data);
+    const parsed = parse(type, data);
     if (parsed.fault !== undefined) throw withIssues(badEvent(stored, parsed.fault), parsed.issues);
     if (parsed.value !== undefined) event.data = parsed.value;
     else delete event.data;
-    this.#checkTags(type, event);
     return event;
   }
 
@@ -165,11 +166,15 @@ export class Declarations {
     throw badEvent(stored, "has a name that its declaration lacks in storedAs");
   }
 
-  #checkTags({ name, tags }: EventType, event: Found): void {
+  /** It only warns. The function `tags` gets an output of its own, because it may change that, as `sort` does. */
+  #checkTags(type: EventType, event: Found, data: unknown): void {
+    const { name, tags } = type;
+    if (!tags) return;
+    const output = parse(type, copyOf(data));
     try {
-      if (!tags || tags(event.data).every((tag) => event.tags.includes(tag))) return;
-    } catch (cause) {
-      throw badEvent(event, "makes the function tags of its declaration throw", { cause });
+      if (output.fault !== undefined || tags(output.value).every((tag) => event.tags.includes(tag))) return;
+    } catch {
+      // An older event can lack the field of a newer tag.
     }
     const fact = `The event at position ${event.position} lacks a tag that the type ${JSON.stringify(name)} now gets.`;
     this.#warnings.once(`missing tag of ${name}`, `${fact} Stored tags never change, so queries by that tag miss it.`);

@@ -261,6 +261,17 @@ test("a tag that older events lack is reported once, and does not make a repeat 
   assert.match(mock.calls[0]?.arguments[0], /^[^@]*position 0 lacks a tag[^@]*$/);
 });
 
+test("the function tags neither changes what is read, nor stops the readers of an older event", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const store = new MemoryStore();
+  const shop = store.open({ events: defineEvents({ booked: { tags: ({ seats }) => seats.sort() } }) });
+  await shop.append([{ type: "booked", data: { seats: ["b", "a"] } }]);
+  assert.deepEqual((await shop.last()).event?.data, { seats: ["b", "a"] });
+  await store.open().append([{ type: "booked", data: {} }]);
+  assert.deepEqual((await shop.last()).event?.data, {});
+  assert.match(mock.calls[0]?.arguments[0], /position 1 lacks a tag/);
+});
+
 test("an id that an earlier release has used is not answered with the advice to choose another", async () => {
   const { options } = await setUp();
   await new EventStream(options).append([{ type: "paid", id: "p1", data: 1 }]);
