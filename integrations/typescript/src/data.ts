@@ -7,6 +7,7 @@ import type { AnyEvent } from "./types.js";
 /** Ends the check of an object that contains itself. Leat allows less. */
 const DEPTH_MAX = 500;
 const PATH_STEPS_MAX = 10;
+const EVENT_FIELDS = ["type", "tags", "data", "data_base64", "id", "metadata"];
 const HALF_CHARACTER = /\p{Surrogate}/u;
 /** In JSON: an escaped backslash, an escaped pair of surrogates, or a surrogate without its partner. */
 const ESCAPES = /\\(?:\\|ud[89ab]..\\ud[c-f]..|(ud[89a-f]..))/gi;
@@ -18,6 +19,15 @@ export function checkData({ type, data }: AnyEvent): void {
   const loss = data === undefined ? undefined : findLoss(data, 0);
   if (!loss) return;
   const fact = `The new event ${JSON.stringify(type)} has ${loss.what} in ${pathText(loss.path)}`;
+  throw new TypeError(`${fact}, which does not survive JSON, so nothing was stored.`);
+}
+
+/** Throws if JSON would lose a field of the event itself, such as a getter of its class. */
+export function checkFields(event: AnyEvent): void {
+  const stored = Object.keys(event);
+  const lost = EVENT_FIELDS.find((name) => !stored.includes(name) && Reflect.get(event, name) !== undefined);
+  if (lost === undefined) return;
+  const fact = `The new event ${JSON.stringify(event.type)} has ${lost} as a getter or an inherited field`;
   throw new TypeError(`${fact}, which does not survive JSON, so nothing was stored.`);
 }
 

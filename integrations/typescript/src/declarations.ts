@@ -1,7 +1,7 @@
 // Converts events and queries between the form in the code and the stored form.
 
 import { hashCode } from "./code-hash.js";
-import { canonicalData, checkData, isPlainData, pathText } from "./data.js";
+import { canonicalData, checkData, checkFields, isPlainData, pathText } from "./data.js";
 import { hasCode, LeatError, withAdvice } from "./errors.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./events.js";
 import { itemsOf, withItems } from "./models.js";
@@ -67,6 +67,7 @@ export class Declarations {
   /** Checks a new event, and returns its stored form. */
   encode(event: NewEvent): NewEvent {
     if (typeof event !== "object" || event === null) throw new TypeError("An event must be an object with a type.");
+    checkFields(event);
     checkData(event);
     const type = this.#byName.get(event.type);
     if (!type) return event;

@@ -42,6 +42,21 @@ test("data that JSON would lose is refused with its place, and nothing is stored
   assert.equal(await stream.state(count), 0);
 });
 
+test("an event whose data or tags are getters of its class is refused", async () => {
+  const stream = new MemoryStore().open();
+  for (const name of ["data", "tags"]) {
+    class Paid {
+      type = "paid";
+      get [name]() {
+        return ["wallet:ann"];
+      }
+    }
+    const error = { name: "TypeError", message: new RegExp(`${name} as a getter`) };
+    await assert.rejects(stream.append([new Paid()]), error);
+  }
+  assert.equal(await stream.state(count), 0);
+});
+
 test("dates, instances with fields, and fields that are undefined are stored", async () => {
   class Seat {
     row = 1;
