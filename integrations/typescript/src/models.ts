@@ -89,13 +89,16 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
 
 /** Returns a copy of the model in which each item of a query is changed. */
 export function withItems(model: AnyModel, change: (item: QueryItem) => QueryItem): AnyModel {
-  const { query, conflictsWith, counts } = model;
-  // The model can be an instance of a class, whose methods and getters a spread would lose.
-  return Object.create(model, {
-    query: { value: query.map(change) },
-    conflictsWith: { value: conflictsWith?.map(change) },
-    counts: { value: counts && Object.create(counts, { uses: { value: change(counts.uses) } }) },
-  });
+  // The model can be an instance of a class. A spread would lose its methods, and they can use private fields.
+  const { name, query, initial, conflictsWith, counts, codec, erased, from } = model;
+  return {
+    ...{ name, initial, codec, erased, from },
+    query: query.map(change),
+    conflictsWith: conflictsWith?.map(change),
+    counts: counts && { uses: change(counts.uses), left: (state) => counts.left(state) },
+    // The identity of the model needs the text of the user's function.
+    apply: Object.assign(model.apply.bind(model), { toString: () => String(model.apply) }),
+  };
 }
 
 /** The items of a model's condition, which tolerate nothing. */

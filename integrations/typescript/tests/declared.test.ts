@@ -213,16 +213,22 @@ test("a model that is an instance of a class keeps its methods when its query ge
   class Count {
     name = "count";
     query = BOOKED;
+    readonly #step = 1;
     get initial() {
-      return 10;
+      return 10 * this.#step;
     }
     apply(count: number) {
-      return count + 1;
+      return count + this.#step;
     }
   }
   const shop = new MemoryStore().open({ events: renamed });
   await shop.append([{ type: "booked" }]);
   assert.equal(await shop.state(new Count()), 11);
+  // The sample has only the first events, so the text of `apply` must tell these apart.
+  await shop.append(range(60).map(() => ({ type: "booked" })));
+  const named = { name: "limited", query: BOOKED, initial: 0 };
+  assert.equal(await shop.state({ ...named, apply: (count) => Math.min(count + 1, 50) }), 50);
+  assert.equal(await shop.state({ ...named, apply: (count) => Math.min(count + 1, 55) }), 55);
 });
 
 test("a declared event shows the id of its command, and only the tags of the user", async () => {
