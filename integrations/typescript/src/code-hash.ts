@@ -3,7 +3,7 @@
 // Each short name of a variable becomes a number, in the order of first use. So `a - b` and `b - a` still differ.
 
 import { bindingsOf, tokensOf } from "./tokens.js";
-import type { Token } from "./tokens.js";
+import type { Binding, Token } from "./tokens.js";
 
 /** Each gives 32 bits of a hash. */
 const MULTIPLIERS = [0x9e3779b1, 0x85ebca77, 0xc2b2ae3d];
@@ -44,7 +44,7 @@ function withoutShortNames(text: string): (string | number)[] {
   const tokens = tokensOf(text);
   const bindings = bindingsOf(tokens);
   // A large bundle runs out of names with two characters. Elsewhere, `add` and `sub` must differ.
-  const isMinified = bindings[0]?.name.length === 1 && !tokens.some((token) => token.followsLayout);
+  const isMinified = looksMinified(tokens, bindings[0]);
   const lengthMax = isMinified ? 3 : 2;
   const numbers = new Map<string, number>();
   const numberOf = (variable: string) => numbers.get(variable) ?? numbers.set(variable, numbers.size).size - 1;
@@ -65,6 +65,15 @@ function withoutShortNames(text: string): (string | number)[] {
     result.push(isVariable && name.length <= lengthMax ? numberOf(`${scope} ${name}`) : name);
   }
   return result;
+}
+
+/** Tools such as tsx remove only the white space, and leave the names of parameters and shorthands. */
+function looksMinified(tokens: readonly Token[], first: Binding | undefined): boolean {
+  const hasWrittenName = ({ text, role, parent }: Token, index: number) => {
+    const isParameter = role === "variable" && parent === first?.from && tokens[index - 1]?.text === ",";
+    return text.length > 3 && (isParameter || role === "shorthand");
+  };
+  return first?.name.length === 1 && !tokens.some((token) => token.followsLayout) && !tokens.some(hasWrittenName);
 }
 
 function importedCallAt(tokens: readonly Token[], index: number): string | undefined {

@@ -45,7 +45,9 @@ export function tokensOf(text: string): Token[] {
     const previous = tokens.at(-1)?.text ?? "";
     const opener = tokens[open.at(-1) ?? -1];
     const isTemplate = text[offset] === "`" || (text[offset] === "}" && opener?.text.endsWith("${"));
-    const literal = isTemplate ? take(TEMPLATE) : VALUE_END.test(previous) ? undefined : take(PATTERN);
+    // The name of a field can be a keyword, as in `flow.in / 2`.
+    const followsValue = VALUE_END.test(previous) || tokens.at(-2)?.text === ".";
+    const literal = isTemplate ? take(TEMPLATE) : followsValue ? undefined : take(PATTERN);
     const next = literal ?? take(STRING) ?? take(WORD) ?? take(PUNCTUATOR)!;
     if (opener && /^[)\]}]/.test(next)) tokens[open.pop()!]!.end = tokens.length;
     const followsLayout = Boolean(space) && (space !== " " || /^(?:[,;:{)=]|=>)$/.test(previous));

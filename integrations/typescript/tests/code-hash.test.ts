@@ -98,6 +98,18 @@ test("the very large bundle has names with three characters", () => {
   assert.match(String(LAYOUTS.minified(`${otherCode(4_000)} ${PROGRAM}`)), /cents=[\w$]{3}\(/);
 });
 
+test("edits count without white space, as tsx leaves a function, and after a field that is a keyword", async () => {
+  const edits = [
+    ["(n,{data})=>add(n,data)", "add", "sub"],
+    ["(n,event)=>n+event.data*VAT", "VAT", "FEE"],
+    ["(sum, flow) => flow.in / 2 + ' kB/s in'", "s in", "h in"],
+  ] as const;
+  const parse = (text: string): Apply => new Function(`return ${text}`)();
+  for (const [text, from, to] of edits) {
+    assert.equal(await outcomeOf(parse(text), parse(text.replace(from, to))), "folds again", text);
+  }
+});
+
 test("the texts that bundlers make of one function have one hash", async () => {
   const texts = [
     // Terser and SWC use a name again where the outer variable is not needed.
@@ -111,6 +123,7 @@ test("the texts that bundlers make of one function have one hash", async () => {
     ["(e,{x})=>({x,y:e})", "(y,{x:t})=>({x:t,y})"],
     // Webpack and Turbopack join a module with its imports in one bundle, and not in another.
     ["(e,t)=>(0,n.A)(e,t)", "(e,t)=>(0,r.subjectOf)(e,t)", "(e,t)=>o(e,t)"],
+    ["({note:e=null})=>(0,n.A)(e)", "({note:e=null})=>o(e)"],
   ];
   for (const [first, ...others] of texts.map((row) => row.map((text): Apply => new Function(`return ${text}`)()))) {
     for (const other of others) assert.equal(await outcomeOf(first!, other), "does not", String(other));
