@@ -78,6 +78,9 @@ export class Declarations {
     // The schema gets what readers will get, and may change it.
     const parsed = parse(type, copyOf(event.data));
     if (parsed.fault !== undefined) throw withIssues(refusal(parsed.fault), parsed.issues);
+    if (type.schema && differ(parsed, parse(type, copyOf(event.data)))) {
+      throw refusal("gets a random value or the time from its schema, and each read would get another");
+    }
     const tags = type.tags ? type.tags(parsed.value) : [];
     if (!Array.isArray(tags)) throw refusal("gets no array from the function tags of its declaration");
     if (!Array.isArray(event.tags ?? [])) throw refusal("has tags that are no array");
@@ -230,6 +233,15 @@ function parse({ schema }: EventType, data: unknown): Parsed {
   const paths = result.issues.map(({ path = [] }) => path.map((part) => (typeof part === "object" ? part.key : part)));
   const places = [...new Set(paths.map(pathText))].slice(0, 3);
   return { fault: `does not fit its schema in ${places.join(", ")}`, issues: result.issues };
+}
+
+/** Whether two outputs of a schema are known to differ. One with a `bigint` or a circle cannot be compared. */
+function differ(one: Parsed, other: Parsed): boolean {
+  try {
+    return JSON.stringify(one) !== JSON.stringify(other);
+  } catch {
+    return false;
+  }
 }
 
 function hasOtherNames(type: EventType | undefined): boolean {

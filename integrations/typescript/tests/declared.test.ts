@@ -113,6 +113,13 @@ test("a schema checks what comes back from JSON, and must be synchronous", async
   assert.deepEqual((await shop.read()).events, []);
 });
 
+test("a default that differs each time is refused, because only the input is stored", async () => {
+  const schema = z.object({ id: z.string().default(() => crypto.randomUUID()) });
+  const shop = new MemoryStore().open({ events: defineEvents({ ordered: { schema, tags: ({ id }) => [id] } }) });
+  await assert.rejects(shop.append([{ type: "ordered", data: {} }]), { name: "TypeError", message: /random value/ });
+  assert.deepEqual(await shop.append([{ type: "ordered", data: { id: "o1" } }]), { first: 0, last: 0 });
+});
+
 test("a wrong declaration is refused with its cause", () => {
   const same = (data: unknown) => data;
   const wrong: [unknown, RegExp][] = [
