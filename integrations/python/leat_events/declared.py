@@ -115,13 +115,17 @@ class Declared:
             return False
         instance = self._load(event.data)
         given = set(self._tags(instance))
+        tags = {tag for tag in event.tags if not tag.startswith(COMMAND_PREFIX)}
+        stored_tags = {tag for tag in stored.tags if not tag.startswith(COMMAND_PREFIX)}
         # If the type gives tags, another deployment can have given others.
-        others = [] if given else [tag for tag in stored.tags if not tag.startswith(COMMAND_PREFIX)]
-        if not set(event.tags) - given <= set(stored.tags) or not set(others) <= set(event.tags):
+        if not set(event.tags) - given <= set(stored.tags) or not (given or stored_tags <= tags):
             return False
+        if stored.erased:
+            # Only its tags say whose it was. Another deployment can have given more of them, or fewer.
+            return tags <= stored_tags or stored_tags <= tags
         # A default such as the time makes two instances of the same JSON differ.
         is_identical = event.data == stored.data and event.metadata.get(VERSION_KEY) == stored.metadata.get(VERSION_KEY)
-        return stored.erased or is_identical or changed_path(instance, self._instance_of(stored), "data") is None
+        return is_identical or changed_path(instance, self._instance_of(stored), "data") is None
 
     def _instance_of(self, event: StoredEvent) -> Any:
         found = self._version_of(event)

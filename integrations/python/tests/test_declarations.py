@@ -263,6 +263,18 @@ class Clients(InMemory, ClientCase):
         self.assertTrue(deposit("till:2", "till:1").is_repeat)
         self.assert_fails("id_in_use", deposit, "till:1")
 
+    def test_a_command_for_another_entity_is_no_repeat_of_an_erased_event(self):
+        events = event_type("deposited", InEuros, lambda data: [f"wallet:{data.wallet}"])
+        model = Model("none", events.query("wallet:nobody"), 0, add)
+
+        def deposit(wallet):
+            return self.stream.decide(model, lambda _: [events.event(InEuros(wallet, 1))], command_id="c")
+
+        deposit("a")
+        self.stream.erase([{"tags": ["wallet:a"]}])
+        self.assertTrue(deposit("a").is_repeat)
+        self.assert_fails("id_in_use", deposit, "b")
+
     def test_an_id_in_another_stored_form_does_not_advise_another_id(self):
         self.stream.append([V1.event(InEuros("a", 1), id="x")])
         error = self.assert_fails("id_in_use", self.stream.append, [V2.event(InCents("a", 100), id="x")])

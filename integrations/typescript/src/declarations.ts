@@ -134,7 +134,7 @@ export class Declarations {
     const hasTags = (decided.tags ?? []).every((tag) => given.includes(tag) || stored.tags.includes(tag));
     const hasNoOthers = type.tags !== undefined || stored.tags.every((tag) => decided.tags?.includes(tag));
     if (!hasTags || !hasNoOthers) return false;
-    if (stored.erased) return true;
+    if (stored.erased) return mayBeSameEntity(decided.tags ?? [], stored.tags);
     const data = cast(type, stored);
     if (canonicalData({ ...stored, data }) === canonicalData(decided)) return true;
     // A field that has got a default since then is equal only in the output.
@@ -242,6 +242,11 @@ function differ(one: Parsed, other: Parsed): boolean {
   } catch {
     return false;
   }
+}
+
+/** Only the tags of an erased event say whose it was. Another release can have given more of them, or fewer. */
+function mayBeSameEntity(decided: readonly string[], stored: readonly string[]): boolean {
+  return decided.every((tag) => stored.includes(tag)) || stored.every((tag) => decided.includes(tag));
 }
 
 function hasOtherNames(type: EventType | undefined): boolean {

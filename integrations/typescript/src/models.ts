@@ -92,7 +92,11 @@ export function withItems(model: AnyModel, change: (item: QueryItem) => QueryIte
   // The model can be an instance of a class. A spread would lose its methods, and they can use private fields.
   const { name, query, initial, conflictsWith, counts, codec, erased, from } = model;
   return {
-    ...{ name, initial, codec, erased, from },
+    name,
+    initial,
+    codec,
+    erased,
+    from,
     query: query.map(change),
     conflictsWith: conflictsWith?.map(change),
     counts: counts && { uses: change(counts.uses), left: (state) => counts.left(state) },

@@ -352,3 +352,14 @@ test("a reaction gets upcast events, also large ones, and an unknown version par
   await assert.rejects(store.deliverSqs(queue), (error: LeatError) => error.code === "unknown_version");
   assert.deepEqual([seen, store.parked("hook")], [[], []]);
 });
+
+test("a command for another entity is no repeat of an erased event", async () => {
+  const events = defineEvents({ joined: { schema: z.string(), tags: (name) => [`member:${name}`] } });
+  const club = new EventStream({ ...(await setUp()).options, events });
+  const model = { name: "none", query: [{ tags: ["member:nobody"] }], initial: 0, apply: () => 0 };
+  const join = (data: string) => club.decide(model, () => [{ type: "joined", data }], { commandId: "c" });
+  await join("ann");
+  await club.erase([{ tags: ["member:ann"] }]);
+  assert.equal((await join("ann"))?.isRepeat, true);
+  await assert.rejects(join("bob"), { code: "id_in_use" });
+});
