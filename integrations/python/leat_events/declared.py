@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import replace
+from dataclasses import is_dataclass, replace
 from inspect import iscoroutinefunction
 from typing import Any
 
@@ -158,6 +158,8 @@ class Declared:
                 raise refusal("bad_event", event, f"{fact} has raised {type(error).__name__}") from error
             if data is None:
                 raise refusal("bad_event", event, f"{fact} has returned None instead of its JSON")
+            if is_dataclass(data) or hasattr(data, "model_dump"):
+                raise refusal("bad_event", event, f"{fact} has returned a {type(data).__name__} instead of its JSON")
         return data
 
     def _load(self, data: Any) -> Any:

@@ -53,8 +53,8 @@ class CommandId:
         position = earlier[0].position
         message = (
             f"The command_id {self._id!r} has stored events at position {position} of {self._routes.name!r}, and this "
-            "call does not decide the same. Another command needs another id. If this is a repeat, keep the time and "
-            "random values out of the tags and data of its events"
+            "call does not decide the same. Another command needs another id. If this is a repeat, its events are "
+            "stored. Keep the id, and keep the time and random values out of the tags and data of its events"
         )
         return LeatError(message, answer={"position": position}, code="id_in_use")
 

@@ -104,13 +104,14 @@ class Subscription:
             )
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
         changes = changes_to(found, wanted)
+        dropped = dropped_types(found.get("query", []), wanted.query)
         if "query" in changes and not change_query:
             fact = f"The subscription {self._name!r} has the query {compact(found.get('query', []))}"
             remedy = (
                 "To change it, pass change_query=True. It then goes on as with "
                 f"start={found['position']}, its position now, and keeps its parked events"
             )
-            message = f"{fact}{renaming_hint(types_in(wanted.query))}. {remedy}"
+            message = f"{fact}{renaming_hint(types_in(wanted.query))}{dropped}. {remedy}"
             raise LeatError(message, answer={"position": found["position"]}, code="other_subscription")
         # Resuming would let a trial restore call the real receivers, and would overrule an operator.
         if found.get("status") == "paused":
@@ -120,6 +121,18 @@ class Subscription:
         if changes:
             with needing_field("query", "change the query of a subscription", "0.1.6"):
                 await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
+        if dropped:
+            log.warning("The subscription %r has a new query%s", self._name, dropped)
+
+
+def dropped_types(former: Query, query: Query) -> str:
+    """Describes the types that a new query no longer names. After a rollback, a later release has added them."""
+    has_all_types = not query or not all(item.get("types") for item in query)
+    dropped = sorted(set(types_in(former)) - set(types_in(query)))
+    if has_all_types or not dropped:
+        return ""
+    fact = f"With the new query, events of the types {dropped} are never sent"
+    return f". {fact}. If a later release has added these names, this one needs them, too"
 
 
 def first_position(start: Cursor | int | None) -> int | None:

@@ -365,6 +365,8 @@ class Declarations(TestCase):
         self.assertEqual([V3.decode(event).data, V3.decode(V3.decode(event)).data], [credit(1)] * 2)
         forgetful = event_type("deposited", InCents, version=2, upcast={1: lambda old: None})
         self.assertRaisesRegex(LeatError, "returned None", forgetful.decode, stored("deposited", {}))
+        hasty = event_type("deposited", InCents, version=2, upcast={1: lambda old: InCents("a", 1)})
+        self.assertRaisesRegex(LeatError, "InCents instead of its JSON", hasty.decode, stored("deposited", {}))
 
     def test_a_reference_of_a_feed_gets_only_its_name(self):
         event = RENAMED.decode(stored("paid-in", None, **{"leat-type": "reference"}))

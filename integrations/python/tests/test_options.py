@@ -142,6 +142,13 @@ class Queries(InMemory, ClientCase):
         self.store.deliver("mails", handler)
         self.assertEqual((methods(requests), seen, self.store.parked("mails")), (["GET", "PATCH", "GET"], [1, 3], [0]))
 
+        # The former release runs again.
+        dropped = "['received'] are never sent"
+        self.assertIn(dropped, str(self.assert_fails("other_subscription", subscribe, "paid")))
+        with self.assertLogs("leat_events") as logs:
+            subscribe("paid", change_query=True)
+        self.assertIn(dropped, logs.output[0])
+
     def test_an_earlier_release_has_neither_times_nor_other_queries(self):
         exchange = Api.exchange
 

@@ -22,6 +22,12 @@ export function checkData({ type, data }: AnyEvent): void {
   throw new TypeError(`${fact}, which does not survive JSON, so nothing was stored.`);
 }
 
+/** Throws if JSON would lose a part of what an upcaster or downcaster has returned. */
+export function checkResult(data: unknown): void {
+  const loss = data === undefined ? undefined : findLoss(data, 0);
+  if (loss) throw new TypeError(`Its result has ${loss.what} in ${pathText(loss.path)}, which is no JSON.`);
+}
+
 /** Throws if JSON would lose a field of the event itself, such as a getter of its class. */
 export function checkFields(event: AnyEvent): void {
   const stored = Object.keys(event);

@@ -1,7 +1,7 @@
 // Converts events and queries between the form in the code and the stored form.
 
 import { hashCode } from "./code-hash.js";
-import { canonicalData, checkData, checkFields, isPlainData, pathText } from "./data.js";
+import { canonicalData, checkData, checkFields, checkResult, isPlainData, pathText } from "./data.js";
 import { hasCode, LeatError, withAdvice } from "./errors.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./events.js";
 import { itemsOf, withItems } from "./models.js";
@@ -205,7 +205,7 @@ function cast({ schema, version, upcast, downcast }: EventType, stored: Found): 
     try {
       const result = casts[from]!(data);
       if (result === undefined && data !== undefined) throw new TypeError("It has returned nothing.");
-      checkData({ type: stored.type, data: result });
+      checkResult(result);
       data = copyOf(result);
     } catch (cause) {
       const name = `${step > 0 ? "upcast" : "downcast"}[${from}]`;

@@ -129,6 +129,7 @@ function checkDeclaration(name: string, declaration: EventDeclaration): EventTyp
   if (!Array.isArray(storedAs) || storedAs.length === 0 || ![name, ...storedAs].every(isName)) {
     throw invalid("its name and those in the array storedAs must be strings that are not empty");
   }
+  if (version === 1 && "1" in Object(upcast)) throw invalid("upcast needs a version above 1, which it leads to");
   if (!isChain(upcast, version, -1)) {
     throw invalid(`upcast needs a synchronous function for each version from its first one to ${version - 1}`);
   }

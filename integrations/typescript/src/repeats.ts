@@ -84,7 +84,8 @@ export class CommandId {
       `of ${this.#streamName}, and this call does not decide the same.`;
     const remedy =
       "Another command needs another id. " +
-      "If this is a repeat, keep the time and random values out of the tags and data of its events.";
+      "If this is a repeat, its events are stored. Keep the id, and keep the time and random values out of the " +
+      "tags and data of its events.";
     return new LeatError("id_in_use", `${fact} ${remedy}`, { ...details, position });
   }
 }

@@ -115,6 +115,8 @@ export class Subscriptions {
       .catch((error: unknown) => {
         throw explainOldRelease(error, "query", "change the query of a subscription", "0.1.6");
       });
+    const dropped = droppedTypes(found, options.query ?? []);
+    if (dropped) console.warn(`The subscription ${JSON.stringify(name)} has a new query. ${dropped}`);
   }
 
   /** All streams of a basin share the names of subscriptions. */
@@ -182,7 +184,18 @@ function otherQuery(name: string, found: Shown, { query = [] }: SubscribeOptions
   const remedy =
     "Pass changeQuery: true, with which it keeps its position and its parked events. Before Leat 0.1.6, resend the " +
     `parked events, because unsubscribe drops them, and then subscribe anew with from: ${found.position}.`;
-  return new LeatError("other_subscription", `${fact} ${remedy}`, { position: found.position });
+  const message = [fact, droppedTypes(found, query), remedy].filter(Boolean).join(" ");
+  return new LeatError("other_subscription", message, { position: found.position });
+}
+
+/** Describes the types that a new query no longer names. After a rollback, these are the names of a later release. */
+function droppedTypes(found: Shown, query: NonNullable<SubscribeOptions["query"]>): string | undefined {
+  const hasAllTypes = query.length === 0 || query.some(({ types }) => !types?.length);
+  const kept = query.flatMap(({ types }) => types ?? []);
+  const dropped = (found.query ?? []).flatMap(({ types }) => types ?? []).filter((type) => !kept.includes(type));
+  if (hasAllTypes || dropped.length === 0) return undefined;
+  const fact = `With the new query, events of the types ${JSON.stringify([...new Set(dropped)])} are never sent.`;
+  return `${fact} If a later release has added these names, this one needs them, too.`;
 }
 
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */

@@ -133,6 +133,7 @@ test("a wrong declaration is refused with its cause", () => {
     [{ version: 2, upcast: { 2: same } }, /upcast needs/],
     [{ version: 2, upcast: { 1: async () => 1 } }, /upcast needs/],
     [{ upcast: { 0: same } }, /upcast needs/],
+    [{ upcast: { 1: same } }, /upcast needs a version above 1/],
     [{ downcast: { 3: same } }, /downcast needs/],
     [{ storedAs: "b" }, /storedAs/],
     [{ storedAs: ["a", "other"] }, /"other" belongs to two types/],

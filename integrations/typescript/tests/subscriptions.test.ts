@@ -203,6 +203,13 @@ test("with changeQuery, a subscription gets another query, and keeps its parked 
   const headers = { authorization: `Bearer ${options.accessToken}` };
   const shown = await fetch(`${options.url}/v1/basins/${options.basin}/subscriptions/a`, { headers });
   assert.equal(memory ? memory.parked("a").length : (await shown.json()).parked_events, 1);
+
+  // The former release runs again.
+  const dropped = /\["counted"\] are never sent/;
+  await assert.rejects(stream.subscribe("a", wanted), { code: "other_subscription", message: dropped });
+  const warn = context.mock.method(console, "warn", () => {});
+  await stream.subscribe("a", { ...wanted, changeQuery: true });
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), dropped);
 });
 
 test("an event whose reaction fails comes again", async (context) => {
