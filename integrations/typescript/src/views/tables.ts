@@ -18,7 +18,7 @@ const OWN_SCHEMA = `
     built_up_to BIGINT
   );
   CREATE TABLE leat_erased (position BIGINT PRIMARY KEY);
-  CREATE TABLE leat_set_aside (position BIGINT PRIMARY KEY, type TEXT NOT NULL);`;
+  CREATE TABLE leat_set_aside (position BIGINT PRIMARY KEY, type_json TEXT NOT NULL);`;
 const LISTED_EVENTS_MAX = 100;
 const NOTE_USE_EVERY_MS = 3_600_000;
 
@@ -58,9 +58,9 @@ export class Tables<Db> {
   summary(): Promise<(Status & Pick<ViewStatus, "setAside">) | undefined> {
     return this.#inTables("read", async (session) => {
       const status = await statusIn(session);
-      const sql = "SELECT position, type, count(*) OVER () AS total FROM leat_set_aside ORDER BY position LIMIT $1";
+      const sql = "SELECT *, count(*) OVER () AS total FROM leat_set_aside ORDER BY position LIMIT $1";
       const rows = await session.query(sql, LISTED_EVENTS_MAX);
-      const events = rows.map(({ position, type }) => ({ position: Number(position), type: String(type) }));
+      const events = rows.map((row) => ({ position: Number(row.position), type: JSON.parse(String(row.type_json)) }));
       return status && { ...status, setAside: { count: Number(rows[0]?.total ?? 0), events } };
     });
   }
@@ -143,7 +143,8 @@ export class Tables<Db> {
   setAside(change: Change, event: { position: number; type: string }): Promise<boolean> {
     return this.place.transaction("write", async (session) => {
       if (!(await this.#move(session, change.from, change))) return false;
-      await session.query("INSERT INTO leat_set_aside VALUES ($1, $2)", event.position, event.type);
+      // A type can contain a NUL, which PostgreSQL refuses.
+      await session.query("INSERT INTO leat_set_aside VALUES ($1, $2)", event.position, JSON.stringify(event.type));
       return true;
     });
   }

@@ -52,6 +52,15 @@ inEachPlace(
       assert.equal((await names(client, define({ version: 2, apply: PEOPLE.apply }))).length, 7);
     });
 
+    test("an event whose type has a NUL can be set aside", async () => {
+      const changes = { query: [], apply: failingWith(new BadEventError()) };
+      const { client, view, writer, add } = await setUpView(place, changes);
+      await writer.append([{ type: "a\0b" as never, data: "bad" }]);
+      await add("ann");
+      assert.deepEqual(await names(client, view), ["ann"]);
+      assert.deepEqual((await client.viewStatus(view)).setAside.events, [{ position: 0, type: "a\0b" }]);
+    });
+
     test("a BadEventError sets its event aside in any view, and a broken rule in none", async () => {
       const { client, view, define, add } = await setUpView(place, { apply: failingWith(new BadEventError()) });
       await add("ann", "bad", "bob");
