@@ -8,11 +8,14 @@ WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock')
 """
 
 # Types and functions leave no lock. A row that is visible although its transaction is in progress is our own.
+# An extension and its parts serve the whole database.
 SELECT_CREATED_OUTSIDE = """
 SELECT pg_describe_object(classid, objid, 0) FROM pg_depend, pg_namespace AS own
 WHERE own.nspname = ? AND refclassid = 'pg_namespace'::regclass AND refobjid != own.oid
     AND CASE WHEN objid > own.oid AND age(pg_depend.xmin) <= 0
         THEN txid_status(txid_current() - age(pg_depend.xmin)) = 'in progress' END
+    AND classid != 'pg_extension'::regclass
+    AND (classid, objid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
 """
 
 # Without its operators in the search path, a string type of an extension is silently compared as text.

@@ -54,6 +54,11 @@ class Postgres(InMemory, ViewCase):
         self.stream.erase(positions=[0])
         self.assertEqual(self.names(view), ["bob"])
 
+    def test_a_schema_may_create_an_extension_in_another_one(self):
+        extension = f"CREATE EXTENSION IF NOT EXISTS pg_trgm SCHEMA {self.outside}"
+        search = f"CREATE INDEX ON people USING gin (name {self.outside}.gin_trgm_ops)"
+        self.assertEqual(self.names(self.view(schema=f"{extension}; {SCHEMA}; {search}")), ["ann", "bob"])
+
     def test_citext_is_refused_unless_its_operators_are_in_the_search_path(self):
         self.admin.execute(f"CREATE EXTENSION citext SCHEMA {self.outside}")
         self.addCleanup(self.admin.execute, "DROP EXTENSION citext CASCADE")
