@@ -244,7 +244,8 @@ class OpenView:
         self._parts = Parts(self._routes, self._pages, self._tables, self._copies, upkeep)
 
     def _may_pass(self, error: Exception) -> bool:
-        if isinstance(error, LeatError):
+        # The cause of `bad_event` can be a passing error of an upcaster.
+        if isinstance(error, LeatError) and error.code != "bad_event":
             # During a rolling deployment, the follower still takes erasures.
             return error.is_temporary() or error.code == "unknown_version"
         return is_passing(error, self._database) and not self._database.is_unusable(error)

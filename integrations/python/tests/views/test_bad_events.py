@@ -237,6 +237,20 @@ class Declared(InMemory, BadCase):
             self.assert_fails("bad_event", self.declaring.follow_view, self.members())
         self.assertEqual(pauses, [1, 2, 4, 8, 16, 16])
 
+    def test_a_passing_error_of_an_upcaster_sets_nothing_aside_and_ends_no_follower(self):
+        errors = [OSError()]
+
+        def look_up(data):
+            if errors:
+                raise errors.pop()
+            return rename(data)
+
+        stream = self.new_stream(events=members(upcast={1: look_up}))
+        view = self.members(bad_events="set-aside", on_progress=lambda _: 1 / 0)
+        with patch("leat_events.views.registry.OUTAGE_PAUSE_SECONDS", 0), self.assertLogs("leat_events"):
+            self.assertRaises(ZeroDivisionError, stream.follow_view, view)
+        self.assertEqual(self.names(view, stream), ["ann", "bob"])
+
     def test_an_event_that_does_not_fit_fails_reads_or_is_set_aside_under_its_name_in_the_code(self):
         self.stream.append([*joined({}), of_version(2, "eve")])
         self.assertEqual(self.assert_fails("bad_event", self.names, self.members(), self.declaring).position, 2)

@@ -105,6 +105,8 @@ export class Applier<Db> {
     try {
       return this.#decode(stored);
     } catch (error) {
+      // The error of an upcaster is the cause.
+      this.#throwIfPassing((error as Error).cause);
       throw new Rejection(error, index, hasCode(error, "bad_event") && this.#definition.badEvents === "set-aside");
     }
   }

@@ -35,8 +35,13 @@ export function isPassing(error: unknown): boolean {
 /** Query builders wrap errors. A bundle can have its own copy of a class, so callers compare names. */
 export function withCauses(error: unknown): Error[] {
   const errors: Error[] = [];
-  for (let each = error; Object(each) === each && errors.length < CAUSES_MAX; each = (each as Error).cause) {
+  const pending = [error];
+  // The list grows during the loop.
+  for (const each of pending) {
+    if (Object(each) !== each || errors.length === CAUSES_MAX) continue;
+    const { name, cause, errors: members } = each as AggregateError;
     errors.push(each as Error);
+    pending.push(cause, ...(name === "AggregateError" && Array.isArray(members) ? members : []));
   }
   return errors;
 }

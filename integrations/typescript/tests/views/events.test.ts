@@ -202,6 +202,19 @@ inEachPlace(
       assert.deepEqual(await names(client, define({ version: 2, badEvents: "set-aside" })), ["ann", "bob"]);
     });
 
+    test("a passing error of an upcaster sets nothing aside", async () => {
+      const { open, view, add } = await setUpView(place, { badEvents: "set-aside" });
+      const errors = [Object.assign(new Error("too many open files"), { syscall: "open" })];
+      const lookUp = (name: string) => {
+        if (errors.length > 0) throw errors.pop();
+        return name;
+      };
+      const client = open(undefined, declaring({ version: 2, upcast: { 1: lookUp } }));
+      await add("ann");
+      await assert.rejects(names(client, view), /too many open files/);
+      assert.deepEqual(await names(client, view), ["ann"]);
+    });
+
     test("a reference of a feed stops a view that needs its data, and no other", async () => {
       const { open, view, define, add } = await setUpView(place);
       await add("ann");

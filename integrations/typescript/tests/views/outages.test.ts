@@ -79,7 +79,9 @@ inEachPlace(() => {
   test("an error of the user's code passes if it says so, or comes from the system", async () => {
     const { failsWith, recovers } = await setUpHindered("folder");
     const system = Object.assign(new Error("reset"), { syscall: "read" });
-    for (const error of [new UnavailableError("later"), new Error("wrapped", { cause: system })]) {
+    // Node reports in this way that all addresses of a host have failed.
+    const ofAll = new AggregateError([system]);
+    for (const error of [new UnavailableError("later"), new Error("wrapped", { cause: system }), ofAll]) {
       await failsWith(error, () => Promise.reject(error));
     }
     await recovers();
