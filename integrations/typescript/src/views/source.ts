@@ -72,11 +72,12 @@ export class Source {
     return { position: head, history };
   }
 
-  /** Returns the event for `apply` or `erase`, or nothing if it is lost and the client skips those. */
+  /** Returns the event for `apply` or `erase`, or nothing if the view skips it, as it may a lost one. */
   decode(event: Found): Found | undefined {
     const { declarations, reader } = this.#client;
     if (event.lost) return reader.accepted([event], "deliver")[0];
-    if (event.metadata?.["leat-type"] !== "reference" || event.erased) return declarations.decode(event);
+    if (event.erased) return this.#decodeErased(event);
+    if (event.metadata?.["leat-type"] !== "reference") return declarations.decode(event);
     // A view that needs only types and tags can do with the references of a feed.
     const reference = declarations.decode({ ...event, reference: true });
     return Object.defineProperty(reference, "data", { enumerable: true, get: refuseReference });
@@ -84,6 +85,16 @@ export class Source {
 
   typeOf(event: Found): string {
     return this.#client.declarations.nameOf(event.type);
+  }
+
+  /** If the declarations refuse its type, `apply` has never got the event, so `erase` does not get it either. */
+  #decodeErased(event: Found): Found | undefined {
+    try {
+      return this.#client.declarations.decode(event);
+    } catch (error) {
+      if (!hasCode(error, "bad_event")) throw error;
+      return undefined;
+    }
   }
 
   async #send(cursor: Cursor, options: PageOptions): Promise<Page> {

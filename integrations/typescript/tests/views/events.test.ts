@@ -193,6 +193,16 @@ inEachPlace(
       assert.deepEqual([applied, erased.at(-1)], [["ann", "bob"], 2]);
     });
 
+    test("an erased event stops no view, also if its declaration lacks its stored name", async () => {
+      const { open, view, add, forget, erased } = await setUpView(place, { query: [] });
+      const client = open(undefined, declaring({ storedAs: ["other"] }));
+      await add("ann");
+      await client.append([{ type: "joined", data: "bob" }]);
+      await assert.rejects(names(client, view), { code: "bad_event", position: 0 });
+      await forget("ann");
+      assert.deepEqual([await names(client, view), erased], [["bob"], []]);
+    });
+
     test("an event that does not fit its declaration stops a view, or is set aside", async () => {
       const { open, view, define, add } = await setUpView(place);
       const validate = (value: unknown) => (value === "bad" ? { issues: [{ message: "no" }] } : { value });
