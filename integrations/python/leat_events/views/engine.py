@@ -9,7 +9,7 @@ from ..folding import OUTDATED_CURSOR
 from ..reactions import BadEventError
 from ..routes import Routes, count_up_to
 from .copies import Copies
-from .database import OutdatedError, RuleError
+from .database import OutdatedError, RuleError, causes_of
 from .definition import Progress, View
 from .nesting import running
 from .pages import Fetched, Pages
@@ -178,11 +178,11 @@ class CatchUp:
         return [setting_aside, step.rest_from(error.position + 1)]
 
     def _may_set_aside(self, error: FunctionError) -> bool:
-        cause = error.__cause__
-        is_unknown = isinstance(cause, LeatError) and cause.code == "unknown_version"
-        if error.found.get("erased") or is_unknown or isinstance(cause, RuleError):
+        causes = list(causes_of(error))
+        has_broken_rule = any(isinstance(cause, RuleError) for cause in causes)
+        if error.found.get("erased") or unknown_version_in(error) or has_broken_rule:
             return False
-        return self._view.bad_events == "set-aside" or isinstance(cause, BadEventError)
+        return self._view.bad_events == "set-aside" or any(isinstance(cause, BadEventError) for cause in causes)
 
     async def _restart(self, checkpoint: Checkpoint, cause: LeatError) -> None:
         await self._tables.reset(checkpoint)
@@ -222,12 +222,13 @@ class CatchUp:
             await self._routes.api.runtime.result(self._view.on_progress(progress), "on_progress")
 
     def _stopped(self, error: FunctionError) -> LeatError:
+        if unknown := unknown_version_in(error):
+            return unknown
         cause = error.__cause__
-        if isinstance(cause, LeatError):
-            is_declared = self._routes.declarations.named(error.found["type"] or "") is not None
-            # An event that does not fit the classes of the query counts as a failure of `apply`.
-            if cause.code == "unknown_version" or (cause.code == "bad_event" and is_declared):
-                return cause
+        is_declared = self._routes.declarations.named(error.found["type"] or "") is not None
+        # An event that does not fit the classes of the query counts as a failure of `apply`.
+        if isinstance(cause, LeatError) and cause.code == "bad_event" and is_declared:
+            return cause
         fact = f"The view {self._view.name!r} has stopped at position {error.position} of {self._routes.name!r}"
         message = f"{fact}, because {error.culprit} has failed with {type(cause).__name__}: {cause}"
         stopped = LeatError(message, answer={"position": error.position}, code="view_stopped")
@@ -239,6 +240,12 @@ class CatchUp:
         causes = "two stores, or tenants with auto_prefix_streams before Leat 0.1.6"
         remedy = f"Unless the stream was restored or deleted, other streams share its tables, as do {causes}"
         self._routes.warn_once(f"history of {self._view.name}", f"{fact}. {remedy}")
+
+
+def unknown_version_in(error: FunctionError) -> LeatError | None:
+    """`apply` can have decoded its event by itself, and have wrapped that error."""
+    refusals = (cause for cause in causes_of(error) if isinstance(cause, LeatError))
+    return next((refusal for refusal in refusals if refusal.code == "unknown_version"), None)
 
 
 def where_to_split(step: Step, error: FunctionError) -> int | None:

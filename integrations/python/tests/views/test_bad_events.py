@@ -237,6 +237,31 @@ class Declared(InMemory, BadCase):
             self.assert_fails("bad_event", self.declaring.follow_view, self.members())
         self.assertEqual(pauses, [1, 2, 4, 8, 16, 16])
 
+    def test_an_error_that_apply_has_wrapped_counts_like_the_error_itself(self):
+        def wrapping(apply, kind):
+            def call(db, event):
+                try:
+                    apply(db, event)
+                except Exception as error:
+                    raise kind from error
+
+            return self.view(apply.__name__, query=[], apply=call)
+
+        def decode(db, event):
+            members().decode(event)
+
+        def append(db, event):
+            self.stream.append([])
+
+        def refuse(db, event):
+            raise BadEventError
+
+        self.stream.append([of_version(3, "eve")])
+        self.assertEqual(self.assert_fails("unknown_version", self.names, wrapping(decode, BadEventError)).position, 2)
+        self.assertEqual(self.assert_fails("view_stopped", self.names, wrapping(append, BadEventError)).position, 0)
+        with self.assertLogs("leat_events"):
+            self.assertEqual(self.names(wrapping(refuse, RuntimeError)), [])
+
     def test_a_passing_error_of_an_upcaster_sets_nothing_aside_and_ends_no_follower(self):
         errors = [OSError()]
 
