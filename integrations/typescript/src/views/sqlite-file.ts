@@ -56,6 +56,7 @@ export class SqliteFile implements Place<DatabaseSync> {
       connection.exec(BEGIN[mode]);
       const result = await work(session).finally(() => session.end());
       connection.exec("COMMIT; PRAGMA query_only = OFF");
+      session.detach();
       return result;
     };
     return this.#withConnection(run, mode);

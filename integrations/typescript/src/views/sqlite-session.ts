@@ -54,6 +54,16 @@ export class SqliteSession implements Session<DatabaseSync> {
     keepRowids(this.#connection);
   }
 
+  async checkConfined(): Promise<void> {
+    if (this.#attached().length === 0) return;
+    throw new BrokenRule("A view may change nothing outside its file, so apply and erase cannot run ATTACH.");
+  }
+
+  /** The next transaction on this connection must not find the databases that a read has attached. */
+  detach(): void {
+    for (const name of this.#attached()) this.#connection.exec(`DETACH ${quoted(name)}`);
+  }
+
   async drop(): Promise<void> {
     const entries = this.#list("'view', 'virtual', 'table'");
     for (const { type, name } of entries) {
@@ -135,6 +145,12 @@ export class SqliteSession implements Session<DatabaseSync> {
     });
     if (options.length === 0 && this.#statements.size < CACHED_STATEMENTS_MAX) this.#statements.set(sql, statement);
     return statement;
+  }
+
+  /** The first two databases are `main` and `temp`. */
+  #attached(): string[] {
+    const databases = this.#connection.prepare("PRAGMA database_list").all();
+    return databases.filter(({ seq }) => Number(seq) > 1).map(({ name }) => String(name));
   }
 
   /** Leaves out the tables that SQLite and its extensions manage. Views come first, and plain tables last. */

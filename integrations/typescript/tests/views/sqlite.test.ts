@@ -363,6 +363,27 @@ test("a schema creates nothing outside its file", async () => {
   await assert.rejects(names(client, view), /nothing outside its file, which temp.people is/);
 });
 
+test("apply may attach no database, where erased rows would stay", async () => {
+  const attach = "ATTACH ':memory:' AS other; CREATE TABLE other.people (name TEXT)";
+  const { client, view, add } = await setUpView("folder", {
+    badEvents: "set-aside",
+    apply: (db) => (db as Db).exec(attach),
+  });
+  await add("ann");
+  await assert.rejects(names(client, view), { code: "view_stopped", position: 0, message: /outside its file/ });
+});
+
+test("a database that select has attached does not fail a new build", async () => {
+  const { client, view, define, add, forget } = await setUpView("folder", { erase: undefined });
+  const other = define({ name: "other" });
+  await add("ann", "bob");
+  await names(client, other);
+  const { place } = await client.viewStatus(other);
+  await client.select(view, (db) => sql(db, "ATTACH $1 AS other", Object(place).file));
+  await forget("ann");
+  assert.deepEqual(await names(client, view), ["bob"]);
+});
+
 test("a search on a table without a key finds the right row after an erasure, also in a copy", async () => {
   const schema = `${PEOPLE.schema};
     CREATE VIRTUAL TABLE search USING fts5 (name, content = 'people');
