@@ -60,8 +60,8 @@ class CatchUp:
             except OutdatedError:
                 # Another call has advanced, or this one needs a page again. Neither can go on for good.
                 await self._routes.api.pause(CONFLICT_PAUSE_SECONDS)
-            except LeatError:
-                if not self._routes.api.is_closed:
+            except Exception as error:
+                if not self._routes.api.is_closed and not self._tables.database.is_outage(error):
                     await self._scrub()
                 raise
 
@@ -146,6 +146,10 @@ class CatchUp:
     async def _take(self, whole: Step) -> None:
         """Commits a step, in several parts if it is slow or fails."""
         steps = [whole]
+        if whole.erased and whole.events:
+            # An event can keep failing with a passing error, which must not hold the erasures up.
+            first = whole.events[0]["position"]
+            steps = [whole.rest_from(first), whole.cut_before(first)]
         while steps:
             step = steps.pop()
             try:
@@ -250,7 +254,7 @@ def unknown_version_in(error: FunctionError) -> LeatError | None:
 
 def where_to_split(step: Step, error: FunctionError) -> int | None:
     """An event is to blame only if it has failed on tables that were committed. Then this returns `None`."""
-    if step.erased or error.position > step.events[0]["position"]:
+    if error.position > step.events[0]["position"]:
         return error.position
     if isinstance(error, CommitError) and len(step.events) > 1:
         return int(step.events[len(step.events) // 2]["position"])

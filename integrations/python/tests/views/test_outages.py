@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import psycopg
 from network import Relay, direct, pooler
-from places import ViewCase, forget, join, joined, new_pool, rows
+from places import ViewCase, bytes_in, forget, join, joined, new_pool, rows
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, PoolTimeout
 from support import WAIT_SECONDS, InMemory, OnLoop
 
@@ -80,6 +80,16 @@ class Sqlite(OutageCase):
         for error in [*errors, ExceptionGroup("tasks", [TimeoutError()])]:
             self.assert_passes(raising(error), type(error))
         self.assert_passes(raising(KeyError(), OSError()), KeyError)
+
+    def test_an_erasure_reaches_the_files_while_a_later_event_keeps_failing_with_a_passing_error(self):
+        missing = self.folder / "missing"
+        view = self.view(apply=lambda db, event: missing.read_text() if event.data == "bob" else join(db, event))
+        self.stream.append(joined("secret"))
+        self.names(view)
+        self.stream.append(joined("bob"))
+        self.stream.erase(positions=[0])
+        self.assertRaises(FileNotFoundError, self.names, view)
+        self.assertFalse(b"secret" in bytes_in(self.folder))
 
     def test_a_full_disk_and_an_interruption_pass_whatever_the_function_does_with_them(self):
         def fill(db):

@@ -26,7 +26,9 @@ export class Committer<Db> {
     let rest = change;
     for (;;) {
       this.#signal?.throwIfAborted();
-      const reached = await tables.commit(rest, decode).catch((error: unknown) => this.#getPast(error, rest));
+      // An event can keep failing with a passing error, which must not hold the erasures up.
+      const next = rest.erasures.length > 0 ? firstPartOf(rest, 0) : rest;
+      const reached = await tables.commit(next, decode).catch((error: unknown) => this.#getPast(error, next));
       if (!reached) return false;
       if (textOf(reached) === textOf(change.to)) return true;
       const events = rest.events.filter(({ position }) => position > (reached.position ?? -1));

@@ -1,6 +1,7 @@
 // Passing failures stop no view and drop no tables, and each wait has a limit.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import type { TestContext } from "node:test";
 import { UnavailableError } from "leat-events";
 import type { Db } from "leat-events/postgres";
@@ -10,7 +11,8 @@ import { range } from "../support.js";
 import { pool, sql } from "./places.js";
 import { startPooler } from "./pooler.js";
 import { Relay } from "./relay.js";
-import { barrier, fastClock, follow, inEachPlace, names, PEOPLE, schemaOf, setUpView, test } from "./support.js";
+import { barrier, bytesIn, fastClock, follow, inEachPlace, names, PEOPLE, schemaOf, setUpView } from "./support.js";
+import { test } from "./support.js";
 import type { Definition } from "./support.js";
 
 /** No limit of this size passes by itself during a test. */
@@ -32,7 +34,7 @@ function mockLimits(context: TestContext): () => void {
   return () => [...running.values()].forEach((action) => action());
 }
 
-/** A view of ann and bob, whose functions run `hindrance.before` first. Ann is erased, and cy is new. */
+/** A view of bob and guests, whose functions run `hindrance.before` first. A guest is erased, and cy is new. */
 async function setUpHindered(place: "folder" | "postgres", changes: Partial<Definition> = {}) {
   const hindrance: { before(db: unknown, name: "apply" | "erase"): unknown } = { before: () => undefined };
   const applied: string[] = [];
@@ -50,20 +52,22 @@ async function setUpHindered(place: "folder" | "postgres", changes: Partial<Defi
     ...changes,
   });
   const { client, view, add, forget } = parts;
-  await add("ann", "bob");
+  const guests = range(11).map((number) => `g${number}`);
+  await add(...guests, "bob");
   await names(client, view);
-  await forget("ann");
+  await forget(guests.pop()!);
   await add("cy");
-  /** Expects this error from both functions. */
+  /** Expects this error from both functions, and erases the next guest. */
   const failsWith = async (expected: object, work: (db: unknown) => unknown) => {
-    for (const failing of ["apply", "erase"]) {
+    for (const failing of ["erase", "apply"]) {
       hindrance.before = (db, name) => name === failing && work(db);
       await assert.rejects(names(client, view), expected);
     }
+    await forget(guests.pop()!);
   };
   const recovers = async () => {
     hindrance.before = () => undefined;
-    assert.deepEqual(await names(client, view), ["bob", "cy"]);
+    assert.deepEqual(await names(client, view), [...guests, "bob", "cy"]);
     assert.equal(applied.filter((name) => name === "bob").length, 1, "the view was built again");
   };
   return { ...parts, hindrance, failsWith, recovers };
@@ -85,6 +89,18 @@ inEachPlace(() => {
       await failsWith(error, () => Promise.reject(error));
     }
     await recovers();
+  });
+
+  test("an erasure reaches the files while a later event keeps failing with a passing error", async () => {
+    const { client, view, folder, add, forget } = await setUpView("folder", {
+      apply: (db, event) => (event.data === "bob" ? readFileSync("missing") : PEOPLE.apply(db, event)),
+    });
+    await add("ann's secret");
+    await names(client, view);
+    await add("bob");
+    await forget("ann");
+    await assert.rejects(names(client, view), { code: "ENOENT" });
+    assert.ok(!bytesIn(folder).includes("secret"));
   });
 
   test("a full disk passes, also if the code hides it", async () => {
