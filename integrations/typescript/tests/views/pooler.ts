@@ -17,7 +17,7 @@ export async function startPooler(connections: number): Promise<{ host: string; 
   const { port } = probe.address() as AddressInfo;
   await once(probe.close(), "close");
   // PgBouncer refuses to run as root, and another user could not enter the temporary folder of the tests.
-  const folder = mkdtempSync("/tmp/leat-pooler-");
+  const folder = mkdtempSync(join("/tmp", "leat-pooler-"));
   chmodSync(folder, 0o755);
   const settings = [
     "[databases]",
