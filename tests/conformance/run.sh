@@ -20,8 +20,10 @@ repeated=(
     the_typescript_sdk_works_on_an_s3_compatible_server
     public_suite_in_a_bucket
     public_suite_through_a_
-    function::the_emmett_integration
-    function::the_program_of_the_python_integration
+    # The deployed template also runs functions and their deliveries, and the shops are examples, too.
+    function::
+    delivery::
+    examples::
     unsafe_stores::
 )
 
