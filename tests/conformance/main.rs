@@ -26,6 +26,8 @@
 mod support;
 
 mod browser;
+// Its test waits for minutes, so its name lets it begin early.
+mod commands_in_pages;
 mod console;
 mod delivery;
 mod deployment;
@@ -36,7 +38,6 @@ mod integrations;
 mod links;
 mod migration;
 mod minio;
-mod pages;
 mod replaceable_server;
 mod unsafe_stores;
 mod webhooks;

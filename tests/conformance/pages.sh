@@ -1,4 +1,4 @@
-# Sourced by the scripts that `pages.rs` makes of the pages. `$NOTES` is a folder for what they print.
+# Sourced by the scripts that `commands_in_pages.rs` makes of the pages. `$NOTES` is a folder for what they print.
 set -e
 
 # Ends everything that the page has started. After a failure, prints what the last commands have printed.
