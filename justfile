@@ -121,7 +121,7 @@ bench-views *args:
     npm ci --prefix benches/peer/views --ignore-scripts
     python3 -m venv "${CARGO_TARGET_DIR:-target}/views"
     "${CARGO_TARGET_DIR:-target}/views/bin/pip" install --quiet ./integrations/python 'psycopg[binary,pool]==3.3.11'
-    target="${CARGO_TARGET_DIR:-target}" && pg_virtualenv "$target/views/bin/python" benches/peer/views.py "$target/release/leat" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && tests/conformance/with-postgres "$target/views/bin/python" benches/peer/views.py "$target/release/leat" {{args}}
 
 _event-stores:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"

@@ -21,12 +21,17 @@ fn run_script(mut wrapper: Command, name: &str) {
     );
 }
 
-/// `pg_virtualenv` is a part of Debian's package `postgresql`.
+/// It needs `pg_virtualenv`, which is a part of Debian's package `postgresql`.
+const WITH_POSTGRES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/conformance/with-postgres"
+);
+
 #[test]
 fn the_events_of_other_stores_are_imported_and_read_by_our_packages() {
     let packages = tools::node_packages("tests/conformance/migration");
-    let mut cluster = server::without_settings("pg_virtualenv");
-    cluster.arg("-t").env("NODE_PACKAGES", packages);
+    let mut cluster = server::without_settings(WITH_POSTGRES);
+    cluster.env("NODE_PACKAGES", packages);
     run_script(cluster, "migration");
 }
 
