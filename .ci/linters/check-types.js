@@ -22,6 +22,7 @@ for (const strict of [true, false]) {
       "leat-events/memory": [`${client}/memory/index.ts`],
       "leat-events/postgres": [`${client}/views/postgres.ts`],
       "leat-events/sqlite": [`${client}/views/sqlite.ts`],
+      "leat-events/testing": [`${client}/testing/index.ts`],
     },
     typeRoots: [`${import.meta.dirname}/node_modules/@types`],
   };
