@@ -68,3 +68,8 @@ fn views_in_typescript_work_in_sqlite_and_postgresql() {
 fn the_shop_works_with_a_server() {
     test("shop", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }
+
+#[test]
+fn the_server_works_as_a_package_for_npm_and_pypi() {
+    test("server", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}

@@ -1,0 +1,29 @@
+#!/usr/bin/env python3
+"""Makes the links in the READMEs of the packages absolute.
+
+Usage: absolute_links.py URL FOLDER
+
+FOLDER is a copy of the repository, and URL is the address of its root, with a slash at the end.
+"""
+
+import re
+import sys
+from pathlib import Path
+from urllib.parse import urljoin
+
+# Code is matched only to be skipped: `handlers[name](event)` is no link.
+CODE_OR_TARGET = re.compile(r"^```.*?^```|`[^`]*`|(?<=\]\()(?P<target>[^)\s]+)", re.MULTILINE | re.DOTALL)
+
+
+def with_absolute_links(text: str, page_url: str) -> str:
+    return CODE_OR_TARGET.sub(lambda found: urljoin(page_url, found[0]) if found["target"] else found[0], text)
+
+
+def main(url: str, folder: str) -> None:
+    for page in Path(folder).glob("integrations/*/README.md"):
+        page_url = url + page.relative_to(folder).as_posix()
+        page.write_text(with_absolute_links(page.read_text("utf-8"), page_url), "utf-8")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

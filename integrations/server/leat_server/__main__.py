@@ -1,0 +1,5 @@
+"""Runs Leat for `python -m leat_server`."""
+
+from . import main
+
+main()

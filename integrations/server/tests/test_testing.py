@@ -1,0 +1,153 @@
+"""The test servers of both clients."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+from leat_events import AsyncEventStream, Event, EventStream
+from leat_events.testing import start_leat
+from leat_server import binary_path
+from support import CHECKOUT, PROJECT, listens, output_of, run, wait_until, write_program
+
+# Each program starts a server with its arguments, and prints the URL. If it then reads a line, it stops the server.
+PROGRAMS = {
+    "node": """
+import { text } from "node:stream/consumers";
+import { startLeat } from "leat-events/testing";
+const leat = await startLeat({ args: process.argv.slice(2) });
+console.log(leat.url);
+if (await text(process.stdin)) {
+  await leat[Symbol.asyncDispose]();
+  await leat.stop();
+  console.log(await fetch(leat.url).then(() => "running", () => "stopped"));
+}
+""",
+    "python": """
+import os, socket, sys
+if "WITHOUT_PACKAGE" in os.environ:
+    sys.modules["leat_server"] = None
+from leat_events.testing import start_leat
+leat = start_leat(*sys.argv[1:])
+print(leat.url, flush=True)
+if sys.stdin.read():
+    with leat:
+        pass
+    leat.stop()
+    print("stopped" if socket.socket().connect_ex(("127.0.0.1", int(leat.url.split(":")[2]))) else "running")
+""",
+}
+
+
+@pytest.fixture(params=PROGRAMS)
+def program(request, tmp_path):
+    """The command of a program in a folder that has only the client. In the project, it finds the package."""
+    shutil.copytree(PROJECT / "node_modules/leat-events", tmp_path / "node_modules/leat-events")
+    is_node = request.param == "node"
+    path = tmp_path / ("program.mjs" if is_node else "program.py")
+    path.write_text(PROGRAMS[request.param])
+    return ["node" if is_node else sys.executable, path]
+
+
+def without_package(folder):
+    return {"cwd": folder, "env": {"PATH": f"{folder}/bin:{os.environ['PATH']}", "WITHOUT_PACKAGE": "1"}}
+
+
+def started(program, **options):
+    return subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_server_ignores_the_settings_of_the_user_calls_webhooks_and_stops(program, tmp_path, host):
+    called = threading.Event()
+
+    class Receiver(BaseHTTPRequestHandler):
+        # The request stays without an answer, which must not keep the server from stopping.
+        def do_POST(self):
+            called.set()
+            self.rfile.read()
+
+    settings = {"LEAT_STORE": str(tmp_path / "store"), "LEAT_ROOT_TOKEN": "secret" * 6, "LEAT_LOG_FORMAT": "wrong"}
+    with started(program, env=os.environ | settings) as process, HTTPServer(("127.0.0.1", 0), Receiver) as receiver:
+        threading.Thread(target=receiver.handle_request, daemon=True).start()
+        shop = EventStream(process.stdout.readline().strip(), "test-shop", "orders")
+        shop.set_up()
+        shop.subscribe("mail", url=f"http://{host}:{receiver.server_port}")
+        shop.append([Event("placed")])
+        called.wait()
+        assert process.communicate("stop")[0] == "stopped\n"
+    assert not (tmp_path / "store").exists()
+
+
+@pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "without stop"])
+def test_a_server_ends_with_its_test(program, is_killed):
+    with started(program) as process:
+        url = process.stdout.readline().strip()
+        assert listens(url)
+        if is_killed:
+            process.kill()
+    wait_until(lambda: not listens(url))
+
+
+def test_a_server_that_does_not_start_fails_with_its_output(program):
+    result = run(*program, "--no-such-flag")
+    assert result.returncode == 1
+    assert re.search("did not start.*unexpected argument '--no-such-flag'", result.stderr, re.DOTALL)
+
+
+def test_without_the_package_the_program_comes_from_the_path(program, tmp_path):
+    missing = run(*program, **without_package(tmp_path))
+    assert "Leat was not found. Install the package leat-server, or put leat on the path." in missing.stderr
+    # This wrapper stays the parent of the server.
+    write_program(tmp_path / "bin/leat", f'#!/bin/sh\n"{binary_path()}" "$@"\nexit\n')
+    url = output_of(*program, input="", **without_package(tmp_path)).strip()
+    wait_until(lambda: not listens(url))
+
+
+def test_the_package_takes_precedence_over_the_path(program, tmp_path):
+    write_program(tmp_path / "bin/leat", "#!/bin/sh\nexit 1\n")
+    variables = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
+    assert output_of(*program, input="stop", env=variables).endswith("stopped\n")
+
+
+def test_a_fork_does_not_keep_a_server_from_stopping():
+    reader, writer = os.pipe()
+    with start_leat() as leat:
+        if (fork := os.fork()) == 0:
+            os.close(writer)
+            os.read(reader, 1)
+            os._exit(0)
+    os.close(writer)
+    os.close(reader)
+    os.waitpid(fork, 0)
+    assert not listens(leat.url)
+
+
+@pytest.mark.parametrize("_", range(2))
+@pytest.mark.asyncio
+async def test_the_fixture_gives_each_test_an_empty_server(leat_server, _):
+    async with AsyncEventStream(leat_server.url, "test-shop", "orders") as shop:
+        await shop.set_up()
+        await shop.append([Event("placed")])
+        assert len((await shop.read()).events) == 1
+
+
+def test_pytest_does_not_import_the_client_for_other_tests(tmp_path):
+    check = "assert 'leat_events_pytest' in sys.modules and 'leat_events' not in sys.modules"
+    (tmp_path / "test_other.py").write_text(f"import sys\ndef test_other(): {check}")
+    output_of(sys.executable, "-m", "pytest", cwd=tmp_path)
+
+
+def test_the_examples_of_the_manual_run(tmp_path):
+    pages = [*CHECKOUT.glob("docs/*.md"), *CHECKOUT.glob("integrations/*/README.md")]
+    blocks = [block for page in pages for block in re.findall(r"(?ms)^```\w+\n(.*?)^```", page.read_text())]
+    for block in blocks:
+        if "leat-events/testing" in block:
+            output_of("node", "--input-type=module", input=block)
+        elif "(leat_server)" in block:
+            (tmp_path / "test_example.py").write_text(block)
+            output_of(sys.executable, "-m", "pytest", cwd=tmp_path)
