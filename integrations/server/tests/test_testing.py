@@ -145,9 +145,10 @@ def test_pytest_does_not_import_the_client_for_other_tests(tmp_path):
 def test_the_examples_of_the_manual_run(tmp_path):
     pages = [*CHECKOUT.glob("docs/*.md"), *CHECKOUT.glob("integrations/*/README.md")]
     blocks = [block for page in pages for block in re.findall(r"(?ms)^```\w+\n(.*?)^```", page.read_text())]
-    for block in blocks:
-        if "leat-events/testing" in block:
-            output_of("node", "--input-type=module", input=block)
-        elif "(leat_server)" in block:
-            (tmp_path / "test_example.py").write_text(block)
-            output_of(sys.executable, "-m", "pytest", cwd=tmp_path)
+    programs = [block for block in blocks if "leat-events/testing" in block]
+    tests = [block for block in blocks if "(leat_server)" in block]
+    assert programs and tests
+    for block in programs:
+        output_of("node", "--input-type=module", input=block)
+    (tmp_path / "test_examples.py").write_text("\n".join(tests))
+    output_of(sys.executable, "-m", "pytest", cwd=tmp_path)
