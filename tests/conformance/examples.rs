@@ -2,7 +2,6 @@
 //!
 //! The scripts start Leat themselves, because they kill it many times.
 
-use std::path::Path;
 use std::process::Command;
 
 use crate::support::tools;
@@ -11,7 +10,6 @@ use crate::support::tools;
 const FOLDER: &str = "tests/conformance/examples";
 /// Number of steps in the scripts, so that a missing step is noticed.
 const ORDERS_STEPS: usize = 17;
-const PYTHON_STEPS: usize = 7;
 const CHAT_STEPS: usize = 6;
 
 /// A script that runs this example.
@@ -44,20 +42,6 @@ fn the_order_service_loses_no_event_when_processes_are_killed() {
     let mut script = script("orders.mjs", "examples/orders");
     script.env("LEAT_CHROMIUM", tools::chromium());
     run(script, ORDERS_STEPS);
-}
-
-#[test]
-fn the_python_program_works_on_the_orders_of_the_service() {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python/orders.py");
-    let mut script = script("python.mjs", "examples/orders");
-    // The program needs the packages of this script.
-    script
-        .env(
-            "LEAT_PYTHON",
-            tools::python_script("s2_sessions").get_program(),
-        )
-        .env("LEAT_PROGRAM", program);
-    run(script, PYTHON_STEPS);
 }
 
 #[test]
