@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from os import urandom
+from typing import NamedTuple
 
 from ..api import RECORDS_MAX, Json, compact
 from ..event_json import encode_event, is_same_event
@@ -29,6 +30,15 @@ COUNTED_NAMES_MAX = 100
 LARGE_PAGE_BYTES_MAX = 4 << 20
 
 
+class SavedState(NamedTuple):
+    query: Query
+    position: int
+    data: object
+
+    def covers(self, event: StoredEvent) -> bool:
+        return event.position <= self.position and any(matches(item, event) for item in self.query)
+
+
 class MemoryStream:
     """Its callers hold the lock of the store."""
 
@@ -39,7 +49,7 @@ class MemoryStream:
         self._edition = urandom(8).hex()
         self._erasures = Erasures()
         self._sizes: list[int] = []
-        self._states: dict[str, Json] = {}
+        self._states: dict[str, SavedState] = {}
 
     def matching(self, query: Query, positions: Iterable[int]) -> Iterator[StoredEvent]:
         for position in positions:
@@ -97,7 +107,7 @@ class MemoryStream:
         if not is_slice:
             self.check_cursor(after, parameters.get("history"))
         state = self._states.get(compact([parameters.get("state"), query]))
-        start = count_up_to(state["position"] if state else after)
+        start = count_up_to(state.position if state else after)
         end = len(self.events) if before is None else min(before, len(self.events))
         if (until := position_in(parameters, "until")) is not None:
             end = min(end, bisect_left(self.events, until, key=lambda event: event.timestamp))
@@ -124,18 +134,22 @@ class MemoryStream:
         if "since" in parameters:
             page["erased"] = self._erasures.since(parameters["since"])
         if state:
-            page["state"] = state
+            page["state"] = {"position": state.position, "data": state.data}
         return page
 
     def save_state(self, body: Json) -> None:
         if body["edition"] != self._edition:
             raise RefusalError(409, "other_edition", "the stream has another `edition`, so the state was not saved")
-        self._states[compact([body["name"], body["query"]])] = {"position": body["position"], "data": body["data"]}
+        state = SavedState(body["query"], body["position"], body["data"])
+        self._states[compact([body["name"], body["query"]])] = state
 
-    def drop_states(self, erased: Iterable[int] = ()) -> None:
+    def drop_states(self) -> None:
+        self._states.clear()
+        self._begin_edition([])
+
+    def _begin_edition(self, erased: Iterable[int]) -> None:
         self._erasures.add(erased)
         self._edition = urandom(8).hex()
-        self._states.clear()
 
     def erase(self, body: Json) -> Json:
         events = [event for event in self._selected(body) if not event.erased]
@@ -154,7 +168,8 @@ class MemoryStream:
             self.events[event.position] = erased
             self._sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
         if events:
-            self.drop_states(event.position for event in events)
+            self._states = {key: state for key, state in self._states.items() if not any(map(state.covers, events))}
+            self._begin_edition(event.position for event in events)
         return answer
 
     def _selected(self, erasure: Json) -> Iterator[StoredEvent]:

@@ -35,6 +35,8 @@ class Copies:
         self._saved_at = time.monotonic()
         self._is_distrusted = False
         self._is_too_large = False
+        self.awaits_replacement = False
+        """Whether a distrusted copy may have outlived an erasure, for which Leat has refused its replacement."""
 
     @property
     def state_name(self) -> str | None:
@@ -66,6 +68,7 @@ class Copies:
         return can_save and time.monotonic() - self._saved_at > SAVE_AFTER_SECONDS
 
     async def save_if_due(self, checkpoint: Checkpoint) -> None:
+        self.awaits_replacement = False
         if checkpoint.end == 0 or self._is_too_large:
             return
         size = self._copier.size(self._name)
@@ -101,6 +104,10 @@ class Copies:
         refusal = await self._routes.save_state(question | answer)
         if refusal and getattr(refusal, "code", None) != "other_edition":
             raise refusal
+        if refusal and self._is_distrusted:
+            self._saved_at = time.monotonic()
+            self.awaits_replacement = True
+            return
         self._note_saved(checkpoint)
         if not refusal and len(data) > SMALL_STATE_BYTES:
             page = await self._routes.page(self._view.query, START, state=self._name, limit=1)

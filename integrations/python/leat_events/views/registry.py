@@ -16,7 +16,7 @@ from .binding import BoundView
 from .copies import Copies
 from .database import Client, Database, OutdatedError, is_passing
 from .definition import SetAside, View, ViewStatus
-from .engine import CatchUp, Parts
+from .engine import RESTARTS_MAX, CatchUp, Parts
 from .nesting import check_outside_views
 from .pages import Fetched, Pages
 from .scratch import Scratch
@@ -145,7 +145,11 @@ class OpenView:
                 with suppress(OutdatedError):
                     await self._tables.reset(None)
                     break
-            await self._run(view, this_moment(), None)
+            for _ in range(1 + RESTARTS_MAX):
+                await self._run(view, this_moment(), None)
+                if not self._copies or not self._copies.awaits_replacement:
+                    return
+            raise self._routes.other_edition()
 
     async def check(self, view: View[Any]) -> None:
         for seconds in self._routes.api.pauses_after_first(lambda: 0):

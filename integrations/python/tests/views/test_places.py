@@ -37,9 +37,19 @@ from places import (
     saved_copy,
 )
 from psycopg_pool import ConnectionPool, PoolClosed
-from support import WAIT_SECONDS, InMemory, OnLoop, add_variant, in_loop, methods, recorded_requests
+from support import (
+    TIMEOUT_SECONDS,
+    TOKEN,
+    WAIT_SECONDS,
+    InMemory,
+    OnLoop,
+    add_variant,
+    in_loop,
+    methods,
+    recorded_requests,
+)
 
-from leat_events import LeatError, postgres
+from leat_events import Event, EventStream, LeatError, postgres
 from leat_events.routes import Routes
 from leat_events.views.scratch import PREFIX
 
@@ -98,6 +108,35 @@ class Copies(ViewCase):
         self.names(self.people)
         self.assertNotIn(b"07x", saved_copy(self.stream, self.people))
         self.assertEqual(self.in_new_process(), (NAMES[:7] + NAMES[8:], []))
+
+    def test_a_copy_outlives_the_erasures_of_events_that_it_does_not_have(self):
+        self.stream.append([Event("other")])
+        self.names(self.people)
+        self.stream.append(joined("ann"))
+        self.stream.erase(positions=[20, 21])
+        self.assertEqual(self.in_new_process(), (NAMES, []))
+        self.stream.erase(positions=[19])
+        self.assertIsNone(saved_copy(self.stream, self.people))
+        self.assertEqual(self.in_new_process(), (NAMES[:19], [*range(19)]))
+
+    def test_rebuild_replaces_the_copy_although_an_erasure_comes_before_its_save_or_it_fails(self):
+        self.names(self.people)
+        former = saved_copy(self.stream, self.people)
+        other = self.enterContext(EventStream(self.store, self.basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS))
+        erasures = 1
+
+        def erase(request):
+            nonlocal erasures
+            if request.method == "PUT" and erasures > 0:
+                erasures -= 1
+                self.in_thread(lambda: other.erase(positions=[other.append([Event("other")]).first]))
+
+        with recorded_requests(erase):
+            self.stream.rebuild(self.people)
+            self.assertNotIn(saved_copy(self.stream, self.people), [former, None])
+            self.assertEqual(self.applied, [*range(20)] * 2)
+            erasures = 10
+            self.assert_fails("other_edition", self.stream.rebuild, self.people)
 
     def test_no_copy_is_saved_until_the_files_are_clean(self):
         self.names(self.people)

@@ -1,7 +1,7 @@
 // The events and saved states of one stream in memory.
 
 import { utf8 } from "../bytes.js";
-import { matches, matchesEverything } from "../models.js";
+import { matchesEverything, matchesQuery } from "../models.js";
 import type { ConditionItem } from "../models.js";
 import type { Page } from "../reader.js";
 import { isSameEvent } from "../repeats.js";
@@ -37,7 +37,7 @@ export type Read = {
 export class Log {
   readonly history = randomId();
   readonly #entries: Entry[] = [];
-  readonly #states = new Map<string, { position: number; data: unknown }>();
+  readonly #states = new Map<string, { query: Query; state: { position: number; data: unknown } }>();
   readonly #marks = new Marks(randomId());
   readonly #followers = new Set<() => void>();
   /** A stream gets an edition with its first event. */
@@ -50,9 +50,7 @@ export class Log {
 
   /** The entries that match, from a position up to another, which is excluded. */
   matching(query: Query, from: number, to = this.tail): Entry[] {
-    return this.#entries
-      .slice(from, to)
-      .filter(({ event }) => query.length === 0 || query.some((item) => matches(item, event)));
+    return this.#entries.slice(from, to).filter(({ event }) => matchesQuery(query, event));
   }
 
   append(body: unknown, nowMs: number): { first: number; last: number; isRepeat: boolean } {
@@ -123,7 +121,7 @@ export class Log {
       throw new Refusal(409, "other_edition", "the stream has another `edition`, or none, so the state was not saved");
     }
     checkRange("`position`", position, 0, this.tail - 1);
-    this.#states.set(stateKey(name, query), { position, data });
+    this.#states.set(stateKey(name, query), { query, state: { position, data } });
   }
 
   erase(body: unknown): object {
@@ -150,17 +148,23 @@ export class Log {
       };
       entry.bytes = bytesOf(entry.event);
     }
+    for (const [key, saved] of this.#states) {
+      const isTouched = entries.some(
+        ({ event }) => event.position <= saved.state.position && matchesQuery(saved.query, event),
+      );
+      if (isTouched) this.#states.delete(key);
+    }
     if (entries.length > 0) this.#beginEdition(entries.map(({ event }) => event.position));
     return numbers;
   }
 
   dropStates(): void {
+    this.#states.clear();
     this.#beginEdition([]);
   }
 
   #beginEdition(erased: readonly number[]): void {
     this.#edition &&= randomId();
-    this.#states.clear();
     this.#marks.advance(erased);
     this.wakeFollowers();
   }
@@ -171,7 +175,7 @@ export class Log {
     const bytesMax = limit > BATCH_EVENTS_MAX ? LARGE_PAGE_BYTES_MAX : BATCH_BYTES_MAX;
     const mark = this.#edition && this.#marks.current;
     const erased = since === undefined ? undefined : this.#marks.erasedSince(since);
-    const state = stateName === undefined ? undefined : this.#states.get(stateKey(stateName, query));
+    const state = stateName === undefined ? undefined : this.#states.get(stateKey(stateName, query))?.state;
     const from = (state?.position ?? after ?? -1) + 1;
     const late = until === undefined ? undefined : this.#entries.find(({ event }) => event.timestamp >= until);
     const end = Math.min(before, late?.event.position ?? this.tail);
@@ -180,17 +184,20 @@ export class Log {
     // A full page ends at its last event. Any other has searched its whole range.
     const isFull = events.length < found.length || events.length === limit;
     const last = isFull ? events.at(-1)?.position : undefined;
-    const common = { state, events, oldest: 0, history: this.history, edition: this.#edition, mark, erased };
+    // As in Leat, `head` and the other small fields follow the events.
+    const common = { oldest: 0, history: this.history, edition: this.#edition, mark, erased };
     if (isBackwards) {
       const next = last ?? Math.min(from, end);
-      return { ...common, head: positionOrNull(end - 1), next, has_more: next > from };
+      return { state, events, head: positionOrNull(end - 1), next, has_more: next > from, ...common };
     }
     const head = last ?? end - 1;
     return {
-      ...common,
+      state,
+      events,
       head: positionOrNull(head),
       next: positionOrNull(Math.max(head, from - 1)),
       has_more: head < end - 1,
+      ...common,
     };
   }
 

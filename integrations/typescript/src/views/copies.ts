@@ -33,6 +33,7 @@ export class Copies {
   #buildingSinceMs: number | undefined;
   #isTrusted = true;
   #hasTriedGateway = false;
+  #wasRefused = false;
 
   constructor(client: Client, view: { name: string; query: Query }, name: string, file: SqliteFile) {
     this.#client = client;
@@ -44,6 +45,11 @@ export class Copies {
   /** The name of the saved state with which a build may begin. */
   get usableName(): string | undefined {
     return this.#isTrusted ? this.#name : undefined;
+  }
+
+  /** Whether a distrusted copy may have outlived an erasure, for which Leat has refused its replacement. */
+  get awaitsReplacement(): boolean {
+    return !this.#isTrusted && this.#wasRefused;
   }
 
   /** Builds do without the present copy, and replace it. */
@@ -71,13 +77,15 @@ export class Copies {
   /** The tables must be at the end of this page. It does not fail. */
   async saveIfDue(page: Page, signal: AbortSignal | undefined): Promise<void> {
     this.#unsavedEvents += page.events.length;
+    this.#wasRefused = false;
     if (!this.#isDue(page)) return;
     this.#buildingSinceMs = undefined;
     try {
       const obstacle = await this.#save(page, signal);
       if (obstacle) this.#warn(obstacle);
     } catch (error) {
-      if (!hasCode(error, "other_edition") && !signal?.aborted) this.#warn(messageOf(error));
+      this.#wasRefused = hasCode(error, "other_edition");
+      if (!this.#wasRefused && !signal?.aborted) this.#warn(messageOf(error));
     }
   }
 

@@ -75,7 +75,11 @@ export class Engine<Db> implements OpenView<Db> {
       await this.#home.find({ signal });
       this.#home.parts.copies?.distrust();
       await this.#home.parts.tables.reset();
-      await this.#catchUp({ signal });
+      for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
+        await this.#catchUp({ signal });
+        if (!this.#home.parts.copies?.awaitsReplacement) return;
+      }
+      throw this.#client.reader.otherEdition();
     });
   }
 

@@ -217,8 +217,8 @@ function adopt(path: string, checkpoint: Checkpoint): void {
   try {
     const isWhole = connection.prepare("PRAGMA quick_check").get()?.quick_check === "ok";
     const stored: Checkpoint = JSON.parse(String(connection.prepare("SELECT * FROM leat_view").get()?.checkpoint));
-    const fits = stored.position === checkpoint.position && stored.mark === checkpoint.mark;
-    if (!isWhole || !fits) throw new Error("it is damaged");
+    // The mark can be an earlier one, because a copy outlives the erasures that do not touch it.
+    if (!isWhole || stored.position !== checkpoint.position) throw new Error("it is damaged");
     connection.prepare("UPDATE leat_view SET checkpoint = ?").run(textOf(checkpoint));
   } finally {
     connection.close();

@@ -56,6 +56,47 @@ test("a new process begins with the copy, and takes later erasures", async () =>
   await later.checkView(view);
 });
 
+for (const [title, changes] of Object.entries({ "with erase": {}, "without erase": { erase: undefined } })) {
+  test(`a copy outlives the erasures of events that it does not have: ${title}`, async () => {
+    const { client, open, view, writer, add, forget, applied } = await setUpView("temporary", changes);
+    await writer.append([{ type: "other", tags: ["name:zed"], data: "zed" }]);
+    await add("ann", "bob");
+    await names(client, view);
+    await add("cy");
+    await forget("zed", "cy");
+    assert.deepEqual(await names(open(), view), ["ann", "bob"]);
+    assert.deepEqual(applied, ["ann", "bob"]);
+    await forget("ann");
+    const later = open();
+    assert.deepEqual(await names(later, view), ["bob"]);
+    assert.deepEqual(applied, ["ann", "bob", "bob"]);
+    await later.checkView(view);
+  });
+}
+
+test("rebuild replaces the copy although an erasure comes before its save, or it fails", async () => {
+  const { client, open, view, writer, add, forget, applied } = await setUpView("temporary");
+  await add("ann");
+  await names(client, view);
+  let erasures = 1;
+  const statuses: number[] = [];
+  const rebuilding = open(async (_url, forward, { method }) => {
+    if (method !== "PUT") return forward();
+    if (erasures-- > 0) {
+      await writer.append([{ type: "other", tags: ["name:zed"], data: "zed" }]);
+      await forget("zed");
+    }
+    const response = await forward();
+    statuses.push(response.status);
+    return response;
+  });
+  await rebuilding.rebuild(view);
+  assert.deepEqual(statuses, [409, 204]);
+  assert.deepEqual(applied, ["ann", "ann"]);
+  erasures = Infinity;
+  await assert.rejects(rebuilding.rebuild(view), { code: "other_edition" });
+});
+
 test("a copy is saved again when the newer events cost more", async () => {
   const { client, open, view, add, applied } = await setUpView("temporary");
   await add("ann");
