@@ -8,12 +8,14 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
+from weakref import WeakSet
 
 from .connections import Message, Response, Sender
 from .errors import LeatError, is_indefinite
 from .event_json import mended
-from .runtime import Runtime, Signal
+from .pools import is_loopback
+from .runtime import GUARD, Background, Runtime, Signal
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -51,6 +53,11 @@ class Request:
     """A field without which an answer is not from Leat."""
     waited: float = 0
     """The seconds of the timeout that the call has spent before this request."""
+    transmit: "Transmit | None" = None
+    """Takes the place of `Api.transmit` in each attempt."""
+
+
+Transmit = Callable[[Request], Awaitable[Response]]
 
 
 class Answer(NamedTuple):
@@ -84,6 +91,7 @@ class Api:
         self._closed_in: Hashable = None
         # The calls that wait, each with the event that stops it.
         self._waiting: dict[Signal, threading.Event | None] = {}
+        self._started = WeakSet[Background[Response]]()
 
     @property
     def is_closed(self) -> bool:
@@ -98,6 +106,11 @@ class Api:
         self._closed_in = self.runtime.scope()
         self._was_closed = True
         self._wake()
+        with GUARD:
+            started = list(self._started)
+        for background in started:
+            background.cancel()
+            await background.wait(None)
         await self._sender.close()
 
     def interrupt(self, stop: threading.Event) -> None:
@@ -108,16 +121,26 @@ class Api:
     async def exchange(self, request: Request, stop: threading.Event | None = None) -> Answer:
         """Sends a request once."""
         self.check_open(stop)
-        message = self._message_of(request)
-        if request.query.get("wait") is None:
-            response = await self._sender.send(message)
-        else:
-            response = await self._send_until_ended(message, stop)
+        response = await (request.transmit(request) if request.transmit else self.transmit(request, stop))
         try:
             return self._answer_of(request, response)
         except LeatError as error:
             error.follows_unseen_attempt = response.was_repeated
             raise
+
+    async def transmit(self, request: Request, stop: threading.Event | None = None) -> Response:
+        """Sends a request once, and does not look at its response."""
+        message = self._message_of(request)
+        if request.query.get("wait") is None:
+            return await self._sender.send(message)
+        return await self._send_until_ended(message, stop)
+
+    def start(self, request: Request) -> Background[Response]:
+        """Sends a request once, while the caller goes on. `close` cancels it."""
+        background = self.runtime.start(self._sender.send(self._message_of(request)))
+        with GUARD:
+            self._started.add(background)
+        return background
 
     async def send(self, request: Request, stop: threading.Event | None = None) -> Json:
         """Sends a request once, and returns the body of its answer."""
@@ -192,6 +215,10 @@ class Api:
 
     def _message_of(self, request: Request) -> Message:
         headers = {**self._headers, **request.headers}
+        limit = request.query.get("limit")
+        # Within one machine, compression would double the work for a large page.
+        if isinstance(limit, int) and limit > RECORDS_MAX and is_loopback(urlsplit(self.url).hostname or ""):
+            headers["accept-encoding"] = "identity"
         if request.body is None:
             return Message(request.method, route_of(request), headers, None)
         body = request.body if isinstance(request.body, bytes) else compact(request.body).encode()

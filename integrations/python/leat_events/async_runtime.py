@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Coroutine, Hashable
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
-from .runtime import Signal
+from .runtime import Background, Signal
 
 T = TypeVar("T")
 
@@ -35,6 +35,35 @@ class TaskSignal:
     def _set_in_loop(self) -> None:
         if not self._future.done():
             self._future.set_result(None)
+
+
+class InTask(Generic[T]):
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._loop = running_loop()
+        self._task = self._loop.create_task(work)
+        self._task.add_done_callback(self._take_error)
+
+    async def wait(self, seconds: float | None) -> None:
+        if self._loop is running_loop():
+            await asyncio.wait([self._task], timeout=seconds)
+
+    def result(self) -> T | None:
+        return self._task.result() if self._task.done() and not self._task.cancelled() else None
+
+    def cancel(self) -> None:
+        # A loop that is closed runs no task.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._cancel_in_loop)
+
+    def _cancel_in_loop(self) -> None:
+        # A second cancellation would interrupt the closing of the connection.
+        if not self._task.cancelling():
+            self._task.cancel()
+
+    def _take_error(self, task: "asyncio.Task[T]") -> None:
+        """Otherwise, asyncio logs an error that nobody needs."""
+        if not task.cancelled():
+            task.exception()
 
 
 class Asyncio:
@@ -73,6 +102,9 @@ class Asyncio:
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+
+    def start(self, work: Coroutine[Any, Any, T]) -> Background[T]:
+        return InTask(work)
 
     def scope(self) -> Hashable:
         return running_loop()

@@ -54,17 +54,18 @@ def encode_event(event: Event) -> dict[str, Any]:
 def decode_event(found: dict[str, Any]) -> StoredEvent:
     # A long read would spend most of its time in the `__init__` of the frozen class.
     event: StoredEvent = object.__new__(StoredEvent)
-    vars(event).update(
-        type=found["type"] or "",
-        tags=found["tags"],
-        data=b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
-        id=found.get("id"),
-        metadata=unmarked(found["metadata"], found["tags"]) if "metadata" in found else {},
-        position=found["position"],
-        timestamp=found["timestamp"],
-        erased=found.get("erased", False),
-        stream=found.get("stream"),
-    )
+    fields = {
+        "type": found["type"] or "",
+        "tags": found["tags"],
+        "data": b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
+        "id": found.get("id"),
+        "metadata": unmarked(found["metadata"], found["tags"]) if "metadata" in found else {},
+        "position": found["position"],
+        "timestamp": found["timestamp"],
+        "erased": found.get("erased", False),
+        "stream": found.get("stream"),
+    }
+    object.__setattr__(event, "__dict__", fields)
     return event
 
 

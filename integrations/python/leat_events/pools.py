@@ -112,7 +112,7 @@ class CorePool:
         base = self._base
         target = base.target + message.target.encode()
         url = httpcore2.URL(scheme=base.scheme, host=base.host, port=base.port, target=target)
-        headers = [*self._headers.items(), *message.headers.items()]
+        headers = list({**self._headers, **message.headers}.items())
         while connection := self._take_idle():
             if connection.has_expired():
                 await close(connection, self._runtime)
@@ -222,6 +222,7 @@ def proxy_for(url: str) -> "httpcore2.Proxy | None":
     address = urlsplit(url)
     named = getproxies().get(address.scheme)
     host = address.hostname or ""
+    # A proxy would take a loopback host for itself.
     # Only `netloc` has the port, and only `host` has an address of IPv6 without brackets.
     if not named or is_loopback(host) or proxy_bypass(address.netloc) or proxy_bypass(host):
         return None
@@ -231,7 +232,6 @@ def proxy_for(url: str) -> "httpcore2.Proxy | None":
 
 
 def is_loopback(host: str) -> bool:
-    """A proxy would take such a host for itself."""
     try:
         return ip_address(host).is_loopback
     except ValueError:

@@ -5,10 +5,11 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Generic, Self
 
-from .api import RECORDS_MAX, Json
+from .api import RECORDS_MAX, Json, Transmit
 from .errors import LeatError
 from .events import Batch, Cursor, D, Query, StoredEvent, TypedQuery
 from .queries import without_copied_tag
+from .read_ahead import ReadAhead
 from .routes import Routes, cursor_of
 from .tags import is_from_event
 
@@ -26,7 +27,13 @@ class Span:
     is_backwards: bool = False
 
     async def next_page(
-        self, routes: Routes, *, limit: int | None = None, wait: int | None = None, stop: threading.Event | None = None
+        self,
+        routes: Routes,
+        *,
+        limit: int | None = None,
+        wait: int | None = None,
+        stop: threading.Event | None = None,
+        transmit: Transmit | None = None,
     ) -> tuple[Json, "Span"]:
         """Returns a page, and what is left after it.
 
@@ -36,6 +43,7 @@ class Span:
             self.query,
             self.after,
             stop=stop,
+            transmit=transmit,
             before=self.before,
             limit=None if limit is None else min(limit, LARGE_PAGE_EVENTS),
             wait=wait,
@@ -113,6 +121,7 @@ class Batches(Generic[D]):
         self._limit: int | None = None
         # What is left of a large page.
         self._page: Json | None = None
+        self._ahead = ReadAhead(reader.routes.api, LARGE_PAGE_EVENTS)
 
     def __aiter__(self) -> Self:
         return self
@@ -124,12 +133,21 @@ class Batches(Generic[D]):
         raise StopAsyncIteration
 
     async def _next_batch(self, wait_seconds: int | None) -> Batch[D] | None:
+        try:
+            return await self._advance(wait_seconds)
+        except BaseException:
+            self._ahead.cancel()
+            raise
+
+    async def _advance(self, wait_seconds: int | None) -> Batch[D] | None:
         routes = self._reader.routes
         routes.api.check_open(None)
         # After an error, the next call reads the events again.
         page, self._page = self._page, None
         if page is None:
-            page, _ = await self._rest.next_page(routes, limit=self._limit, wait=wait_seconds)
+            page, _ = await self._rest.next_page(
+                routes, limit=self._limit, wait=wait_seconds, transmit=self._ahead.send
+            )
         first, left = split(page)
         batch = Batch(self._reader.events_of(first), cursor_of(first))
         self._page = left

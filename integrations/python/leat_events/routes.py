@@ -4,9 +4,22 @@ import logging
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from urllib.parse import quote
 
-from .api import FOREVER, REQUEST_BYTES_MAX, Api, Append, Json, Request, compact, fits_url, read_request, route_of
+from .api import (
+    FOREVER,
+    REQUEST_BYTES_MAX,
+    Api,
+    Append,
+    Json,
+    Request,
+    Transmit,
+    compact,
+    fits_url,
+    read_request,
+    route_of,
+)
 from .declarations import UNDECLARED, Declarations, renaming_hint
 from .declared import StoredName
 from .errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, needing_field
@@ -69,12 +82,20 @@ class Routes:
         return None
 
     async def page(
-        self, query: Query, after: Cursor, *, waited: float = 0, stop: threading.Event | None = None, **options: object
+        self,
+        query: Query,
+        after: Cursor,
+        *,
+        waited: float = 0,
+        stop: threading.Event | None = None,
+        transmit: Transmit | None = None,
+        **options: object,
     ) -> Json:
-        """Reads one page. `waited` is that of a `Request`, `stop` ends a wait, and the options are parameters."""
+        """Reads one page. `stop` ends a wait, the options are parameters, and the rest is that of a `Request`."""
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
+        request = read_request(f"{self._path}/events", parameters, query, waited)
         try:
-            page = await self.api.call(read_request(f"{self._path}/events", parameters, query, waited), stop)
+            page = await self.api.call(replace(request, transmit=transmit) if transmit else request, stop)
         except LeatError as error:
             # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
             if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
@@ -89,7 +110,7 @@ class Routes:
 
     async def kept_page(self, query: Query, after: Cursor, **options: object) -> Json:
         """Reads one page forwards, and fails if events before it are gone."""
-        page = await self.page(query, after, waited=0, stop=None, **options)
+        page = await self.page(query, after, waited=0, stop=None, transmit=None, **options)
         self.check_kept(page, after)
         return page
 

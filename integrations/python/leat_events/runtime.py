@@ -5,12 +5,17 @@ never suspend, so `finish` runs that logic to its end without an event loop.
 """
 
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Coroutine, Hashable
 from contextvars import copy_context
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+# Longest time for which a caller waits for a thread whose result it does not need.
+CANCEL_SECONDS_MAX = 5
 
 GUARD = threading.RLock()
 """Guards what the threads of a client share. Its holder never waits, and never calls the code of a user.
@@ -32,6 +37,19 @@ class Signal(Protocol):
         """Returns whether the signal is set."""
 
 
+class Background(Protocol[T_co]):
+    """Work that goes on between the calls of a user."""
+
+    async def wait(self, seconds: float | None) -> None:
+        """Waits for the end of the work. It does not wait for that of another process or event loop."""
+
+    def result(self) -> T_co | None:
+        """Raises the error of the work. Returns `None` if the work was cancelled or has not ended."""
+
+    def cancel(self) -> None:
+        """Any thread may call it, and so may the garbage collector."""
+
+
 class Runtime(Protocol):
     is_async: bool
 
@@ -47,6 +65,8 @@ class Runtime(Protocol):
 
     async def beside(self, request: Coroutine[Any, Any, T], work: Awaitable[None]) -> T:
         """Returns the result of a request that runs during the work. If the work fails, it gives the request up."""
+
+    def start(self, work: Coroutine[Any, Any, T]) -> Background[T]: ...
 
     def scope(self) -> Hashable:
         """Within a process, only callers with the same scope can share connections."""
@@ -87,14 +107,29 @@ class InThread(Generic[T]):
         self._signal = signal
         self._result: T | None = None
         self._error: Exception | None = None
-        threading.Thread(target=copy_context().run, args=[self._run, work], name="leat-events", daemon=True).start()
+        self._is_cancelled = False
+        self._thread = threading.Thread(
+            target=copy_context().run, args=[self._run, work], name="leat-events", daemon=True
+        )
+        self._thread.start()
 
-    async def result(self) -> T | None:
-        """Returns `None` if somebody else sets the signal first."""
-        await self._signal.wait(None)
+    async def wait(self, seconds: float | None) -> None:
+        """It also ends if somebody else sets the signal."""
+        if self._thread.is_alive() and not self._is_cancelled:
+            await self._signal.wait(seconds)
+
+    def result(self) -> T | None:
+        if self._is_cancelled:
+            return None
         if self._error:
             raise self._error
         return self._result
+
+    def cancel(self) -> None:
+        """Nothing can interrupt a blocking request, so this waits for its end."""
+        was_cancelled, self._is_cancelled = self._is_cancelled, True
+        if not was_cancelled and self._thread is not threading.current_thread() and not sys.is_finalizing():
+            self._thread.join(CANCEL_SECONDS_MAX)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> None:
         try:
@@ -127,12 +162,18 @@ class Blocking:
 
     async def race(self, work: Coroutine[Any, Any, T], signal: Signal) -> T | None:
         """Nothing can interrupt a blocking request, so it gets a thread, in which it ends by itself."""
-        return await InThread(work, signal).result()
+        working = InThread(work, signal)
+        await working.wait(None)
+        return working.result()
 
     async def beside(self, request: Coroutine[Any, Any, T], work: Awaitable[None]) -> T:
-        requesting = InThread(request, self.signal())
+        requesting = self.start(request)
         await work
-        return cast(T, await requesting.result())
+        await requesting.wait(None)
+        return cast(T, requesting.result())
+
+    def start(self, work: Coroutine[Any, Any, T]) -> Background[T]:
+        return InThread(work, self.signal())
 
     def scope(self) -> Hashable:
         return None

@@ -119,6 +119,15 @@ class Connections(GatewayCase):
         self.assertEqual(len(self.new_stream(self.url).read().events), 1_000)
         self.assertLess(sum(self.gateway.sizes), 20_000)
 
+    def test_a_large_page_travels_compressed_only_between_machines(self):
+        self.stream.append([Event("t", data="x" * 100)] * 1_000)
+        stream = self.new_stream(self.url)
+        with patch("leat_events.api.is_loopback", return_value=False):
+            stream.read(limit=2_000)
+        self.assertLess(sum(self.gateway.sizes), 20_000)
+        self.assertEqual(len(stream.read(limit=2_000).events), 1_000)
+        self.assertGreater(sum(self.gateway.sizes), 100_000)
+
     def test_a_compressed_answer_that_ends_early_is_no_answer(self):
         self.gateway.answer = 200, [("content-encoding", "gzip")], gzip.compress(b'{"first":0,"last":0}')[:-4]
         with attempts(1):

@@ -24,7 +24,12 @@ export type Request = Limits & {
   expects?: string;
   /** Time for which Leat may hold the request. */
   waitMs?: number;
+  /** Gets each attempt, and the function that sends a request. */
+  ahead?: { exchange(request: Request, send: Exchange): Promise<Exchanged> };
 };
+
+export type Exchanged = [response: Response, text: string];
+export type Exchange = (request: Request) => Promise<Exchanged>;
 
 type Answer<Body> = { body: Body; text: string; headers: Headers };
 
@@ -33,11 +38,15 @@ const TIMEOUT_MS_MAX = 2 ** 31;
 const OPTIONAL_REQUEST_MS_MAX = 5_000;
 /** The codes with which Node reports that it has no connection. */
 const CONNECT_CODES = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+/** A page with a higher `limit` is a large one. */
+export const PAGE_EVENTS_MAX = 1_000;
+const LOOPBACK_HOST = /^(localhost|127(\.\d+){3}|\[::1\])$/;
 
 export class Connection {
   readonly timeoutMs: number;
   readonly #url: string;
   readonly #headers: Headers;
+  readonly #headersOfLargePage: Headers;
   readonly #link: string | undefined;
   readonly #fetch: NonNullable<Options["fetch"]>;
 
@@ -62,6 +71,9 @@ export class Connection {
       "content-type": "application/json",
       ...(accessToken && { authorization: `Bearer ${accessToken}` }),
     });
+    this.#headersOfLargePage = new Headers(this.#headers);
+    // Within one machine, compression would double the work for a large page. Browsers ignore this header.
+    if (LOOPBACK_HOST.test(new URL(url).hostname)) this.#headersOfLargePage.set("accept-encoding", "identity");
     this.timeoutMs = timeoutMs;
     // Browsers refuse `fetch` as a method of another object.
     this.#fetch = (url, init) => (ownFetch ?? fetch)(url, init);
@@ -69,12 +81,15 @@ export class Connection {
 
   /** Sends a request, and repeats it while it fails with a temporary error. `onFailure` sees each failed attempt. */
   call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
+    const send: Exchange = (sent) => this.#exchange(sent, attemptMs(this.timeoutMs, sent.waitMs ?? 0));
     const attempt = async () => {
       request.signal?.throwIfAborted();
-      return this.#send<Body>(request, attemptMs(this.timeoutMs, request.waitMs ?? 0)).catch((error: unknown) => {
+      try {
+        return this.#answerOf<Body>(request, await (request.ahead?.exchange(request, send) ?? send(request)));
+      } catch (error) {
         onFailure?.(error);
         throw error;
-      });
+      }
     };
     return this.retry(attempt, isTemporary, request.signal, () => request.waitedMs ?? 0);
   }
@@ -83,7 +98,7 @@ export class Connection {
   async sendOptional(request: Request): Promise<unknown> {
     const limitMs = Math.min(attemptMs(this.timeoutMs, 0), OPTIONAL_REQUEST_MS_MAX);
     try {
-      await this.#send(request, limitMs);
+      this.#answerOf(request, await this.#exchange(request, limitMs));
       return undefined;
     } catch (error) {
       return error;
@@ -108,8 +123,7 @@ export class Connection {
     });
   }
 
-  async #send<Body>(request: Request, limitMs: number): Promise<Answer<Body>> {
-    const [response, text] = await this.#exchange(request, limitMs);
+  #answerOf<Body>(request: Request, [response, text]: Exchanged): Answer<Body> {
     const { ok, status, headers } = response;
     if (isRedirect(status)) {
       const target = withoutQuery(headers.get("location") ?? "another address");
@@ -131,10 +145,7 @@ export class Connection {
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
   }
 
-  async #exchange(
-    { path, parameters = {}, body, method, signal }: Request,
-    limitMs: number,
-  ): Promise<[Response, string]> {
+  async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<Exchanged> {
     signal?.throwIfAborted();
     const given = Object.entries({ ...parameters, link: this.#link });
     const query = given.flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
@@ -144,7 +155,8 @@ export class Connection {
     const timer = setTimeout(abort, limitMs);
     signal?.addEventListener("abort", abort);
     try {
-      const init = { method: method ?? (body ? "POST" : "GET"), headers: this.#headers, body, signal: attempt.signal };
+      const headers = Number(parameters.limit) > PAGE_EVENTS_MAX ? this.#headersOfLargePage : this.#headers;
+      const init = { method: method ?? (body ? "POST" : "GET"), headers, body, signal: attempt.signal };
       const response = await this.#fetchAsSent(url, { ...init, ...withoutCache() });
       return [response, await response.text()];
     } catch (cause) {

@@ -1,15 +1,15 @@
 // Reads pages of events, and checks that they leave no gap.
 
-import { isAbort, namespaceOf } from "./connection.js";
+import { isAbort, namespaceOf, PAGE_EVENTS_MAX } from "./connection.js";
 import type { Connection, Limits, Request } from "./connection.js";
 import { withWholeCharacters } from "./data.js";
 import type { Declarations } from "./declarations.js";
 import { LeatError } from "./errors.js";
 import { queryOfLink } from "./links.js";
+import { ReadAhead } from "./read-ahead.js";
 import type { AnyEvent, Cursor, Options, Query, RangeOptions, StoredEvent } from "./types.js";
 
 export const START: Cursor = { position: null, history: null };
-export const PAGE_EVENTS_MAX = 1_000;
 /** Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page. */
 export const LARGE_PAGE_EVENTS = 10_000;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
@@ -52,6 +52,7 @@ export type PageOptions = Limits & {
   until?: number;
   backwards?: true;
   limit?: number;
+  ahead?: ReadAhead;
 };
 
 /** Its events are in their stored form, apart from those of `backwards` and `delivered`. */
@@ -87,18 +88,23 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   /** Yields batches of up to 1,000 events, and at least one. With `waitSecs`, it does not end. */
   async *batches(query: Query, after: Cursor | undefined, options: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
     const { waitSecs, signal } = options;
+    const ahead = new ReadAhead(LARGE_PAGE_EVENTS);
     let cursor = checkCursor(after);
     // The first request does not wait, so that a wrong cursor is noticed at once.
-    let next: PageOptions = { signal };
-    for (;;) {
-      const page = await this.page(query, cursor, next);
-      for (const batch of batchesOf(page)) {
-        signal?.throwIfAborted();
-        yield batch;
+    let next: PageOptions = {};
+    try {
+      for (;;) {
+        const page = await this.page(query, cursor, { ...next, signal, ahead });
+        for (const batch of batchesOf(page)) {
+          signal?.throwIfAborted();
+          yield batch;
+        }
+        if (!page.has_more && !waitSecs) return;
+        cursor = { position: page.head, history: page.history };
+        next = page.has_more ? { limit: LARGE_PAGE_EVENTS } : { waitSecs };
       }
-      if (!page.has_more && !waitSecs) return;
-      cursor = { position: page.head, history: page.history };
-      next = { signal, waitSecs, limit: page.has_more ? LARGE_PAGE_EVENTS : undefined };
+    } finally {
+      ahead.cancel();
     }
   }
 
@@ -169,10 +175,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
   #request(query: Query, { position, history }: Cursor, options: PageOptions): Request {
-    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
+    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, until, backwards, limit, ahead } = options;
     const range = { after: position, history, before, until, backwards: backwards && "true", limit };
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state, since };
-    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs };
+    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs, ahead };
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };

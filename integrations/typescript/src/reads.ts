@@ -1,8 +1,9 @@
 // Reads events for the user: forwards, backwards, in batches, and as of the past.
 
+import { PAGE_EVENTS_MAX } from "./connection.js";
 import { checkWholeNumber, explainUnknownParameter, LeatError } from "./errors.js";
 import type { Client } from "./folds.js";
-import { checkCursor, PAGE_EVENTS_MAX, START } from "./reader.js";
+import { checkCursor, START } from "./reader.js";
 import type { Found } from "./reader.js";
 import { hasCopiedTag, itemForRead } from "./tags.js";
 import type { AsOf, Cursor, Query, RangeOptions, ReadOptions } from "./types.js";

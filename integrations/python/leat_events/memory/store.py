@@ -125,7 +125,7 @@ class MemoryStore:
                         answer = self._manage(method, path, parameters, given)
             except RefusalError as refusal:
                 return Response(refusal.status, json.dumps(refusal.answer), headers)
-            return Response(200, json.dumps(answer), headers)
+            return Response(200, json.dumps(answer, separators=(",", ":")), headers)
 
     def _append(self, stream: MemoryStream, body: Json, headers: dict[str, str]) -> Json:
         # The clock stands still, but the events of two appends must not look like those of one.
