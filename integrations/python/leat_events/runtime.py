@@ -128,7 +128,7 @@ class InThread(Generic[T]):
     def cancel(self) -> None:
         """Nothing can interrupt a blocking request, so this waits for its end."""
         was_cancelled, self._is_cancelled = self._is_cancelled, True
-        if not was_cancelled and self._thread is not threading.current_thread() and not sys.is_finalizing():
+        if not was_cancelled and not sys.is_finalizing() and self._thread is not threading.current_thread():
             self._thread.join(CANCEL_SECONDS_MAX)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> None:

@@ -2,7 +2,6 @@
 
 import json
 import re
-import threading
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -12,7 +11,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from ..api import Json
 from ..checks import milliseconds
 from ..connections import Message, Response
-from ..runtime import Blocking, Runtime, Signal, finish
+from ..runtime import GUARD, Blocking, Runtime, Signal, finish
 from .limits import RefusalError, check_count, check_query
 from .receivers import Recipient, parked_by
 from .stream import MemoryStream
@@ -32,7 +31,8 @@ class MemoryStore:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        # A thread that reads ahead could hold another lock during a fork.
+        self._lock = GUARD
         self._now_ms = int(time.time() * 1_000)
         self._last_timestamp = 0
         self._basins: dict[str, dict[str, MemoryStream]] = {}
