@@ -23,6 +23,8 @@
 //! [`Stream::read_events`] finds events by type and tag, and [`Stream::append_events`] keeps rules across entities.
 //! [`Leat::router`] serves the HTTP APIs and the web console with axum.
 
+#![forbid(unsafe_code)]
+
 // The modules are the layers in ARCHITECTURE.md. Users do not need them, so they are hidden, but not from Clippy, which would
 // no longer demand their documentation.
 

@@ -7,6 +7,11 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// All threads use the memory that any of them has freed. With more arenas, a process needs far more than its `--memory-mib`.
+#[expect(unsafe_code, reason = "jemalloc reads its settings from this symbol")]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static ALLOCATOR_SETTINGS: &[u8; 10] = b"narenas:1\0";
+
 fn main() -> ExitCode {
     leat::commands::main()
 }

@@ -162,3 +162,14 @@ fn tls_files_may_have_a_byte_order_mark_and_line_ends_of_windows() {
     }
     assert!(options.start().url.starts_with("https://"));
 }
+
+/// The setting is in the program, so that it does not depend on where and how that was built.
+#[test]
+fn the_allocator_has_a_single_arena() {
+    let confirm = variables([("_RJEM_MALLOC_CONF", "confirm_conf:true")]);
+    let shown = stderr(&leat(&["--version"], &confirm));
+    assert!(
+        shown.contains(r#"global variable malloc_conf): "narenas:1""#),
+        "{shown}"
+    );
+}
