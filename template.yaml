@@ -905,6 +905,35 @@ Resources:
       AlarmActions: [!Ref AlarmTopic]
       OKActions: [!Ref AlarmTopic]
 
+  ParkedEvents:
+    Type: AWS::Logs::MetricFilter
+    Condition: HasSubscriptions
+    Properties:
+      LogGroupName: !Ref Logs
+      FilterPattern: '{ $.parked_events >= 0 }'
+      MetricTransformations:
+        - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
+          MetricName: ParkedEvents
+          MetricValue: $.parked_events
+          Unit: Count
+
+  ParkedEventsAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasSubscriptions
+    Properties:
+      AlarmDescription: A subscription has parked events. Correct its receiver, and then send them again or drop them
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: ParkedEvents
+      Statistic: Maximum
+      # Two sweeps.
+      Period: 1200
+      EvaluationPeriods: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopic]
+      OKActions: [!Ref AlarmTopic]
+
 Outputs:
   Endpoint:
     Description: Address of the API, for SDKs and curl

@@ -176,8 +176,7 @@ IDLE = {
     f"{SWEEPS_MONTH:,} sweeps": SWEEPS_MONTH / MILLION * IDLE_SWEEP,
 }
 IDLE_SUBSCRIPTIONS = (
-    CUSTOM_METRIC
-    + ALARM
+    2 * (CUSTOM_METRIC + ALARM)
     + QUEUE_POLLS_MONTH / MILLION * QUEUE_REQUESTS
     + SWEEPS_MONTH / MILLION * (quiet(SWEEP_WITH_SUBSCRIPTION) - IDLE_SWEEP)
 )
@@ -354,7 +353,7 @@ def sentences():
     yield "infra/COSTS.md", f"costs ${money(SERVER_MONTH)} a month, together with its load balancer"
     yield "infra/COSTS.md", f"A function costs ${money(86400 * FUNCTION_SECOND)} a day for each client"
     yield "infra/COSTS.md", f"the log costs ${money(LOG_LEAT * MILLION * LOG_GB / 1e9)} per million requests"
-    yield "infra/COSTS.md", f"Subscriptions add ${money(IDLE_SUBSCRIPTIONS)} for a metric"
+    yield "infra/COSTS.md", f"Subscriptions add ${money(IDLE_SUBSCRIPTIONS)} for two metrics"
     yield "infra/COSTS.md", f"that makes {QUIET_ORDERS_MONTH:,} orders a month"
     yield "docs/performance.md", f"| $ per million | {BUSY_SERVER} |"
 

@@ -220,8 +220,9 @@ async fn messages_may_be_late_lost_or_repeated() {
     let of_sweep = stack.take().await;
     assert!(of_sweep.to_string().contains("chats"), "{of_sweep}");
     let is_lag = |line: &str| {
-        serde_json::from_str(line)
-            .is_ok_and(|line: Value| line["subscription_lag_seconds"].is_u64())
+        serde_json::from_str(line).is_ok_and(|line: Value| {
+            line["subscription_lag_seconds"].is_u64() && line["parked_events"].is_u64()
+        })
     };
     eventually("the field of the alarm", async || {
         sweeper.1.log().lines().any(is_lag)

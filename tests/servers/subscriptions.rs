@@ -52,6 +52,7 @@ async fn receiver() -> (u16, Arc<Mutex<Received>>) {
     };
     let app = Router::new()
         .route("/", post(receive))
+        .route("/refuses", post(async || StatusCode::UNPROCESSABLE_ENTITY))
         .route("/moved", post(async || Redirect::temporary("/")));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
@@ -252,11 +253,43 @@ async fn sweeps_report_the_lag_unless_it_is_paused_and_no_error_shows_the_url() 
     assert!(!format!("{}{}", server.log(), paused["last_error"]).contains("hidden-value"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sweeps_report_the_parked_events_of_all_subscriptions() {
+    let folder = tempfile::tempdir().unwrap();
+    let (port, _received) = receiver().await;
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--sweep-interval-ms", "1000")
+        .start();
+    let client = Client::on(&server, BASIN);
+    client.create_basin(json!({})).await;
+    client.stream("a").await;
+    let url = format!("http://127.0.0.1:{port}/refuses");
+    let settings = json!({"url": url, "stream": "a", "park_after": 1});
+    let paths = ["one", "two"].map(|name| format!("/basins/{BASIN}/subscriptions/{name}"));
+    for path in &paths {
+        client.put(path).json(&settings).send().await.is(201);
+    }
+    client.append_bodies("a", &["bad"]).await;
+    let shows = async |count: f64| {
+        eventually("the gauge shows the parked events", async || {
+            gauge(&client, "leat_subscription_parked_events").await == Some(count)
+        })
+        .await;
+    };
+    shows(2.0).await;
+    let pause = client.patch(&paths[0]).json(&json!({"paused": true}));
+    pause.send().await.is(200);
+    client.delete(&paths[1]).send().await.is(204);
+    shows(1.0).await;
+}
+
 async fn lag_seconds(client: &Client) -> Option<f64> {
+    gauge(client, "leat_subscription_lag_seconds").await
+}
+
+async fn gauge(client: &Client, name: &str) -> Option<f64> {
     let metrics = client.root("GET", "/metrics").send().await.text();
-    metrics.lines().find_map(|line| {
-        line.strip_prefix("leat_subscription_lag_seconds ")?
-            .parse()
-            .ok()
-    })
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }

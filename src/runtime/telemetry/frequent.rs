@@ -1,4 +1,4 @@
-//! Cached handles of the metrics that each append changes.
+//! Cached handles of the metrics that each append or read changes.
 //!
 //! Looking them up each time would take longer than changing them.
 
@@ -13,6 +13,12 @@ use crate::runtime::telemetry::{
 
 pub(crate) static CONTAINER_HITS: Frequent<Counter> =
     Frequent::new(|| counter!(CACHE_REQUESTS, "cache" => "container", "result" => "hit"));
+pub(crate) static MANIFEST_HITS: Frequent<Counter> =
+    Frequent::new(|| counter!(CACHE_REQUESTS, "cache" => "manifest", "result" => "hit"));
+pub(crate) static PAGE_HITS: Frequent<Counter> =
+    Frequent::new(|| counter!(CACHE_REQUESTS, "cache" => "page", "result" => "hit"));
+pub(crate) static CHUNK_HITS: Frequent<Counter> =
+    Frequent::new(|| counter!(CACHE_REQUESTS, "cache" => "chunk", "result" => "hit"));
 pub(crate) static JOURNALED_COMMITS: Frequent<Counter> =
     Frequent::new(|| counter!(COMMITS, "outcome" => "journaled"));
 pub(crate) static BATCHES_OF_COMMITS: Frequent<Histogram> =

@@ -12,11 +12,12 @@
 //! | `leat_commit_records` | histogram | | records in one commit |
 //! | `leat_event_appends_total` | counter | `outcome` | appends of events: `stored`, `repeated`, `condition_failed`, `conflict`, `failed` |
 //! | `leat_index_segments_total` | counter | `outcome` | segments of event indexes that were `written`, or found `absent` or `damaged` |
-//! | `leat_states_total` | counter | `outcome` | saved states that were `found`, `absent`, `damaged` or `failed` to load, and that were `saved` or `refused` |
+//! | `leat_states_total` | counter | `outcome` | saved states that were `found`, `absent`, `erased`, `damaged` or `failed` to load, and that were `saved` or `refused` |
 //! | `leat_feed_events_total` | counter | | events that this process has added to feeds |
 //! | `leat_feed_delay_seconds` | histogram | | age of the oldest change in each append to a feed |
 //! | `leat_feed_obstacles` | gauge | `container`, `stream`, `remedy` | 1 while this process cannot add the changes of a stream to its feed |
 //! | `leat_subscription_lag_seconds` | gauge | | highest lag of a subscription that is not paused, at the last sweep |
+//! | `leat_subscription_parked_events` | gauge | | events that all subscriptions had parked, at the last sweep |
 //! | `leat_subscription_deliveries_total` | counter | `outcome` | attempts of subscriptions: `delivered` or `failed`; and events that were `parked` |
 //! | `leat_sweep_lag_seconds` | gauge | | longest time that work of the last sweep had been due |
 //! | `leat_sweep_objects_removed_total` | counter | | objects removed by sweeps of this process |
@@ -52,6 +53,7 @@ pub(crate) const FEED_EVENTS: &str = "leat_feed_events_total";
 pub(crate) const FEED_DELAY: &str = "leat_feed_delay_seconds";
 pub(crate) const FEED_OBSTACLES: &str = "leat_feed_obstacles";
 pub(crate) const SUBSCRIPTION_LAG: &str = "leat_subscription_lag_seconds";
+pub(crate) const SUBSCRIPTION_PARKED: &str = "leat_subscription_parked_events";
 pub(crate) const SUBSCRIPTION_DELIVERIES: &str = "leat_subscription_deliveries_total";
 pub(crate) const SWEEP_LAG: &str = "leat_sweep_lag_seconds";
 pub(crate) const SWEEP_OBJECTS_REMOVED: &str = "leat_sweep_objects_removed_total";
@@ -64,11 +66,18 @@ pub(crate) const AUDIT: &str = "leat::audit";
 
 /// Counts a cache lookup.
 pub fn count_cache(cache: &'static str, hit: bool) {
-    if (cache, hit) == ("container", true) {
-        return frequent::CONTAINER_HITS.with(|counter| counter.increment(1));
-    }
-    let result = if hit { "hit" } else { "miss" };
-    metrics::counter!(CACHE_REQUESTS, "cache" => cache, "result" => result).increment(1);
+    let hits = match (cache, hit) {
+        ("container", true) => &frequent::CONTAINER_HITS,
+        ("manifest", true) => &frequent::MANIFEST_HITS,
+        ("page", true) => &frequent::PAGE_HITS,
+        ("chunk", true) => &frequent::CHUNK_HITS,
+        _ => {
+            let result = if hit { "hit" } else { "miss" };
+            let counter = metrics::counter!(CACHE_REQUESTS, "cache" => cache, "result" => result);
+            return counter.increment(1);
+        }
+    };
+    hits.with(|counter| counter.increment(1));
 }
 
 /// Upper bounds of histogram buckets for durations, in seconds.

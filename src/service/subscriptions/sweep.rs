@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 
-use crate::runtime::telemetry::SUBSCRIPTION_LAG;
+use crate::runtime::telemetry::{SUBSCRIPTION_LAG, SUBSCRIPTION_PARKED};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
@@ -28,6 +28,7 @@ const VISITS_AT_ONCE: usize = 16;
 #[derive(Clone, Copy, Default)]
 struct Found {
     lag_ms: u64,
+    parked_events: usize,
     needs_delivery: bool,
     failures: u64,
 }
@@ -48,14 +49,15 @@ impl Found {
             .await;
         Self {
             lag_ms: found.iter().map(|found| found.lag_ms).max().unwrap_or(0),
+            parked_events: found.iter().map(|found| found.parked_events).sum(),
             needs_delivery: found.iter().any(|found| found.needs_delivery),
             failures: found.iter().map(|found| found.failures).sum(),
         }
     }
 }
 
-/// Ends subscriptions without their feed or stream, stores positions, reports the lag, and asks for the deliveries that are left.
-/// Yields the number of failures.
+/// Ends subscriptions without their feed or stream, stores positions, reports the lag and the parked events, and asks for the
+/// deliveries that are left. Yields the number of failures.
 pub(crate) async fn sweep_subscriptions(
     subscriptions: &Subscriptions,
     deadline: Option<Deadline>,
@@ -96,10 +98,12 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
     let found = Found::sum(visits).await;
     let subscription_lag_seconds = found.lag_ms / 1_000;
     metrics::gauge!(SUBSCRIPTION_LAG).set(subscription_lag_seconds as f64);
+    metrics::gauge!(SUBSCRIPTION_PARKED).set(found.parked_events as f64);
     if !entries.is_empty() {
         tracing::info!(
             subscriptions = entries.len(),
             subscription_lag_seconds,
+            parked_events = found.parked_events,
             "swept subscriptions"
         );
     }
@@ -185,11 +189,15 @@ async fn visit(
     next.progress
         .batches
         .forget_answer_before(source.collection_epoch());
+    let parked_events = next.progress.batches.parked.len();
     if next.progress.is_paused {
         if next != base.doc {
             documents.replace(&base, &mut next).await?;
         }
-        return Ok(Found::default());
+        return Ok(Found {
+            parked_events,
+            ..Found::default()
+        });
     }
     let waits_since_ms = scan(source, &mut next).await?.since_ms();
     // The worker that has read the wake event may have died before its claim.
@@ -208,6 +216,7 @@ async fn visit(
         || next.progress.position < source.tail()?;
     Ok(Found {
         lag_ms: lag_ms(source, &next, waits_since_ms).await,
+        parked_events,
         needs_delivery: next
             .progress
             .phase()
