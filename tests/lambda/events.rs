@@ -97,6 +97,44 @@ async fn large_pages_fit_into_the_responses_of_every_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_larger_limit_never_gives_a_smaller_page() {
+    let function = Function::with_basin(&[("LEAT_RESPONSES", "buffer")]).await;
+    // The second text is so long in JSON that a large page does not fit.
+    for (stream, letter, factor) in [("usual", "x", 3), ("escaped", "\u{1}", 1)] {
+        let path = format!("/streams/{stream}/events");
+        let event = json!({"type": "a", "metadata": {"text": letter.repeat(5_000)}});
+        for _ in 0..6 {
+            let append = call("POST", &path).json(&json!({"events": vec![&event; 100]}));
+            function.call(Gateway::Url, append).await.is(200);
+        }
+        for gateway in GATEWAYS {
+            let count = async |parameters: &str| {
+                let read = call("GET", &format!("{path}?{parameters}"));
+                let page = function.call(gateway, read).await.is(200).json();
+                let count = page["events"].as_array().unwrap().len();
+                assert_eq!(page["head"], count - 1);
+                count
+            };
+            let (usual, large) = (count("limit=1000").await, count("limit=10000").await);
+            assert!(large >= factor * usual, "{gateway:?}: {usual}, {large}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_advice_for_an_event_that_is_too_large_for_a_gateway_works() {
+    let function = Function::with_basin(&[]).await;
+    let events = json!({"events": [{"type": "a", "data": "x".repeat(1_048_000)}]});
+    let append = call("POST", EVENTS).json(&events);
+    function.call(Gateway::Url, append).await.is(200);
+    let read = call("GET", EVENTS);
+    let refusal = function.call(Gateway::Balancer, read.clone()).await;
+    refusal.refused(422, "invalid", "`accept-encoding: gzip`");
+    let compressed = read.header("accept-encoding", "gzip");
+    function.call(Gateway::Balancer, compressed).await.is(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_function_erases_events() {
     let function = Function::with_basin(&[]).await;
     let append =

@@ -20,6 +20,7 @@ const FIELDS_BYTES: usize = 128;
 /// Size of a range of erased positions.
 const RANGE_BYTES: usize = 24;
 
+/// The clients find the end of a page before they parse it, so `head` and all later fields follow the events.
 #[derive(Serialize)]
 struct PageJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

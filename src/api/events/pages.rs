@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::events::output::page_bytes;
+use crate::api::events::output::{page_bytes, page_json};
 use crate::api::events::params::Params;
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::permitted_events::PermittedEvents;
@@ -50,6 +50,7 @@ pub(super) struct Pages {
     limit: usize,
     /// The size of a page when memory is plentiful, if the reader has asked for more than a batch.
     large: Option<PageSize>,
+    gateway: Option<GatewayLimits>,
     memory: Share,
     /// Memory of the last page, until that is encoded.
     held: Option<Held>,
@@ -79,6 +80,7 @@ impl PagesRequest {
             permitted: self.permitted.clone(),
             limit: self.params.limit,
             large: self.large_page(),
+            gateway: self.gateway,
             memory: self.memory.clone(),
             held: None,
             has_more: true,
@@ -95,9 +97,10 @@ impl PagesRequest {
             events: self.params.limit.min(LARGE_PAGE_EVENTS_MAX),
             bytes: bytes.max(BATCH_METERED_BYTES_MAX),
         };
-        if let Some(fitting) = self.gateway.and_then(|gateway| gateway.large_page_max()) {
-            size.events = size.events.min(fitting.events);
-            size.bytes = size.bytes.min(fitting.bytes);
+        if let Some(body_bytes) = self.gateway.and_then(|gateway| gateway.body_bytes_max()) {
+            // The JSON of usual events fits then.
+            size.events = size.events.min(BATCH_RECORDS_MAX + body_bytes / 2_048);
+            size.bytes = size.bytes.min(body_bytes as u64 / 2);
         }
         Some(size)
     }
@@ -124,7 +127,7 @@ impl Pages {
         Ok(page)
     }
 
-    /// Takes the memory before the search; `None` unless as much remains for others.
+    /// Takes the memory before the search; `None` unless as much remains for others, and the page passes the gateway.
     async fn next_large(&mut self) -> Result<Option<EventPage>> {
         let Some(size) = self.large else {
             return Ok(None);
@@ -134,7 +137,13 @@ impl Pages {
             return Ok(None);
         };
         held.shrink(bytes);
+        let bookmark = self.reader.bookmark();
         let page = Box::pin(self.reader.try_next_page_of(size)).await??;
+        let buffering = self.gateway.filter(|it| it.buffered_bytes_max.is_some());
+        if buffering.is_some_and(|gateway| !gateway.fits(&page_json(&page))) {
+            self.reader.return_to(bookmark);
+            return Ok(None);
+        }
         let bytes = memory_of(&page);
         held.shrink(bytes);
         held.raise_to(bytes);

@@ -13,8 +13,7 @@ use http::Extensions;
 
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::next::{Next, answer};
-use crate::service::events::PageSize;
-use crate::types::limits::{BATCH_RECORDS_MAX, LIST_PAGE_NAMES_MAX};
+use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::time::Deadline;
 
 /// Longest sleep before the deadline is checked again: its wall clock can run ahead of the timer.
@@ -22,8 +21,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reserve in a buffered response for its headers, the JSON around 1,000 records, and up to 1,000 ranges of erased positions.
 const OVERHEAD_BYTES: usize = 256 * 1024;
-/// Reserve for the JSON around each further record.
-const BYTES_PER_FURTHER_RECORD: usize = 256;
 /// Most bytes of a buffered JSON response for one metered byte: `\u0001` with its backslash escaped has 7 bytes.
 const JSON_BYTES_PER_METERED_BYTE: usize = 8;
 /// Most bytes of protobuf in base64 for one metered byte. The worst case is a header with a name of
@@ -56,14 +53,10 @@ impl GatewayLimits {
         Some((self.body_bytes_max()? / JSON_BYTES_PER_METERED_BYTE) as u64)
     }
 
-    /// The number and the metered bytes of events that always fit into a JSON response together, for a page with more than 1,000.
-    pub(crate) fn large_page_max(&self) -> Option<PageSize> {
-        let body_bytes = self.body_bytes_max()?;
-        let for_further = body_bytes / 10;
-        Some(PageSize {
-            events: BATCH_RECORDS_MAX + for_further / BYTES_PER_FURTHER_RECORD,
-            bytes: ((body_bytes - for_further) / JSON_BYTES_PER_METERED_BYTE) as u64,
-        })
+    /// Whether a body of JSON fits into a response, as text or in base64.
+    pub(crate) fn fits(&self, json: &[u8]) -> bool {
+        self.body_bytes_max()
+            .is_none_or(|bytes_max| json_string_bytes(json).max(json.len() / 3 * 4) <= bytes_max)
     }
 
     /// Metered bytes of records that always fit into a protobuf response, except for a single large record.
@@ -163,7 +156,7 @@ pub(crate) fn response_ends() -> HttpError {
 pub(crate) fn response_too_large(bytes: usize, bytes_max: usize) -> HttpError {
     let why = format!(
         "the response has {bytes} bytes, and this gateway accepts at most {bytes_max}; use a gateway that streams \
-         responses, or `accept: application/protobuf`"
+         responses, or ask for a single response with `accept-encoding: gzip` if the data can be compressed"
     );
     HttpError::new(Code::Invalid, why)
 }
