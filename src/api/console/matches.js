@@ -4,7 +4,7 @@ import { Failure, followEvents, readEvents } from "./api.js"
 import { count, empty, h, visible } from "./dom.js"
 import { changeRow } from "./event.js"
 import { fieldsOf } from "./json.js"
-import { QUERY_HINT, parseQuery } from "./query.js"
+import { QUERY_HINT, formatQuery, intersection, parseQuery } from "./query.js"
 import { decode, row, textOf } from "./record.js"
 
 /**
@@ -22,12 +22,29 @@ const INTERRUPTIONS = new Map([
   ["beyond_end", "The stream now ends before the last event of this list."],
   ["events_gone", "The next events have expired or were trimmed since this list began."],
 ])
+/** Finds the query to which a token is limited, in the message that refuses another one. */
+const PERMITTED = /only permits the events of the query (\[.*\]): /s
 const encoder = new TextEncoder()
 
 /** @param {Failure} error */
 function explained(error) {
   const interruption = INTERRUPTIONS.get(error.body?.code)
   return interruption ? new Failure(error.status, interruption, error.body) : error
+}
+
+/**
+ * The link of a tag or a type lacks what a limited token must add to each query. After its refusal, this goes on to the
+ * permitted part of its events. The field then shows the whole query.
+ * @param {Item[]} query
+ * @param {Failure} refusal
+ */
+function narrowLink(query, refusal) {
+  const permitted = PERMITTED.exec(refusal.body?.message ?? "")?.[1]
+  const [path, search] = location.hash.split("?")
+  const address = new URLSearchParams(search)
+  if (permitted === undefined || !(address.has("tag") || address.has("type"))) return
+  const narrowed = intersection(JSON.parse(permitted), query)
+  if (narrowed.length > 0) location.replace(`${path}?${new URLSearchParams({ query: formatQuery(narrowed) })}`)
 }
 
 /** The reader of an `EventList` for a query. Each event is the text of its JSON. */
@@ -47,7 +64,12 @@ export class Matches {
 
   async begin() {
     this.query = parseQuery(this.text)
-    this.unshown = await readEvents(this.source, this.query, { backwards: true, limit: PAGE_SIZE })
+    try {
+      this.unshown = await readEvents(this.source, this.query, { backwards: true, limit: PAGE_SIZE })
+    } catch (error) {
+      narrowLink(this.query, error)
+      throw error
+    }
     this.start = { after: this.unshown.head, history: this.unshown.history }
   }
 

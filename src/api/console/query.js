@@ -146,6 +146,26 @@ export function queryIn(address) {
 }
 
 /**
+ * The items for the events that match both queries.
+ * @param {Item[]} first
+ * @param {Item[]} second
+ * @returns {Item[]}
+ */
+export function intersection(first, second) {
+  return first.flatMap((one) =>
+    second.flatMap((other) => {
+      const [own, others] = [one.types ?? [], other.types ?? []]
+      const haveTypes = own.length > 0 && others.length > 0
+      const types = haveTypes ? own.filter((type) => others.includes(type)) : [...own, ...others]
+      const haveOtherStreams = one.stream && other.stream && one.stream !== other.stream
+      if ((haveTypes && types.length === 0) || haveOtherStreams) return []
+      const tags = [...new Set([...(one.tags ?? []), ...(other.tags ?? [])])]
+      return [{ tags, types, stream: one.stream ?? other.stream }]
+    }),
+  )
+}
+
+/**
  * A field for a query.
  * @param {object} [properties]
  * @returns {HTMLInputElement}

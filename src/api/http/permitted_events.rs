@@ -146,7 +146,7 @@ impl PermittedEvents {
         self.check(query)
     }
 
-    /// Refuses a query that may match other events.
+    /// Refuses a query that may match other events. The console takes the permitted query from the message.
     pub(crate) fn check(&self, query: &Query) -> Result<()> {
         // This bounds the time of the comparison.
         query.check_size().map_err(invalid)?;

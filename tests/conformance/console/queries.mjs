@@ -440,7 +440,14 @@ await step("a token and a link can be limited to a query", async () => {
   await queryField.waitFor()
   await seen("Your token is limited to a query")
   await shows(".seq", [0])
-  await query("order:1 type=placed")
+  for (const term of ["order:1", "placed"]) {
+    await go(`${STREAMS}/orders`, closed)
+    await seen("Your token is limited to a query")
+    await follow(term)
+    await page.waitForURL(/query=order%3A1\+type%3Dplaced$/)
+    await shows(".seq", [0])
+  }
+  await query("type=placed order:1")
   await shows(".seq", [0])
   await query("order:2")
   await seen("Your token does not permit this")
