@@ -57,7 +57,7 @@ pub(crate) fn event_data<'a>(
         (_, Some(text)) => decode_base64(text)
             .map(Cow::Owned)
             .map_err(|why| Invalid(format!("`data_base64` is not base64: {why}"))),
-        (Some(data), None) if json_depth(data) > JSON_DEPTH_MAX => Err(Invalid(format!(
+        (Some(data), None) if is_too_deep(data) => Err(Invalid(format!(
             "`data` may have at most {JSON_DEPTH_MAX} nested arrays and objects: send it as `data_base64`"
         ))),
         (data, None) => Ok(data.map_or("", RawValue::get).as_bytes().into()),
@@ -68,7 +68,14 @@ pub(crate) fn event_data<'a>(
 /// binary data that only looks like JSON.
 pub(crate) fn as_json(body: &[u8]) -> Option<&RawValue> {
     let json = serde_json::from_slice::<&RawValue>(body).ok()?;
-    (json.get().len() == body.len() && json_depth(json) <= JSON_DEPTH_MAX).then_some(json)
+    (json.get().len() == body.len() && !is_too_deep(json)).then_some(json)
+}
+
+fn is_too_deep(value: &RawValue) -> bool {
+    // Counting brackets is many times faster than following strings, and most values have few.
+    let is_opening = |byte: &u8| matches!(byte, b'[' | b'{');
+    let brackets = value.get().bytes().filter(is_opening).count();
+    brackets > JSON_DEPTH_MAX && json_depth(value) > JSON_DEPTH_MAX
 }
 
 /// Number of nested arrays and objects in a valid JSON value.

@@ -194,7 +194,7 @@ impl<'a> RawRecord<'a> {
     /// A record with its own memory. A slice would keep its whole block in memory.
     pub(crate) fn copy(self, seq_num: u64) -> SequencedRecord {
         let header = |(name, value)| Header {
-            name: Bytes::copy_from_slice(name),
+            name: copy_name(name),
             value: Bytes::copy_from_slice(value),
         };
         SequencedRecord {
@@ -206,6 +206,7 @@ impl<'a> RawRecord<'a> {
     }
 
     /// Reads the record at the start of `rest`, which follows one with this timestamp. It allocates nothing.
+    #[inline]
     pub(crate) fn take(rest: &mut &'a [u8], last_timestamp: u64) -> Option<Self> {
         let timestamp = last_timestamp.checked_add(take_varint(rest)?)?;
         let header_count = take_varint(rest)?;
@@ -222,20 +223,40 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-/// Reads a varint from a slice. A search reads thousands, of which most have one byte.
-#[inline]
-pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    match *rest.first()? {
-        0..0x80 => rest.split_off_first().copied().map(u64::from),
-        _ => decode_varint(rest).ok(),
+/// The name of a header. Those that all events have need no memory.
+fn copy_name(name: &[u8]) -> Bytes {
+    match name {
+        b"type" => Bytes::from_static(b"type"),
+        b"tag" => Bytes::from_static(b"tag"),
+        b"id" => Bytes::from_static(b"id"),
+        _ => Bytes::copy_from_slice(name),
     }
 }
 
+/// Reads a varint from a slice. A search reads thousands, of which most have one byte, and the length of a body two.
+#[inline(always)]
+pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let (number, after) = match *rest {
+        [low @ 0..0x80, after @ ..] => (u64::from(*low), after),
+        [low, high @ 0..0x80, after @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, after),
+        long => take_long_varint(long)?,
+    };
+    *rest = after;
+    Some(number)
+}
+
+#[cold]
+fn take_long_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
+    Some((decode_varint(&mut bytes).ok()?, bytes))
+}
+
 /// Reads a length and as many bytes.
-#[inline]
+#[inline(always)]
 pub(crate) fn take_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_varint(rest)?).ok()?;
-    rest.split_off(..length)
+    let (field, after) = rest.split_at_checked(length)?;
+    *rest = after;
+    Some(field)
 }
 
 /// Reads a varint.

@@ -194,7 +194,8 @@ pub(crate) fn content_bytes(metadata: &Metadata) -> u64 {
     metadata.len().saturating_sub(VERSION_BYTES as u64)
 }
 
-fn open(path: &Path) -> io::Result<Option<(File, Version)>> {
+/// Opens the object at a path, and reads its version; `None` if there is no object.
+pub(crate) fn open(path: &Path) -> io::Result<Option<(File, Version)>> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(absent) if means_absent(&absent) => return Ok(None),

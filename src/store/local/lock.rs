@@ -19,7 +19,16 @@ const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// Locked folder. Dropping it releases the lock; the operating system does so if the process is killed.
 #[derive(Debug)]
 pub(crate) struct LockedFolder {
-    _file: File,
+    file: File,
+}
+
+impl LockedFolder {
+    /// Releases the lock, and keeps the folder open.
+    pub(crate) fn unlock(self) -> File {
+        // After a failure, the lock lasts until the folder is closed.
+        let _ = self.file.unlock();
+        self.file
+    }
 }
 
 /// Error for a lock that another process does not release.
@@ -57,7 +66,7 @@ fn try_lock(opened: File, folder: &Path) -> io::Result<Option<LockedFolder>> {
         Err(TryLockError::Error(failed)) => return Err(failed),
     }
     // If the folder was removed and created again since it was opened, other processes lock the new one.
-    Ok(is_at(&opened, folder)?.then_some(LockedFolder { _file: opened }))
+    Ok(is_at(&opened, folder)?.then_some(LockedFolder { file: opened }))
 }
 
 #[cfg(test)]

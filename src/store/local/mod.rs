@@ -12,7 +12,7 @@
 //! ```
 //!
 //! - The **version** is a new random number for every write; its hexadecimal form is the ETag. A conditional GET reads
-//!   only these 16 bytes.
+//!   only these 16 bytes, mostly without another thread: see `glance`.
 //! - **Writes** write a temporary file, sync it, lock the folder of the key, check the current version, rename the file to
 //!   the key, and sync the folder. Unconditional writes and deletes take the lock too; otherwise they could happen between
 //!   the check and the rename of another write.
@@ -32,6 +32,7 @@
 mod batch;
 mod error;
 pub(super) mod file;
+mod glance;
 mod lock;
 mod reserve;
 mod root;
@@ -197,6 +198,10 @@ impl Store for LocalStore {
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let known = Version::parse(etag);
+        check(Operation::Get, key)?;
+        if known.is_some_and(|known| self.root.has_at_a_glance(key, known)) {
+            return Ok(Fetched::Unchanged);
+        }
         let fetched = self
             .read(Operation::Get, key, move |path| {
                 file::read_if_changed(path, known)

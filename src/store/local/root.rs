@@ -1,4 +1,4 @@
-//! The folder of a store, and the changes of its files. All functions block.
+//! The folder of a store, and the changes of its files. Its functions block.
 
 use std::collections::HashSet;
 use std::fs::{File, Metadata};
@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::store::ETag;
 use crate::store::local::file::{self, Version, sync_parent};
+use crate::store::local::glance::Glances;
 use crate::store::local::reserve::{Purpose, Reserve};
 use crate::store::local::sequence::{Numbered, Sequence};
 use crate::store::local::{
@@ -29,6 +30,7 @@ pub(super) struct Root {
     pub(super) sequence: Sequence,
     temporary: TemporaryFiles,
     reserve: Reserve,
+    glances: Glances,
     /// The store folder, from the first operation that found it.
     opened: OnceLock<File>,
     /// Versions that this process is writing, or whose folder it has failed to sync.
@@ -56,6 +58,7 @@ impl Root {
             sequence: Sequence::default(),
             temporary: TemporaryFiles::new(folder),
             reserve: Reserve::new(folder),
+            glances: Glances::default(),
             opened: OnceLock::new(),
             unsynced: Mutex::default(),
         }
@@ -64,6 +67,16 @@ impl Root {
     /// Whether this process has written a version, and has not synced its folder yet.
     pub(super) fn is_unsynced(&self, version: Version) -> bool {
         self.unsynced.lock().contains(&version)
+    }
+
+    /// Whether a quick look shows that an object has this version. A task may call this.
+    pub(super) fn has_at_a_glance(&self, key: &str, known: Version) -> bool {
+        let look = || {
+            self.check_folder().is_ok()
+                && file::version(&self.path(key)).is_ok_and(|found| found == Some(known))
+        };
+        // The first operation may have to restore links.
+        self.opened.get().is_some() && self.glances.try_run(look) == Some(true)
     }
 
     pub(super) fn path(&self, key: &str) -> PathBuf {
@@ -147,21 +160,21 @@ impl Root {
                 written => break written,
             }
         };
-        if let Err(failure) = written {
+        let folder = written.inspect_err(|_| {
             // If this fails, a later process removes the file.
             let _ = std::fs::remove_file(&temporary);
             self.unsynced.lock().remove(&version);
-            return Err(failure);
-        }
-        sync_parent(&path)?;
+        })?;
+        let parent = path.parent().unwrap_or(&self.folder);
+        folder.sync_all().map_err(Failure::after("sync", parent))?;
         self.unsynced.lock().remove(&version);
         Ok(version.etag())
     }
 
-    /// Renames a temporary file to its key if the condition is met.
-    fn rename(&self, temporary: &Path, path: &Path, condition: Condition) -> Result<(), Failure> {
+    /// Renames a temporary file to its key if the condition is met. Returns the folder of the key, which must be synced.
+    fn rename(&self, temporary: &Path, path: &Path, condition: Condition) -> Result<File, Failure> {
         let parent = path.parent().unwrap_or(&self.folder);
-        let _lock = match lock::lock(parent) {
+        let lock = match lock::lock(parent) {
             Err(Failure::Missing(_)) => {
                 file::create_folders(&self.folder, parent)
                     .map_err(Failure::before("create", parent))?;
@@ -169,8 +182,13 @@ impl Root {
             }
             locked => locked?,
         };
-        condition.check(path)?;
-        std::fs::rename(temporary, path).map_err(Failure::before("write", path))
+        let replaced = condition.check(path)?;
+        std::fs::rename(temporary, path).map_err(Failure::before("write", path))?;
+        if let Some(replaced) = replaced {
+            // Freeing the blocks of a file can take as long as a sync. That happens when it is closed.
+            tokio::task::spawn_blocking(move || drop(replaced));
+        }
+        Ok(lock.unlock())
     }
 
     pub(super) fn delete(&self, key: &str) -> Result<(), Failure> {
@@ -206,16 +224,17 @@ impl Root {
 }
 
 impl Condition {
-    /// Fails with a conflict if the object at a path does not meet the condition.
-    fn check(self, path: &Path) -> Result<(), Failure> {
-        let read_version = || file::version(path).map_err(Failure::before("read", path));
-        let is_met = match self {
-            Self::None => true,
-            Self::Absent => read_version()?.is_none(),
-            Self::Version(expected) => read_version()? == Some(expected),
+    /// Fails with a conflict if the object at a path does not meet the condition. Returns its file, if it was opened.
+    fn check(self, path: &Path) -> Result<Option<File>, Failure> {
+        let expected = match self {
+            Self::None => return Ok(None),
+            Self::Absent => None,
+            Self::Version(expected) => Some(expected),
         };
-        if is_met {
-            Ok(())
+        let found = file::open(path).map_err(Failure::before("read", path))?;
+        let (opened, version) = found.unzip();
+        if version == expected {
+            Ok(opened)
         } else {
             Err(Failure::Conflict)
         }
