@@ -47,7 +47,7 @@ pub(crate) use filter::{Notice, Scanned, Selection};
 pub(crate) use reading::FeedReading;
 pub(crate) use view::View;
 
-use crate::engine::{self, Attempt, Engine, ManifestVersion, Stream};
+use crate::engine::{self, Attempt, Engine, ManifestVersion, Stream, StreamIndex};
 use crate::runtime::memory::Share;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, durable, stream_error};
@@ -258,6 +258,20 @@ impl Feeds {
         lost: Option<Incarnation>,
     ) -> durable::Result<FeedLink> {
         rebuild::rebuild_feed(self, container, config, lost).await
+    }
+
+    /// Gives the active feed of a basin an event index, unless it has one.
+    pub(crate) async fn start_index(&self, container: &ContainerName) -> Result<()> {
+        let (ContainerName::Basin(_), Some(feed)) = (container, self.open_feed(container).await?)
+        else {
+            return Ok(());
+        };
+        let started = async {
+            feed.stream.refresh_live().await?;
+            StreamIndex(&feed.stream).start().await
+        };
+        let started = Box::pin(started).await;
+        started.map_err(|error| stream_error(&feed.stream.identity.name, error))
     }
 
     pub(crate) fn setup(&self) -> FeedSetup<'_> {

@@ -40,6 +40,7 @@ pub(super) struct SavedFeed {
     pub(super) is_wanted: bool,
     /// Whether the saved events are restored as an ordinary stream.
     has_events: bool,
+    has_index: bool,
     subscriptions: SavedSubscriptions,
 }
 
@@ -64,6 +65,7 @@ impl SavedFeed {
             current,
             is_wanted: true,
             has_events: false,
+            has_index: false,
             subscriptions: SavedSubscriptions::of_feed(name, row),
         }))
     }
@@ -74,6 +76,7 @@ impl SavedFeed {
             return None;
         }
         self.is_wanted = true;
+        self.has_index = job.saved.header.event_index().is_some();
         self.link.config.retention_policy = Some(job.saved.config.retention_policy);
         self.has_events = !self.exists() && job.saved.first_held() < job.saved.log.next_seq_num;
         job.saved.header.set_feed_role(None);
@@ -116,6 +119,10 @@ impl SavedFeed {
                     return Ok(());
                 }
                 rebuilt => current = Some(rebuilt.map_err(|error| Error::Creation(error.into()))?),
+            }
+            if self.has_index && current.as_ref().is_some_and(FeedLink::is_rebuilt) {
+                let started = feeds.start_index(container).await;
+                started.map_err(|error| Error::Creation(durable::Error::from(error).into()))?;
             }
         }
         report.feeds += u64::from(self.current.is_none());

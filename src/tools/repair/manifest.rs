@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use futures::{TryStreamExt, future::ready};
 
+use crate::engine::StreamIndex;
 use crate::storage::cas::{
     commit::check_writer,
     header::{Document, State},
@@ -400,6 +401,18 @@ async fn rebuild(
     if work.may_commit()? {
         found.replace(next.clone(), work.now_ms()).await?;
         erasures::extend_to(work, identity, &next, since_ms).await?;
+        restart_index(work, identity, &next).await?;
+    }
+    Ok(())
+}
+
+/// Gives a rebuilt stream an event index if the lost one had one. Otherwise views would fail until the next append.
+async fn restart_index(work: &Work<'_>, identity: &Identity, rebuilt: &Manifest) -> Result<()> {
+    let note = key::events_note(&rebuilt.hash, rebuilt.header.incarnation);
+    if rebuilt.header.event_index().is_none() && work.store().get(&note).await?.is_some() {
+        let stream = work.engine.stream(identity);
+        stream.reload().await?;
+        Box::pin(StreamIndex(&stream).start()).await?;
     }
     Ok(())
 }
