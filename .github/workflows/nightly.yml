@@ -30,7 +30,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks]
+        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states]
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }

@@ -155,7 +155,7 @@ impl Matches {
     }
 
     /// The first position that the stream keeps. Earlier events were trimmed or have expired, and a read without `after` leaves
-    /// them out.
+    /// them out. It is 0 if there were none, also in a feed that begins at a later position.
     #[must_use]
     pub fn oldest(&self) -> u64 {
         self.oldest

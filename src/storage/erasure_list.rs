@@ -7,6 +7,7 @@
 //! ```
 //! An entry has all that was erased after the entry before it, up to its own epoch. Its ranges may be too wide, but never too
 //! narrow. The list counts only while it ends at the mark of its manifest, so a commit that does not continue it ends it (I-47).
+//! It also has the epoch since which only erasures have changed the edition. Saved states outlive those (I-43).
 
 use std::cmp::Reverse;
 
@@ -31,6 +32,18 @@ pub(crate) struct ErasureList {
     /// Oldest first.
     #[prost(message, repeated, tag = "4")]
     entries: Vec<Entry>,
+    /// Release 0.1.5 continues the list when it drops states. But it drops this field, which ends all earlier states.
+    #[prost(uint64, optional, tag = "5")]
+    states_epoch: Option<u64>,
+}
+
+/// Why a commit raises the epoch.
+#[derive(Debug)]
+pub(crate) enum Cause {
+    /// A step of an erasure or of its cleanup, which has erased this.
+    Erasure(ErasedRanges),
+    /// Anything else. It ends all saved states.
+    Other,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -63,19 +76,21 @@ impl ErasureList {
                 first_epoch: mark.epoch,
                 last_epoch: mark.epoch,
                 entries: Vec::new(),
+                states_epoch: None,
             },
         }
     }
 
     /// Adds a commit that has raised the epoch to this one. Joins the oldest entries while the list has more than `bytes_max`.
-    pub(crate) fn push(
-        &mut self,
-        epoch: u64,
-        ErasedRanges(erased): &ErasedRanges,
-        bytes_max: usize,
-    ) {
+    pub(crate) fn push(&mut self, epoch: u64, cause: &Cause, bytes_max: usize) {
+        self.states_epoch = match cause {
+            Cause::Erasure(_) => Some(self.mark_of_states().epoch),
+            Cause::Other => None,
+        };
         self.last_epoch = epoch;
-        if !erased.is_empty() {
+        if let Cause::Erasure(ErasedRanges(erased)) = cause
+            && !erased.is_empty()
+        {
             self.entries.push(Entry::new(epoch, erased));
         }
         while self.encoded_len() > bytes_max
@@ -85,6 +100,55 @@ impl ErasureList {
             *second = Entry::new(second.epoch, &widen(both, JOINED_RANGES_MAX));
             self.entries.remove(0);
         }
+    }
+
+    /// The mark from which on saved states count.
+    pub(crate) fn mark_of_states(&self) -> Mark {
+        Mark {
+            index: self.index,
+            epoch: self.states_epoch.unwrap_or(self.last_epoch),
+        }
+    }
+
+    /// The oldest mark that the list knows.
+    pub(crate) fn first_mark(&self) -> Mark {
+        Mark {
+            index: self.index,
+            epoch: self.first_epoch,
+        }
+    }
+
+    /// The ranges of each entry, oldest first, with the mark that follows them.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (Mark, Vec<Positions>)> {
+        self.entries.iter().map(|entry| {
+            let mark = Mark {
+                index: self.index,
+                epoch: entry.epoch,
+            };
+            (mark, entry.ranges().collect())
+        })
+    }
+
+    /// Checks that the epochs are in order, and that all positions lie below the tail of the stream.
+    pub(crate) fn check(&self, tail: u64) -> Result<(), &'static str> {
+        let epochs = self.entries.iter().map(|entry| entry.epoch);
+        let epochs: Vec<_> = std::iter::once(self.first_epoch).chain(epochs).collect();
+        let covered = self.first_epoch..=self.last_epoch;
+        if !epochs.is_sorted_by(|before, after| before < after)
+            || !epochs.iter().all(|epoch| covered.contains(epoch))
+            || !covered.contains(&self.mark_of_states().epoch)
+        {
+            return Err("its marks are not in order");
+        }
+        let is_cut = |entry: &Entry| !entry.distances.len().is_multiple_of(2);
+        if self.entries.iter().any(is_cut) {
+            return Err("a range has no end");
+        }
+        let mut ranges = self.entries.iter().flat_map(Entry::ranges);
+        if ranges.any(|range| *range.end() >= tail) {
+            return Err("it has positions beyond the end of the stream");
+        }
+        Ok(())
     }
 
     /// Sorted and disjoint ranges with all that was erased after a mark; `None` if the list does not cover the mark.
@@ -157,12 +221,15 @@ mod tests {
         Mark { index: 7, epoch }
     }
 
+    fn erasure(positions: &[u64]) -> Cause {
+        Cause::Erasure(positions.iter().copied().collect())
+    }
+
     /// A list in which the commit with the epoch `n + 1` has erased the positions at index `n`.
     fn list_of(commits: &[Vec<u64>]) -> ErasureList {
         let mut list = ErasureList::at(mark(0), None);
         for (epoch, positions) in (1..).zip(commits) {
-            let erased = positions.iter().copied().collect();
-            list.push(epoch, &erased, ERASURE_LIST_BYTES_MAX);
+            list.push(epoch, &erasure(positions), ERASURE_LIST_BYTES_MAX);
         }
         list
     }
@@ -170,8 +237,8 @@ mod tests {
     #[test]
     fn a_list_knows_only_the_marks_of_its_index_and_its_epochs() {
         let mut list = ErasureList::at(mark(3), None);
-        list.push(5, &[9, 1, 2].into_iter().collect(), ERASURE_LIST_BYTES_MAX);
-        list.push(6, &ErasedRanges::default(), ERASURE_LIST_BYTES_MAX);
+        list.push(5, &erasure(&[9, 1, 2]), ERASURE_LIST_BYTES_MAX);
+        list.push(6, &Cause::Other, ERASURE_LIST_BYTES_MAX);
         assert_eq!(list.since(mark(3)), Some(vec![1..=2, 9..=9]));
         assert_eq!(list.since(mark(5)), Some(vec![]));
         assert_eq!(list.since(mark(6)), Some(vec![]));
@@ -189,6 +256,52 @@ mod tests {
             assert_eq!(list.since(other), Some(vec![]));
             assert_eq!(list.since(Mark { epoch: 0, ..other }), None);
         }
+    }
+
+    #[test]
+    fn states_count_from_the_last_commit_that_was_no_erasure() {
+        let mut list = list_of(&[vec![1], vec![]]);
+        assert_eq!(list.mark_of_states(), mark(0));
+        assert_eq!(
+            ErasureList::at(mark(3), Some(&list)).mark_of_states(),
+            mark(3)
+        );
+        list.push(3, &Cause::Other, ERASURE_LIST_BYTES_MAX);
+        list.push(4, &erasure(&[2]), ERASURE_LIST_BYTES_MAX);
+        assert_eq!(list.mark_of_states(), mark(3));
+    }
+
+    #[test]
+    fn a_check_finds_disorder_and_positions_beyond_the_tail() {
+        let list = list_of(&[vec![1], vec![9]]);
+        assert_eq!(list.check(10), Ok(()));
+        assert!(list.check(9).is_err());
+        let harms: [fn(&mut ErasureList); 4] = [
+            |list| list.entries.reverse(),
+            |list| list.last_epoch = 1,
+            |list| list.states_epoch = Some(3),
+            |list| {
+                list.entries
+                    .iter_mut()
+                    .for_each(|entry| entry.distances.push(0))
+            },
+        ];
+        for harm in harms {
+            let mut harmed = list.clone();
+            harm(&mut harmed);
+            assert!(harmed.check(10).is_err(), "{harmed:?}");
+        }
+    }
+
+    #[test]
+    fn a_hundred_single_erasures_stay_exact() {
+        let first_epoch = 1_800_000_000_000;
+        let mut list = ErasureList::at(mark(first_epoch), None);
+        for n in 1..=100 {
+            let cause = erasure(&[n * 10_000_000]);
+            list.push(first_epoch + n, &cause, ERASURE_LIST_BYTES_MAX);
+        }
+        assert_eq!(list.entries().count(), 100);
     }
 
     #[test]

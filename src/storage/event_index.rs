@@ -63,7 +63,7 @@ impl Sizes {
         scanned_bytes_max: 200,
         segment_bytes_max: 136,
         block_bytes_target: 32,
-        erasure_list_bytes_max: 32,
+        erasure_list_bytes_max: 56,
     };
 }
 

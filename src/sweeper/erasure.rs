@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::sync::{Mutex, MutexGuard};
+
 use crate::engine::{self, Rewrite};
 use crate::service::{Service, events::erasure::Mode};
 use crate::storage::damaged::SET_ASIDE;
@@ -12,8 +14,9 @@ use crate::storage::lost_stream::catalog_entries;
 use crate::storage::{cas::header::State, journal_survey, key};
 use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::compaction::UnusedObject;
-use crate::sweeper::{Error, Result, garbage, report::Report, states, visit::ATTEMPTS_MAX};
-use crate::types::{error::ErrorWithCause, time::Deadline};
+use crate::sweeper::states::{Goal, ListedStates, StateTests};
+use crate::sweeper::{Error, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
+use crate::types::{error::ErrorWithCause, id::StreamHash, time::Deadline};
 
 /// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
 const WORK_TIME_MAX: Duration = Duration::from_secs(20);
@@ -22,9 +25,39 @@ const RETRY_MS: u64 = 60 * 60 * 1_000;
 /// Longer than a request can be late, and than the entries of a journal stay after its end.
 const LATE_MS_MAX: u64 = 26 * 60 * 60 * 1_000;
 
+/// Lets the cleanups of one stream take turns. Otherwise each would list and test the same states at the same time.
+#[derive(Debug, Default)]
+pub(super) struct Turns([Mutex<()>; 32]);
+
+impl Turns {
+    /// `None` if the wait takes too long.
+    async fn take(&self, stream: &StreamHash) -> Option<MutexGuard<'_, ()>> {
+        let byte = usize::from(*stream.as_bytes().first()?);
+        let turn = self.0.get(byte % self.0.len())?.lock();
+        tokio::time::timeout(WORK_TIME_MAX, turn).await.ok()
+    }
+}
+
+/// How far a visit has got with removing objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Removal {
+    Done,
+    /// Something else must happen first.
+    Waiting,
+    /// The time was not enough.
+    Unfinished,
+}
+
+impl Removal {
+    fn done_if(is_done: bool) -> Self {
+        if is_done { Self::Done } else { Self::Waiting }
+    }
+}
+
 /// The visit for the due marker of an erasure.
 pub(super) struct ErasureVisit<'a> {
     pub(super) service: &'a Service,
+    pub(super) turns: &'a Turns,
     pub(super) report: &'a mut Report,
 }
 
@@ -58,9 +91,11 @@ impl<'a> ErasureVisit<'a> {
             .advance_stored(&mut stored, Deadline::after(WORK_TIME_MAX))
             .await
             .map_err(|error| failed(key, error))?;
-        if stored.doc.stage() == Stage::Objects
-            && Box::pin(self.try_remove_objects(&stored)).await?
-        {
+        let mut removal = Removal::Waiting;
+        if stored.doc.stage() == Stage::Objects {
+            removal = Box::pin(self.try_remove_objects(&stored)).await?;
+        }
+        if removal == Removal::Done {
             stored.doc.set_stage(Stage::Clean);
             stored.save(store).await?;
         }
@@ -71,7 +106,9 @@ impl<'a> ErasureVisit<'a> {
             .max(self.now_ms() + RETRY_MS);
         match stored.doc.stage() {
             Stage::Clean => {}
-            Stage::Waiting | Stage::Objects if stored.doc.journals.is_some() => {
+            Stage::Waiting | Stage::Objects
+                if stored.doc.journals.is_some() && removal == Removal::Waiting =>
+            {
                 stored
                     .schedule(store, key::due_not_before(later_ms))
                     .await?;
@@ -110,27 +147,34 @@ impl<'a> ErasureVisit<'a> {
         Ok(erasure.journals.insert(Journals { ids }).ids.is_empty() && is_due)
     }
 
-    /// Removes the objects outside the streams of an erasure that may have their records. Returns whether none is left.
+    /// Removes the objects outside the streams of an erasure that may have their records.
     async fn try_remove_objects(
         &mut self,
         StoredErasure { key, doc, .. }: &StoredErasure,
-    ) -> Result<bool> {
+    ) -> Result<Removal> {
+        let goal = Goal {
+            saved_ms: doc.cleanup_ms().unwrap_or(u64::MAX),
+            erased_ms: doc.finished_ms.unwrap_or(u64::MAX),
+        };
         for part in &doc.parts {
+            let Some(_turn) = self.turns.take(&part.identity().hash()).await else {
+                return Ok(Removal::Unfinished);
+            };
             let mut attempts = 1;
-            let is_clean = loop {
-                match self.try_remove_orphans(key, part).await {
+            let removal = loop {
+                match self.try_remove_orphans(key, part, goal).await {
                     // Another visit may have replaced an index page. Then the manifest no longer refers to it.
                     Err(Error::Missing(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
                     removed => break removed?,
                 }
             };
-            if !is_clean {
-                return Ok(false);
+            if removal != Removal::Done {
+                return Ok(removal);
             }
         }
         if doc.only_accepts_losses() {
             // What a repair has set aside may be all that is left of the lost records.
-            return Ok(true);
+            return Ok(Removal::Done);
         }
         // An entry of a journal can have records of any stream.
         let mut names = vec![format!("/{}", key::JOURNALS)];
@@ -142,17 +186,17 @@ impl<'a> ErasureVisit<'a> {
         set_aside.retain(|listed| names.iter().any(|name| listed.key.contains(name)));
         let set_aside: Vec<_> = set_aside.into_iter().map(UnusedObject::from).collect();
         garbage::remove(self.store(), &set_aside, self.report).await?;
-        Ok(true)
+        Ok(Removal::Done)
     }
 
-    /// Removes the orphans of one stream, as a visit does (I-12). Returns whether none is left.
-    async fn try_remove_orphans(&mut self, key: &str, part: &Part) -> Result<bool> {
+    /// Removes the orphans and the touched states of one stream, as a visit does (I-12).
+    async fn try_remove_orphans(&mut self, key: &str, part: &Part, goal: Goal) -> Result<Removal> {
         let store = self.store();
         let stream = self.service.engine().stream(&part.identity());
         let now_ms = self.now_ms();
         let Some(found) = stream.reload().await.map_err(|error| failed(key, error))? else {
             // A lost manifest waits for its repair.
-            return Ok(part.end == 0);
+            return Ok(Removal::done_if(part.end == 0));
         };
         stream.remove_outdated_versions(&found.doc).await?;
         let mut listed = garbage::list_incarnation(store, &found.doc, part.incarnation()).await?;
@@ -162,22 +206,32 @@ impl<'a> ErasureVisit<'a> {
             garbage::remove(store, &submissions, self.report).await?;
             // The visits to a deleted stream remove all else that it had.
             if found.doc.header.state == State::Deleting {
-                return Ok(false);
+                return Ok(Removal::Waiting);
             }
             if !listed.is_empty() && !is_in_catalog(store, part).await? {
                 // Their due marker may be lost.
                 stream.schedule_visit(part.incarnation(), now_ms).await?;
             }
-            return Ok(listed.is_empty());
+            return Ok(Removal::done_if(listed.is_empty()));
         }
-        let states = states::outdated(&stream, &found.doc, &listed, now_ms).await;
-        garbage::remove(store, &states, self.report).await?;
+        let states = ListedStates::new(&stream, &found.doc, &listed, now_ms).await;
+        garbage::remove(store, &states.outdated, self.report).await?;
+        let tests = StateTests {
+            stream: &stream,
+            store,
+            version: found.clone(),
+            now_ms,
+            report: self.report,
+        };
+        if !Box::pin(tests.run(&states, goal)).await? {
+            return Ok(Removal::Unfinished);
+        }
         listed.extend(submissions);
         if garbage::orphans(store, &found.doc, &listed, now_ms)
             .await?
             .is_empty()
         {
-            return Ok(true);
+            return Ok(Removal::Done);
         }
         let committed = match async {
             Rewrite::begin(&stream, &found.doc)
@@ -188,14 +242,14 @@ impl<'a> ErasureVisit<'a> {
         .await
         {
             Ok(Some(committed)) => committed,
-            Ok(None) | Err(engine::Error::NoStream) => return Ok(false),
+            Ok(None) | Err(engine::Error::NoStream) => return Ok(Removal::Waiting),
             Err(error) => return Err(failed(key, error)),
         };
         let orphans = garbage::orphans(store, &committed, &listed, now_ms).await?;
         self.report.orphans_removed += orphans.len() as u64;
         garbage::remove(store, &orphans, self.report)
             .await
-            .map(|()| true)
+            .map(|()| Removal::Done)
     }
 }
 

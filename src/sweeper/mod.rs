@@ -13,6 +13,7 @@
 //! | `compaction` | merges and copies chunks, and removes old ones from the index |
 //! | `garbage` | finds and removes objects that no manifest refers to |
 //! | `erasure` | finishes erasures, and removes their last bytes |
+//! | `states` | removes saved states that are outdated, or that an erasure has touched |
 //! | `report` | result of a sweep |
 
 mod catalog;
@@ -43,7 +44,8 @@ use crate::storage::format::{
 use crate::storage::index_page::PageError;
 use crate::storage::key;
 use crate::store::{ListQuery, Listed, Pages, Purpose, Store};
-use crate::sweeper::{erasure::ErasureVisit, garbage::GRACE_MS, visit::DueStream};
+use crate::sweeper::erasure::{ErasureVisit, Turns};
+use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::id::random_below;
 use crate::types::time::{Clock, Deadline, monotonic};
@@ -163,6 +165,7 @@ pub struct Sweeper {
     clock: Clock,
     options: Options,
     large_visits: Semaphore,
+    cleanups: Turns,
 }
 
 impl Sweeper {
@@ -178,6 +181,7 @@ impl Sweeper {
             clock,
             options,
             large_visits,
+            cleanups: Turns::default(),
         }
     }
 
@@ -379,6 +383,7 @@ impl Sweeper {
         if key::is_due_erasure(&listed.key) {
             let visit = ErasureVisit {
                 service: &self.service,
+                turns: &self.cleanups,
                 report,
             };
             let key = String::from_utf8_lossy(&object.bytes);

@@ -1,13 +1,30 @@
-//! Finds the saved states that a sweep removes.
+//! Removes the saved states that are outdated, or that may have erased content (I-44). No commit names a state, so each can be
+//! removed at once.
 
-use crate::engine::{States, Stream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+
+use crate::engine::{ManifestVersion, States, Stream};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::state::StateKeys;
-use crate::store::Listed;
+use crate::storage::format::state_passes::{Pass, Passes, Start};
+use crate::store::{Listed, Store};
 use crate::sweeper::compaction::UnusedObject;
+use crate::sweeper::garbage::{self, GRACE_MS};
+use crate::sweeper::{Result, report::Report};
+use crate::types::mark::Mark;
+use crate::types::time::Deadline;
 
 /// Time for which a state stays after it was saved.
 const STATE_KEPT_MS: u64 = 180 * 24 * 60 * 60 * 1_000;
+/// Time for which one visit tests states. The same sweep continues, if it has time left.
+const TEST_TIME_MAX: Duration = Duration::from_secs(20);
+/// Time after which a pass removes the states that it has not reached, so that erased bytes leave in time.
+const PASS_MS_MAX: u64 = 60 * 60 * 1_000;
+/// States that are tested at the same time.
+const TESTS_AT_ONCE: usize = 32;
 
 /// Whether trims or expiry can make states outdated, which must then go with their records.
 pub(super) fn may_lose_events(version: &Manifest) -> bool {
@@ -16,32 +33,178 @@ pub(super) fn may_lose_events(version: &Manifest) -> bool {
     forgets && version.header.event_index().is_some()
 }
 
-/// The states among the `listed` objects that are old, or belong to another edition than a version (I-44). No commit names a
-/// state, so they can be removed at once.
-pub(super) async fn outdated(
-    stream: &Stream,
-    version: &Manifest,
-    listed: &[Listed],
-    now_ms: u64,
-) -> Vec<UnusedObject> {
-    let keys = StateKeys::new(version);
-    let mut states: Vec<_> = listed
-        .iter()
-        .filter(|listed| listed.key.starts_with(&keys.prefix))
-        .collect();
-    // If the edition is unknown, every state may have erased content.
-    if !states.is_empty()
-        && let Ok(Some(edition)) = Box::pin(States(stream).edition(version)).await
-    {
-        let current = keys.of_edition(edition);
-        states.retain(|state| {
-            let is_old = state.last_modified_ms.saturating_add(STATE_KEPT_MS) < now_ms;
-            is_old || !state.key.starts_with(&current)
-        });
+/// The states in a listing, sorted by what a version says about their keys.
+#[derive(Debug, Default)]
+pub(super) struct ListedStates<'a> {
+    /// No read uses these, or nobody has saved them for months.
+    pub(super) outdated: Vec<UnusedObject>,
+    /// Those that may be older than an erasure, in the order of their keys.
+    doubtful: Vec<&'a Listed>,
+    /// Key of the note of the passes over them.
+    note: String,
+}
+
+impl<'a> ListedStates<'a> {
+    pub(super) async fn new(
+        stream: &Stream,
+        version: &Manifest,
+        listed: &'a [Listed],
+        now_ms: u64,
+    ) -> Self {
+        let folder = StateKeys::folder(version);
+        let mut states: Vec<_> = listed
+            .iter()
+            .filter(|listed| listed.key.starts_with(&folder))
+            .collect();
+        let mut sorted = Self::default();
+        // If the edition is unknown, every state may have erased content.
+        if !states.is_empty()
+            && let Ok(Some(keys)) = Box::pin(States(stream).keys(version)).await
+        {
+            sorted.note = keys.note();
+            let is_kept = |state: &mut &Listed| {
+                let is_old = state.last_modified_ms.saturating_add(STATE_KEPT_MS) < now_ms;
+                !is_old && keys.is_in_use(&state.key)
+            };
+            let kept: Vec<_> = states.extract_if(.., is_kept).collect();
+            let is_doubtful = |state: &&Listed| keys.may_precede_erasure(&state.key);
+            sorted.doubtful = kept.into_iter().filter(is_doubtful).collect();
+        }
+        sorted.outdated = states.into_iter().cloned().map(Into::into).collect();
+        sorted
     }
-    states
-        .into_iter()
-        .cloned()
-        .map(UnusedObject::from)
-        .collect()
+}
+
+/// Which states must have been tested.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Goal {
+    /// Those that were saved before this time.
+    pub(super) saved_ms: u64,
+    /// The test must know the erasures that were finished before this time.
+    pub(super) erased_ms: u64,
+}
+
+/// The tests of one visit.
+pub(super) struct StateTests<'a> {
+    pub(super) stream: &'a Stream,
+    pub(super) store: &'a dyn Store,
+    pub(super) version: Arc<ManifestVersion>,
+    /// The version was loaded, and the states were listed, after this time.
+    pub(super) now_ms: u64,
+    pub(super) report: &'a mut Report,
+}
+
+impl StateTests<'_> {
+    /// Removes the states that erasures have touched. Returns whether the goal is reached; otherwise the next call continues.
+    pub(super) async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
+        let Some(mark) = self.version.doc.mark() else {
+            return Ok(true);
+        };
+        if states.doubtful.is_empty() {
+            return Ok(true);
+        }
+        let deadline = Deadline::after(TEST_TIME_MAX);
+        let note = self.store.get(&states.note).await?;
+        let stored = note.and_then(|note| Passes::from_stored(&note.bytes).ok());
+        let stored = stored.unwrap_or_default();
+        let mut passes = stored.clone();
+        while let Some(mut pass) = passes
+            .running
+            .take()
+            .or_else(|| self.next_pass(&passes, mark, goal))
+        {
+            if !self.advance(&mut pass, &states.doubtful, deadline).await? {
+                passes.running = Some(pass);
+                break;
+            }
+            passes.finish(&pass);
+            // No pass can do more than one that has begun now and read all states.
+            if pass.start.at_ms == self.now_ms && pass.written_from_ms.is_none() {
+                break;
+            }
+        }
+        if passes != stored {
+            self.store.put(&states.note, passes.to_stored()).await?;
+        }
+        Ok(passes.running.is_none())
+    }
+
+    /// The pass that the goal needs. It reads all states only if an erasure has followed the last pass that did.
+    fn next_pass(&self, passes: &Passes, mark: Mark, goal: Goal) -> Option<Pass> {
+        let knows_erasures = passes.whole.is_some_and(|Start { at_ms, epoch }| {
+            let erased = self.version.doc.erased_since(Mark { epoch, ..mark });
+            // The clock of an eraser may differ from that of a sweeper.
+            let is_recent = at_ms > goal.erased_ms.saturating_add(GRACE_MS);
+            erased.is_some_and(|erased| erased.is_empty() || is_recent)
+        });
+        if knows_erasures && passes.last_ms >= goal.saved_ms.min(self.now_ms) {
+            return None;
+        }
+        Some(Pass {
+            start: Start {
+                at_ms: self.now_ms,
+                epoch: mark.epoch,
+            },
+            // The time of an object can be that at which its upload began.
+            written_from_ms: knows_erasures.then(|| passes.last_ms.saturating_sub(GRACE_MS)),
+            done_to: String::new(),
+        })
+    }
+
+    /// Tests some states of a pass, and further ones until the deadline. Returns whether it is finished.
+    async fn advance(
+        &mut self,
+        pass: &mut Pass,
+        states: &[&Listed],
+        deadline: Deadline,
+    ) -> Result<bool> {
+        let is_left = |state: &&Listed| {
+            state.key > pass.done_to && Some(state.last_modified_ms) >= pass.written_from_ms
+        };
+        let left: Vec<_> = states.iter().copied().filter(is_left).collect();
+        let mut batches = left.chunks(TESTS_AT_ONCE);
+        for batch in batches.by_ref() {
+            let mut failed = self.failing(batch).await;
+            // Another erasure or a sweep may have replaced the chunks that a test needs.
+            if !matches!(&failed, Ok(failed) if failed.is_empty())
+                && let Ok(Some(newer)) = self.stream.refresh().await
+                && newer.doc.header.version != self.version.doc.header.version
+            {
+                self.version = newer;
+                failed = self.failing(batch).await;
+            }
+            self.remove(&failed?).await?;
+            pass.done_to = batch
+                .last()
+                .map(|last| last.key.clone())
+                .unwrap_or_default();
+            if deadline.has_passed() {
+                break;
+            }
+        }
+        let untested: Vec<_> = batches.flatten().copied().collect();
+        let is_late = pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms;
+        if is_late {
+            self.remove(&untested).await?;
+        }
+        Ok(untested.is_empty() || is_late)
+    }
+
+    /// The states that are not shown to be untouched.
+    async fn failing<'b>(&self, states: &[&'b Listed]) -> Result<Vec<&'b Listed>> {
+        let test = |state: &&'b Listed| {
+            let state = *state;
+            async move {
+                let stays = States(self.stream).may_stay(&self.version, state).await;
+                stays.map(|stays| (!stays).then_some(state))
+            }
+        };
+        let failed = try_join_all(states.iter().map(test)).await?;
+        Ok(failed.into_iter().flatten().collect())
+    }
+
+    async fn remove(&mut self, states: &[&Listed]) -> Result<()> {
+        let unused: Vec<_> = states.iter().copied().cloned().map(Into::into).collect();
+        garbage::remove(self.store, &unused, self.report).await
+    }
 }

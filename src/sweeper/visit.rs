@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::engine::{self, ManifestVersion, States, Stream, Updated};
 use crate::service::EntryState;
 use crate::storage::cas::header::State;
+use crate::storage::format::erasure::CLEANUP_AFTER_MS;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
 };
@@ -19,7 +20,8 @@ use crate::sweeper::compaction::{Compaction, UnusedObject};
 use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::plan::{Progress, has_late_copies};
-use crate::sweeper::{Error, Result, Sweeper, report::Report, states};
+use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
+use crate::sweeper::{Error, Result, Sweeper, report::Report};
 use crate::types::error::describe;
 use crate::types::{error::ErrorWithCause, id::Incarnation, limits::UPLOAD_AGE_MS_MAX};
 
@@ -347,14 +349,32 @@ impl Sweeper {
         } else {
             listed
         };
-        let states = states::outdated(&due.stream, &newest.doc, &listed, started_ms).await;
+        let states = ListedStates::new(&due.stream, &newest.doc, &listed, started_ms).await;
         if self.options.dry_run {
             report.orphans_removed += orphans.len() as u64;
             garbage::count(&orphans, report);
-            garbage::count(&states, report);
+            garbage::count(&states.outdated, report);
             return Ok(Attempt::Finished);
         }
-        garbage::remove(&*due.store, &states, report).await?;
+        garbage::remove(&*due.store, &states.outdated, report).await?;
+        if progress.collected_ms.is_some() {
+            let tests = StateTests {
+                stream: &due.stream,
+                store: &*due.store,
+                version: newest.clone(),
+                now_ms: started_ms,
+                report,
+            };
+            // Each later erasure has a cleanup of its own.
+            let goal = Goal {
+                saved_ms: started_ms,
+                erased_ms: started_ms.saturating_sub(CLEANUP_AFTER_MS),
+            };
+            if !Box::pin(tests.run(&states, goal)).await? {
+                progress.collected_ms = None;
+                progress.is_unfinished = true;
+            }
+        }
         let mut index = IndexWork::default();
         if base.header.event_index().is_some() {
             index = Box::pin(IndexWork::run(&due.stream, started_ms))

@@ -438,7 +438,7 @@ pub struct EventPage {
     pub next: Option<u64>,
     /// Whether the read has not reached its end yet.
     pub has_more: bool,
-    /// First position that the stream keeps.
+    /// First position that the stream keeps, or 0 if none of its events was trimmed or has expired.
     pub oldest: u64,
     /// What the positions mean; `None` if the stream does not exist yet.
     pub history: Option<History>,

@@ -891,8 +891,8 @@
   test: *events
   edits:
     - file: src/engine/stream/states.rs
-      old: 'stored.state.position < version.log.next_seq_num'
-      new: 'true'
+      old: 'stored.state.position >= version.doc.log.next_seq_num'
+      new: 'false'
 
 - name: edition-outlasts-erasure
   invariant: I-43
@@ -900,7 +900,7 @@
   test: *events
   edits:
     - file: src/storage/format/state.rs
-      old: 'epoch.to_le_bytes()'
+      old: 'mark.epoch.to_le_bytes()'
       new: '0u64.to_le_bytes()'
 
 - name: edition-outlasts-trim
@@ -921,8 +921,8 @@
       old: 'index.id.as_bytes()'
       new: '&[0; 16]'
     - file: src/storage/format/state.rs
-      old: 'version.edition_epoch()'
-      new: '0'
+      old: 'mark.epoch.to_le_bytes()'
+      new: '0u64.to_le_bytes()'
 
 - name: outdated-state-saved
   invariant: I-43
@@ -930,7 +930,7 @@
   test: *events
   edits:
     - file: src/engine/stream/states.rs
-      old: 'state::edition(version, oldest) == Some(state.edition)'
+      old: 'keys.edition == state.edition'
       new: 'true'
 
 - name: state-checked-in-known-version
@@ -968,8 +968,11 @@
   test: *events
   edits:
     - file: src/storage/format/state.rs
-      old: 'format!("{}{edition}-", self.prefix)'
-      new: 'self.prefix.clone()'
+      old: 'format!("{}{edition}-", Self::folder(version))'
+      new: 'Self::folder(version)'
+    - file: src/engine/stream/states.rs
+      old: 'stored.state.edition == keys.edition'
+      new: 'true'
     - *unchecked-edition
 
 - name: edition-outlasts-drop
@@ -1014,7 +1017,7 @@
   test: *marks
   edits:
     - file: src/storage/format/manifest.rs
-      old: 'next.continue_erasure_list(self, &ErasedRanges::default())'
+      old: 'next.continue_erasure_list(self, &Cause::Other)'
       new: '()'
 
 - name: erasure-list-ends-with-states
@@ -1115,7 +1118,118 @@
   test: *events
   edits:
     - file: src/sweeper/states.rs
-      old: '!state.key.starts_with(&current)'
+      old: 'keys.is_in_use(&state.key)'
+      new: 'true'
+
+- name: touched-state-served
+  invariant: I-43
+  description: A state of an earlier edition is served without a search of the erased ranges.
+  test: &states simulation::seeds_pass_with::states
+  edits:
+    - file: src/engine/stream/states.rs
+      old: '!Box::pin(is_untouched(self.0, version, basis, events)).await?'
+      new: 'false'
+
+- name: state-tested-in-one-range
+  invariant: I-43
+  description: The test of a state searches only the first erased range.
+  test: *states
+  edits:
+    - file: src/engine/stream/states.rs
+      old: 'erased.iter().map(within_rest)'
+      new: 'erased.get(..1).unwrap_or_default().iter().map(within_rest)'
+
+- name: state-tested-without-its-last-event
+  invariant: I-43
+  description: The test of a state ends before its position.
+  test: states_and_erasures::a_state_outlives_an_erasure_unless_it_has_an_erased_event
+  edits:
+    - file: src/engine/stream/states.rs
+      function: try_load
+      old: 'stored.state.position.saturating_add(1)'
+      new: 'stored.state.position'
+
+- name: state-with-unknown-mark
+  invariant: I-43
+  description: A state whose mark is unknown counts as untouched.
+  test: &earlier-copy states_and_erasures::an_erasure_in_an_earlier_copy_of_a_manifest_does_not_hide_below_the_mark_of_a_state
+  edits:
+    - file: src/engine/stream/states.rs
+      function: is_untouched
+      old: 'version.doc.erased_since(basis.mark)'
+      new: 'Some(version.doc.erased_since(basis.mark).unwrap_or_default())'
+
+- name: erasure-repeats-an-epoch
+  invariant: I-43
+  description: An erasure takes the next epoch, which a lost version may have had.
+  test: *earlier-copy
+  edits:
+    - file: src/engine/stream/rewrite.rs
+      old: 'now.collection_epoch.max(shared.clock.now_ms())'
+      new: 'now.collection_epoch'
+
+- name: state-outlives-drop
+  invariant: I-43
+  description: Dropping the states counts as an erasure of nothing.
+  test: &dropping states_and_erasures::dropping_and_a_change_of_the_retention_end_the_states_that_have_outlived_erasures
+  edits:
+    - file: src/engine/stream/rewrite.rs
+      function: begin_edition
+      old: 'Cause::Other'
+      new: 'Cause::Erasure(ErasedRanges::default())'
+
+- name: states-count-from-the-first-mark
+  invariant: I-43
+  description: In a list without the epoch of the states, as release 0.1.5 writes it, states count from its beginning.
+  test: *dropping
+  edits:
+    - file: src/storage/erasure_list.rs
+      old: 'self.states_epoch.unwrap_or(self.last_epoch)'
+      new: 'self.states_epoch.unwrap_or(self.first_epoch)'
+
+- name: newer-mark-undoes-a-save
+  invariant: I-43
+  description: A read stores a state with a newer mark, although another one has replaced it.
+  test: states_and_erasures::a_newer_mark_does_not_undo_a_later_save
+  edits:
+    - file: src/engine/stream/states.rs
+      old: 'store.replace(key, stored.encode(key), etag)'
+      new: 'store.put(key, stored.encode(key))'
+
+- name: touched-states-outlast-cleanup
+  invariant: I-44
+  description: Sweeps and the cleanup of an erasure test no state.
+  test: *states
+  edits:
+    - file: src/sweeper/states.rs
+      old: 'keys.may_precede_erasure(&state.key)'
+      new: 'false'
+
+- name: states-tested-only-once
+  invariant: I-44
+  description: After one pass over all states, no later erasure leads to another one.
+  test: *states
+  edits:
+    - file: src/sweeper/states.rs
+      old: 'erased.is_empty() || is_recent'
+      new: 'true'
+
+- name: late-state-untested
+  invariant: I-44
+  description: A sweep does not test a state that was written after the cleanup.
+  test: states_and_erasures::without_a_new_erasure_a_sweep_tests_only_the_states_that_were_written_since
+  edits:
+    - file: src/sweeper/states.rs
+      old: 'passes.last_ms >= goal.saved_ms.min(self.now_ms)'
+      new: 'true'
+
+- name: slow-tests-keep-states
+  invariant: I-44
+  description: States stay for as long as their tests take.
+  test: states_and_erasures::states_that_are_untested_after_an_hour_are_removed
+  edits:
+    - file: src/sweeper/states.rs
+      old: 'pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms'
       new: 'false'
 
 - name: tolerance-one-too-many

@@ -423,6 +423,7 @@ async fn an_erasure_shows_in_the_audit_log_the_export_an_inspection_and_a_restor
     let server = ServerOptions::on(&store).flag("--log", "info").start();
     let client = Client::with_basin_on(&server, "shop-basin").await;
     client.stream("s").await;
+    client.put("/streams/s/index").send().await.is(200);
     client
         .append(
             "s",
@@ -457,6 +458,12 @@ async fn an_erasure_shows_in_the_audit_log_the_export_an_inspection_and_a_restor
         "1 record: erased; the last bytes wait for a sweep after",
     )
     .await;
+    let shown = run("inspect shop-basin s", "ERASED POSITIONS").await;
+    let mark = client.get("/streams/s/events").send().await.json()["mark"].clone();
+    assert!(
+        shown.contains(&format!("{}  0\n", mark.as_str().unwrap())),
+        "{shown}"
+    );
     for (flag, warning, body) in [
         ("", "would bring erased records back", ""),
         (" --undo-erasures", "come back", "Main Street"),

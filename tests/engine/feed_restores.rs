@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, Process, basin, name};
 use crate::durable::{at, fork_of, new};
 use crate::faulty::Fault;
 use crate::restores::{delete_basin, restore, sweep_all, whole_basin};
+use crate::states::call_path;
 use crate::{feeds::container, journals, library::send, sweeps::assert_tidy};
 
 pub(crate) async fn enable(process: &Process) -> FeedInfo {
@@ -338,6 +339,48 @@ pub(crate) async fn call(process: &Process, method: &str, path: &str, json: &str
     let (status, body) = send(&router, request, json).await;
     assert!(status < 300, "{method} {path}: {body}");
     serde_json::from_str(&body).unwrap_or_default()
+}
+
+/// Checks that views and models can use a feed that was built again, and that a former position is still refused.
+pub(crate) async fn assert_has_lost_nothing(process: &Process) {
+    let read = async |parameters: &str| {
+        call_path(
+            process,
+            "GET",
+            &format!("$all/events?{parameters}"),
+            &Value::Null,
+        )
+        .await
+    };
+    let (_, page) = read("limit=1").await;
+    assert!(page["next"].as_u64() > Some(1 << 50), "{page}");
+    let mark = page["mark"].as_str().expect("the feed has an index");
+    let (_, rest) = read(&format!("after={}&since={mark}", page["next"])).await;
+    assert_eq!([&page["oldest"], &rest["oldest"]], [0, 0]);
+    assert_eq!(read("after=1").await.1["code"], "events_gone");
+}
+
+#[apply(simulated_test!)]
+async fn a_restored_feed_has_its_index_and_has_lost_nothing_until_its_events_expire() {
+    let (source, _) = saved(&small()).await;
+    let (status, _) = call_path(&source, "PUT", "$all/index", &Value::Null).await;
+    assert_eq!(status, 200);
+    source.save().await;
+    let (copy, _) = source.copy(None).await;
+    assert_has_lost_nothing(&copy).await;
+
+    let mut feed = copy
+        .service
+        .feed(&container())
+        .await
+        .expect("loaded")
+        .expect("restored");
+    feed.config.retention_policy = Some(RetentionPolicy::Age(60));
+    let changed = copy.service.enable_feed(&container(), &feed.config).await;
+    changed.expect("changed");
+    copy.clock.advance_ms(DAY);
+    let (_, page) = call_path(&copy, "GET", "$all/events", &Value::Null).await;
+    assert!(page["oldest"].as_u64() > Some(1 << 50), "{page}");
 }
 
 #[apply(simulated_test!)]

@@ -78,6 +78,7 @@ mod sessions;
 mod simulated;
 mod simulation;
 mod states;
+mod states_and_erasures;
 mod sweeps;
 mod timed;
 mod uploads;

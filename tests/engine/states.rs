@@ -14,12 +14,24 @@ use crate::library::send;
 use crate::repair::repair;
 
 async fn call(process: &Process, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    call_path(process, method, &format!("s/{path}"), body).await
+}
+
+/// Sends a request for a path that begins with the name of a stream.
+pub(crate) async fn call_path(
+    process: &Process,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> (u16, Value) {
     let router = router(process.service.clone(), ApiOptions::default());
     let request = http::Request::builder()
         .method(method)
-        .uri(format!("/v1/streams/s/{path}"))
+        .uri(format!("/v1/streams/{path}"))
         .header("s2-basin", basin().as_str());
-    let (status, text) = send(&router, request, &body.to_string()).await;
+    let body = Some(body).filter(|body| !body.is_null());
+    let body = body.map(Value::to_string).unwrap_or_default();
+    let (status, text) = send(&router, request, &body).await;
     (status, serde_json::from_str(&text).unwrap_or_default())
 }
 

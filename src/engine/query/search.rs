@@ -79,6 +79,7 @@ struct Part {
     candidates: Candidates,
 }
 
+#[derive(Clone)]
 enum Candidates {
     /// The segments of this span have them. `is_last_try` if records are read should these be missing.
     In {
@@ -174,6 +175,33 @@ impl Search<'_> {
     /// Searches a range that the version holds, until it has enough or has done enough work. It fails only if it cannot get beyond
     /// the start; otherwise the next search begins with the error.
     pub(crate) async fn run(&self, range: Range<u64>, limit: Limit) -> Result<Found> {
+        let parts = self.plan(&range).await;
+        self.run_parts(parts, range, limit).await
+    }
+
+    /// Like [`Search::run`], for sorted and disjoint ranges. They share their segments, so many cost little more than one.
+    pub(crate) async fn run_in(&self, ranges: &[Range<u64>], limit: Limit) -> Result<Found> {
+        let start = ranges.first().map_or(0, |first| first.start);
+        let all = start..ranges.last().map_or(0, |last| last.end);
+        let mut parts = Vec::new();
+        for Part { range, candidates } in self.plan(&all).await {
+            parts.extend(ranges.iter().map(|wanted| Part {
+                range: wanted.start.max(range.start)..wanted.end.min(range.end),
+                candidates: candidates.clone(),
+            }));
+            parts.retain(|part| !part.range.is_empty());
+        }
+        parts.sort_by_key(|part| part.range.start);
+        self.run_parts(self.ordered(parts.into_iter()).collect(), all, limit)
+            .await
+    }
+
+    async fn run_parts(
+        &self,
+        mut parts: VecDeque<Part>,
+        range: Range<u64>,
+        limit: Limit,
+    ) -> Result<Found> {
         let mut found = Found {
             records: Vec::new(),
             rest: range.clone(),
@@ -183,7 +211,6 @@ impl Search<'_> {
             headers: 0,
         };
         let deadline = Deadline::after(TIME_MAX);
-        let mut parts = self.plan(&range).await;
         found.has_used_index = parts
             .iter()
             .any(|part| matches!(part.candidates, Candidates::In { .. }));

@@ -16,7 +16,7 @@ use crate::types::query::Terms;
 /// Segments that are loaded at the same time.
 const LOADS_AT_ONCE: usize = 8;
 
-/// What is wrong with a segment.
+/// What is wrong with a segment, or with something else that belongs to an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentFault {
     /// It cannot be decoded. The next search that needs it has it built again.
@@ -25,6 +25,8 @@ pub(crate) enum SegmentFault {
     Wrong { key: String },
     /// It, or a saved state, covers positions up to `end`, which the version does not have. Unless the stream has grown since, their events are lost.
     BeyondTail { key: String, end: u64 },
+    /// The list of erased positions does not agree with the records.
+    ErasureList { why: String },
 }
 
 /// Sum of the digests of entries. It does not depend on their order.

@@ -87,9 +87,8 @@ impl StreamEvents<'_> {
             };
             if found.has_used_index && !has_checked_trims {
                 has_checked_trims = true;
-                if let Some(newer) = self
-                    .newer_version_lacking(&version, range.start.max(oldest))
-                    .await?
+                if let Some(newer) =
+                    newer_version_lacking(self.0, &version, range.start.max(oldest)).await?
                 {
                     version = newer;
                     continue;
@@ -104,24 +103,6 @@ impl StreamEvents<'_> {
 
         versions.shared.meter.count_read(&page.records);
         Ok(page)
-    }
-
-    /// A newer version of the same history that no longer has a record. Segments that were built from that version lack the record, so
-    /// a search of the older version may have missed it (I-42). A trim takes effect only after a delay, so a version that is younger
-    /// than this delay knows every trim that has taken effect.
-    async fn newer_version_lacking(
-        self,
-        searched: &ManifestVersion,
-        position: u64,
-    ) -> Result<Option<Arc<ManifestVersion>>> {
-        let versions = &self.0.versions;
-        let recent = versions
-            .live_within(Duration::from_millis(TRIM_DELAY_MS))
-            .await?;
-        let trimmed_to = recent.doc.log.trimmed_to(versions.shared.clock.now_ms());
-        let is_gone = position < trimmed_to.max(recent.doc.first_held());
-        let has_same_history = recent.doc.header.history() == searched.doc.header.history();
-        Ok((is_gone && has_same_history).then_some(recent))
     }
 
     /// Appends a batch unless it is a repeat, or its condition fails. With `ids_among`, only an event of that query can have its id.
@@ -197,6 +178,24 @@ impl StreamEvents<'_> {
             "other appends came first until the deadline",
         ))
     }
+}
+
+/// A newer version of the same history that no longer has a record. Segments that were built from that version lack the record, so
+/// a search of the older version may have missed it (I-42). A trim takes effect only after a delay, so a version that is younger
+/// than this delay knows every trim that has taken effect.
+pub(super) async fn newer_version_lacking(
+    stream: &Stream,
+    searched: &ManifestVersion,
+    position: u64,
+) -> Result<Option<Arc<ManifestVersion>>> {
+    let versions = &stream.versions;
+    let recent = versions
+        .live_within(Duration::from_millis(TRIM_DELAY_MS))
+        .await?;
+    let trimmed_to = recent.doc.log.trimmed_to(versions.shared.clock.now_ms());
+    let is_gone = position < trimmed_to.max(recent.doc.first_held());
+    let has_same_history = recent.doc.header.history() == searched.doc.header.history();
+    Ok((is_gone && has_same_history).then_some(recent))
 }
 
 /// What a search says about a batch.

@@ -1,5 +1,6 @@
 //! Starts, completes and verifies the event index of a stream.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,15 +8,17 @@ use bytes::Bytes;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::query::{Builder, SegmentFault, Segments, verify};
+use crate::engine::read::{records::Records, runs::RunLoader};
 use crate::engine::stream::Stream;
 use crate::engine::stream::states::States;
 use crate::engine::versions::{ManifestVersion, Updated};
 use crate::runtime::freeze::Stopwatch;
 use crate::storage::event_index::EventIndex;
-use crate::storage::format::manifest::Manifest;
+use crate::storage::format::{erased::Form, manifest::Manifest};
 use crate::storage::key;
 use crate::store::Listed;
 use crate::types::error::describe;
+use crate::types::event::Direction;
 use crate::types::limits::INLINE_BYTES_MAX;
 use crate::types::time::Deadline;
 
@@ -113,7 +116,8 @@ impl StreamIndex<'_> {
         }))
     }
 
-    /// Compares all segments, and the positions of all states, with the records of a version. [`Error::Missing`] asks for a newer version.
+    /// Compares all segments, the positions of all states and the list of erased positions with the records of a version.
+    /// [`Error::Missing`] asks for a newer version.
     pub(crate) async fn verify(
         self,
         manifest: &Manifest,
@@ -123,6 +127,39 @@ impl StreamIndex<'_> {
         };
         let mut faults = verify(segments).await?;
         faults.extend(States(self.0).verify(manifest).await?);
+        let flaw = Box::pin(self.verify_erasure_list(manifest)).await?;
+        faults.extend(flaw.map(|why| SegmentFault::ErasureList { why }));
         Ok(faults)
+    }
+
+    /// What is wrong with the list of erased positions. Its ranges can have intact events, but each begins and ends with an erased one.
+    async fn verify_erasure_list(self, manifest: &Manifest) -> Result<Option<String>> {
+        let Some(list) = manifest.erasure_list() else {
+            return Ok(None);
+        };
+        if let Err(why) = list.check(manifest.log.next_seq_num) {
+            return Ok(Some(why.to_owned()));
+        }
+        let ranges = list.entries().flat_map(|(_, ranges)| ranges);
+        let mut ends: BTreeSet<_> = ranges.flat_map(|it| [*it.start(), *it.end()]).collect();
+        if ends.is_empty() {
+            return Ok(None);
+        }
+        let mut next = Records::of(&self.0.versions).oldest(manifest, None).await?;
+        let loader = RunLoader::new(self.0.shared(), manifest, Direction::Forwards);
+        let form = Form::of(manifest);
+        loop {
+            ends = ends.split_off(&next);
+            let wanted: Vec<_> = ends.iter().map(|at| *at..at + 1).collect();
+            if wanted.is_empty() {
+                return Ok(None);
+            }
+            let (records, reached) = loader.records(&wanted).await?;
+            if let Some(intact) = records.iter().find(|it| form.erase(it).is_some()) {
+                let position = intact.seq_num;
+                return Ok(Some(format!("the event at {position} is not erased")));
+            }
+            next = reached;
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, load_page, put_page};
 use crate::engine::stream::Stream;
 use crate::engine::versions::Updated;
-use crate::storage::erasure_list::ErasedRanges;
+use crate::storage::erasure_list::{Cause, ErasedRanges};
 use crate::storage::format::index::{Page, Ref};
 use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
 use crate::storage::key;
@@ -29,8 +29,8 @@ pub(crate) struct Rewrite<'a> {
     context: UploadContext,
     /// The due marker that its commit names (I-14).
     due: String,
-    /// What its commit erases.
-    erased: ErasedRanges,
+    /// What its commit erases, or that it belongs to no erasure.
+    cause: Cause,
     earlier_marks: EarlierMarks,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Rewrite<'a> {
             base,
             context: UploadContext::new(base, now_ms),
             due,
-            erased: ErasedRanges::default(),
+            cause: Cause::Erasure(ErasedRanges::default()),
             earlier_marks: EarlierMarks::Kept,
         })
     }
@@ -77,17 +77,15 @@ impl<'a> Rewrite<'a> {
         self.commit(|now| Some(now.next())).await
     }
 
-    /// Commits a version of an edition that the stream has never had, not even in versions that were lost (I-43). `None` if the
-    /// base is outdated.
+    /// Commits a version in which no earlier state is valid (I-43). `None` if the base is outdated.
     pub(super) async fn begin_edition(
         mut self,
         earlier_marks: EarlierMarks,
     ) -> Result<Option<Box<Manifest>>> {
         self.earlier_marks = earlier_marks;
-        let now_ms = self.stream.shared().clock.now_ms();
+        self.cause = Cause::Other;
         let change = |now: &Manifest| {
             let mut next = now.next();
-            next.collection_epoch = next.collection_epoch.max(now_ms);
             // The next visit then lists the objects of the stream, and removes the states that are left.
             next.maintenance.collected_ms = 0;
             Some(next)
@@ -118,11 +116,8 @@ impl<'a> Rewrite<'a> {
 
     /// Tries to commit new chunks, and removes the objects that are of no use afterwards. Returns whether it has committed.
     pub(super) async fn try_replace(mut self, chunks: &[Replacement]) -> Result<bool> {
-        self.erased = chunks
-            .iter()
-            .flat_map(|chunk| chunk.erased.as_slice())
-            .copied()
-            .collect();
+        let erased = chunks.iter().flat_map(|chunk| chunk.erased.as_slice());
+        self.cause = Cause::Erasure(erased.copied().collect());
         for _ in 0..ATTEMPTS_MAX {
             let newest = self.stream.known_live()?;
             if !self
@@ -205,9 +200,11 @@ impl<'a> Rewrite<'a> {
                 return None;
             }
             former_due = now.has_marker().then(|| now.due.clone());
-            next.collection_epoch += 1;
+            // The stream has never had this epoch, not even in versions that were lost. Otherwise an erasure could lie below the
+            // mark of a state that was saved in one of those (I-43).
+            next.collection_epoch = now.collection_epoch.max(shared.clock.now_ms()) + 1;
             if self.earlier_marks == EarlierMarks::Kept {
-                next.continue_erasure_list(now, &self.erased);
+                next.continue_erasure_list(now, &self.cause);
             }
             next.classes_used |= self.context.class.bit();
             next.due.clone_from(&self.due);

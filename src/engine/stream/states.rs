@@ -1,5 +1,7 @@
 //! Loads, saves and drops the states of a stream. They are a cache, on which no commit depends.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -7,23 +9,37 @@ use metrics::counter;
 
 use crate::engine::deadline::{in_time, unless_late};
 use crate::engine::error::{Error, Result};
-use crate::engine::query::SegmentFault;
+use crate::engine::query::{Limit, Search, SegmentFault};
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
+use crate::engine::stream::events::newer_version_lacking;
 use crate::engine::stream::rewrite::{EarlierMarks, Rewrite};
+use crate::engine::versions::ManifestVersion;
+use crate::runtime::reserve::Loan;
 use crate::runtime::telemetry::STATES;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::state::{self, StateKeys, StoredState};
-use crate::store::{self, Listed, list_all};
+use crate::storage::format::state::{Basis, StateKeys, StoredState};
+use crate::store::{self, ETag, Listed, Object, list_all};
 use crate::types::error::describe;
-use crate::types::event::Declined;
+use crate::types::event::{Declined, Direction};
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::state::{Edition, Fold, SavedState};
+use crate::types::mark::Positions;
+use crate::types::query::Pattern;
+use crate::types::state::{Fold, SavedState};
 use crate::types::time::Deadline;
 
 /// Time after which a read goes on without its state.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(2);
+/// Erased ranges since the mark of a state, beyond which a read stores it with the current mark.
+const RANGES_MAX: usize = 16;
+/// Time for which that read waits for the store.
+const RENEWAL_TIME_MAX: Duration = Duration::from_millis(500);
+/// Candidates that the test of a state reads at the same time. It needs only one match.
+const CANDIDATES_AT_ONCE: Limit = Limit {
+    count: 16,
+    bytes: 0,
+};
 /// States that a verification loads at the same time.
 const LOADS_AT_ONCE: usize = 8;
 /// States that are removed at the same time.
@@ -35,39 +51,134 @@ const ATTEMPTS_MAX: usize = 8;
 #[derive(Clone, Copy)]
 pub(crate) struct States<'a>(pub(crate) &'a Stream);
 
+/// What a read finds under the key of its state.
+enum Loaded {
+    Valid(SavedState),
+    /// A valid state that has outlived many erasures, with the current mark, and with the key and version of its object.
+    Aged(StoredState, String, ETag),
+    /// A state of another edition that is not shown to be untouched.
+    Touched,
+    Damaged,
+    Absent,
+}
+
 impl States<'_> {
-    /// The edition that a version has now; `None` if the stream has no index.
-    pub(crate) async fn edition(self, version: &Manifest) -> Result<Option<Edition>> {
+    /// The keys of the states that can be valid in a version now; `None` if the stream has no index.
+    pub(crate) async fn keys(self, version: &Manifest) -> Result<Option<StateKeys>> {
         let oldest = Records::of(&self.0.versions).oldest(version, None).await?;
-        Ok(state::edition(version, oldest))
+        Ok(StateKeys::new(version, oldest))
     }
 
-    /// The state of a fold that is valid in a version (I-43). One that is missing, damaged or slow only makes a read longer.
-    pub(crate) async fn load(self, version: &Manifest, fold: Fold<'_>) -> Option<SavedState> {
-        let get = async {
-            let Some(edition) = self.edition(version).await? else {
-                return Ok(None);
-            };
-            let key = StateKeys::new(version).key(edition, fold);
-            let shared = self.0.shared();
-            // The size of a state is not known before it has arrived.
-            let memory = shared.hold_load(STATE_BYTES_MAX, LOAD_TIME_MAX).await;
-            let _memory = memory.map_err(|_out_of_memory| {
-                Error::Overloaded("the server has no memory left for this state")
-            })?;
-            let object = shared.store.get(&key).await?;
-            Ok(object.map(|object| StoredState::decode(&object.bytes, &key)))
-        };
-        let (outcome, found) = match in_time(Deadline::after(LOAD_TIME_MAX), get).await {
-            Ok(Some(Ok(stored))) if stored.state.position < version.log.next_seq_num => {
+    /// The state of a fold that is valid in a version, with the edition of that version (I-43). One that is missing, damaged or
+    /// slow only makes a read longer.
+    pub(crate) async fn load(
+        self,
+        version: &Arc<ManifestVersion>,
+        fold: Fold<'_>,
+    ) -> Option<SavedState> {
+        let loaded = in_time(Deadline::after(LOAD_TIME_MAX), self.try_load(version, fold)).await;
+        let (outcome, found) = match loaded {
+            Ok(Loaded::Valid(state)) => ("found", Some(state)),
+            Ok(Loaded::Aged(stored, key, etag)) => {
+                Box::pin(self.renew(&stored, &key, &etag)).await;
                 ("found", Some(stored.state))
             }
-            Ok(Some(Err(_))) => ("damaged", None),
-            Ok(_) => ("absent", None),
+            Ok(Loaded::Touched) => ("erased", None),
+            Ok(Loaded::Damaged) => ("damaged", None),
+            Ok(Loaded::Absent) => ("absent", None),
             Err(_) => ("failed", None),
         };
         counter!(STATES, "outcome" => outcome).increment(1);
         found
+    }
+
+    async fn try_load(self, version: &Arc<ManifestVersion>, fold: Fold<'_>) -> Result<Loaded> {
+        let (Some(keys), Some(mark)) = (self.keys(&version.doc).await?, version.doc.mark()) else {
+            return Ok(Loaded::Absent);
+        };
+        let key = keys.key(fold);
+        // The size of a state is not known before it has arrived.
+        let memory = self.hold(STATE_BYTES_MAX).await?;
+        let Some(Object { bytes, etag, .. }) = self.0.shared().store.get(&key).await? else {
+            return Ok(Loaded::Absent);
+        };
+        let Ok(mut stored) = StoredState::decode(&bytes, &key) else {
+            return Ok(Loaded::Damaged);
+        };
+        // The test may wait for memory, too.
+        drop((bytes, memory));
+        if stored.state.position >= version.doc.log.next_seq_num {
+            return Ok(Loaded::Absent);
+        }
+        if stored.state.edition == keys.edition {
+            return Ok(Loaded::Valid(stored.state));
+        }
+        let Some(basis) = &mut stored.basis else {
+            return Ok(Loaded::Touched);
+        };
+        let events = keys.oldest..stored.state.position.saturating_add(1);
+        if !Box::pin(is_untouched(self.0, version, basis, events)).await? {
+            return Ok(Loaded::Touched);
+        }
+        let erased = version.doc.erased_since(basis.mark).unwrap_or_default();
+        basis.mark = mark;
+        stored.state.edition = keys.edition;
+        Ok(if erased.len() > RANGES_MAX {
+            Loaded::Aged(stored, key, etag)
+        } else {
+            Loaded::Valid(stored.state)
+        })
+    }
+
+    async fn hold(self, bytes: usize) -> Result<Loan> {
+        let memory = self.0.shared().hold_load(bytes, LOAD_TIME_MAX).await;
+        memory.map_err(|_out_of_memory| {
+            Error::Overloaded("the server has no memory left for this state")
+        })
+    }
+
+    /// Stores a state again with a newer mark, before the list of erased positions joins the ranges since its former one. The
+    /// condition keeps it from undoing a later save or its removal.
+    async fn renew(self, stored: &StoredState, key: &str, etag: &ETag) {
+        let deadline = Deadline::after(RENEWAL_TIME_MAX);
+        let store = &self.0.shared().store;
+        let replace = async { Ok(store.replace(key, stored.encode(key), etag).await?) };
+        if let Err(error) = in_time(deadline, unless_late(deadline, replace)).await {
+            tracing::debug!(error = describe(&error), "a state keeps its former mark");
+        }
+    }
+
+    /// Whether a listed state is gone, or shown to be untouched by the erasures up to a version (I-44).
+    pub(crate) async fn may_stay(
+        self,
+        version: &Arc<ManifestVersion>,
+        Listed { key, size, .. }: &Listed,
+    ) -> store::Result<bool> {
+        let Ok(memory) = self
+            .hold(usize::try_from(*size).unwrap_or(usize::MAX))
+            .await
+        else {
+            return Ok(false);
+        };
+        let Some(object) = self.0.shared().store.get(key).await? else {
+            return Ok(true);
+        };
+        let decoded = StoredState::decode(&object.bytes, key).ok();
+        let tested = decoded.and_then(|stored| Some((stored.basis?, stored.state.position)));
+        drop((object, memory));
+        let Some((basis, position)) = tested else {
+            return Ok(false);
+        };
+        let test = async {
+            let keys = self.keys(&version.doc).await?;
+            let Some(keys) = keys.filter(|keys| keys.is_in_use(key)) else {
+                return Ok(false);
+            };
+            let events = keys.oldest..position.saturating_add(1);
+            is_untouched(self.0, version, &basis, events).await
+        };
+        let deadline = self.0.shared().deadline();
+        Ok(Box::pin(in_time(deadline, test)).await.unwrap_or(false))
     }
 
     /// Replaces the state of a fold, if it fits the current version. The inner error says why it does not.
@@ -90,12 +201,13 @@ impl States<'_> {
             }
         };
         let version = &version.doc;
-        let is_current = state::edition(version, oldest) == Some(state.edition);
-        let tail = version.log.next_seq_num;
-        let index = match version.header.event_index() {
-            Some(index) if is_current => index.id,
-            _ => return Ok(Err(refused(Declined::OtherEdition))),
+        let keys = StateKeys::new(version, oldest).filter(|keys| keys.edition == state.edition);
+        let (Some(keys), Some(index), Some(mark)) =
+            (keys, version.header.event_index(), version.mark())
+        else {
+            return Ok(Err(refused(Declined::OtherEdition)));
         };
+        let tail = version.log.next_seq_num;
         if state.position >= tail {
             return Ok(Err(refused(Declined::BeyondEnd {
                 after: state.position,
@@ -103,9 +215,14 @@ impl States<'_> {
             })));
         }
 
-        let key = StateKeys::new(version).key(state.edition, fold);
-        let bytes = StoredState { index, state }.encode(&key);
-        let put = async { Ok(shared.store.put(&key, bytes).await) };
+        let key = keys.key(fold);
+        let query = fold.query.clone();
+        let stored = StoredState {
+            index: index.id,
+            state,
+            basis: Some(Basis { mark, query }),
+        };
+        let put = async { Ok(shared.store.put(&key, stored.encode(&key)).await) };
         // After a freeze, the cleanup of an erasure may be over, and would not remove this state.
         match in_time(deadline, unless_late(deadline, put)).await {
             Ok(Ok(_)) => {
@@ -157,7 +274,7 @@ impl States<'_> {
 
     /// The states of an incarnation, in all editions.
     pub(crate) async fn list(self, version: &Manifest) -> store::Result<Vec<Listed>> {
-        list_all(&*self.0.shared().store, StateKeys::new(version).prefix).await
+        list_all(&*self.0.shared().store, StateKeys::folder(version)).await
     }
 
     /// Reads all states, and returns the one that lies furthest beyond the tail of a version. It shows that events were lost, unless
@@ -181,6 +298,47 @@ impl States<'_> {
         }
         let beyond = furthest.filter(|(end, _)| *end > version.log.next_seq_num);
         Ok(beyond.map(|(end, key)| SegmentFault::BeyondTail { key, end }))
+    }
+}
+
+/// Whether the mark of a state is known, and the ranges that were erased since then have no match of its query among `events`.
+async fn is_untouched(
+    stream: &Stream,
+    version: &Arc<ManifestVersion>,
+    basis: &Basis,
+    events: Range<u64>,
+) -> Result<bool> {
+    let Some(erased) = version.doc.erased_since(basis.mark) else {
+        return Ok(false);
+    };
+    let search = Search {
+        shared: &stream.versions.shared,
+        version,
+        pattern: Pattern::Query(&basis.query),
+        direction: Direction::Forwards,
+        missing: None,
+    };
+    let mut rest = events;
+    loop {
+        let within_rest = |erased: &Positions| {
+            rest.start.max(*erased.start())..rest.end.min(erased.end().saturating_add(1))
+        };
+        let ranges = erased.iter().map(within_rest);
+        let ranges: Vec<_> = ranges.filter(|range| !range.is_empty()).collect();
+        let Some(first) = ranges.first() else {
+            return Ok(true);
+        };
+        let found = search.run_in(&ranges, CANDIDATES_AT_ONCE).await?;
+        if !found.records.is_empty() {
+            return Ok(false);
+        }
+        if found.has_used_index {
+            let newer = newer_version_lacking(stream, version, first.start).await?;
+            if newer.is_some() {
+                return Ok(false);
+            }
+        }
+        rest = found.rest;
     }
 }
 

@@ -222,7 +222,7 @@ impl EventReader {
             query: &self.read.query,
         };
         let states = States(opened.reader.stream());
-        let Some(state) = states.load(opened.reader.manifest(), fold).await else {
+        let Some(state) = states.load(opened.reader.version(), fold).await else {
             return Ok(None);
         };
         let state_bytes = state.data().len() as u64;
@@ -317,7 +317,11 @@ impl EventReader {
             head,
             next,
             has_more: !rest.is_empty() || is_behind,
-            oldest,
+            oldest: if opened.has_lost_nothing(oldest) {
+                0
+            } else {
+                oldest
+            },
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
             edition: state::edition(&began.doc, oldest),
@@ -367,12 +371,18 @@ impl EventReader {
             return Ok(false);
         };
         let states = States(reader.stream());
-        let edition = tokio::time::timeout(EDITION_TIME_MAX, states.edition(reader.manifest()));
-        Ok(matches!(Box::pin(edition).await, Ok(Ok(Some(now))) if now != last_edition))
+        let keys = tokio::time::timeout(EDITION_TIME_MAX, states.keys(reader.manifest()));
+        Ok(matches!(Box::pin(keys).await, Ok(Ok(Some(now))) if now.edition != last_edition))
     }
 }
 
 impl Opened {
+    /// Whether the stream has never had an event before this position. A feed that was built again begins far above 0.
+    fn has_lost_nothing(&self, oldest: u64) -> bool {
+        let first = self.feed.as_ref().map_or(0, |feed| feed.first_position());
+        oldest <= first
+    }
+
     /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
     pub(super) async fn first_position_from(&self, timestamp: u64) -> Result<u64> {
         if self.feed.is_some() {

@@ -107,6 +107,11 @@ impl FeedReading {
         Ok(Some(Box::new(Self::new(feeds, feed))))
     }
 
+    /// Position of the first event that the feed has ever had.
+    pub(crate) fn first_position(&self) -> u64 {
+        self.feed.link.first_seq_num
+    }
+
     /// Whether the version of the reader may lack changes that were acknowledged before the read. Then its end is not that of
     /// the feed.
     pub(crate) fn is_behind(&self) -> bool {

@@ -24,7 +24,7 @@ use crate::types::query::Query;
 
 const KIND: u8 = b'r';
 /// Time from the last commit of an erasure until its cleanup. Late requests and entries of journals are gone after 25 hours.
-const CLEANUP_AFTER_MS: u64 = 26 * 60 * 60 * 1_000;
+pub(crate) const CLEANUP_AFTER_MS: u64 = 26 * 60 * 60 * 1_000;
 
 /// The steps of an erasure. The cleanup repeats the first three, and then goes on with `Chunks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::erasure_list::{ErasedRanges, ErasureList};
+use crate::storage::erasure_list::{Cause, ErasureList};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::encrypted_record;
@@ -320,7 +320,7 @@ impl Manifest {
             },
             ..self.next()
         };
-        next.continue_erasure_list(self, &ErasedRanges::default());
+        next.continue_erasure_list(self, &Cause::Other);
         next
     }
 
@@ -336,25 +336,30 @@ impl Manifest {
 
     /// The collection epoch, without the steps that have only removed orphans. Most streams that get appends have orphans every
     /// week. Each other step may be that of an erasure.
-    pub(super) fn edition_epoch(&self) -> u64 {
+    fn edition_epoch(&self) -> u64 {
         self.collection_epoch
             .wrapping_sub(self.header.orphan_epochs())
     }
 
     /// Ranges with all positions that were erased between a mark and this version; `None` if the mark is unknown.
     pub(crate) fn erased_since(&self, mark: Mark) -> Option<Vec<Positions>> {
-        ErasureList::at(self.mark()?, self.header.erasure_list()).since(mark)
+        self.erasure_list()?.since(mark)
+    }
+
+    /// The list that ends at the mark of this version; `None` if the stream has no index.
+    pub(crate) fn erasure_list(&self) -> Option<ErasureList> {
+        Some(ErasureList::at(self.mark()?, self.header.erasure_list()))
     }
 
     /// Notes what this version erases, so that the marks which the previous one knows stay known. Call it when the epoch is final.
-    pub(crate) fn continue_erasure_list(&mut self, previous: &Self, erased: &ErasedRanges) {
+    pub(crate) fn continue_erasure_list(&mut self, previous: &Self, cause: &Cause) {
         if let Some(from) = previous.mark()
             && let Some(to) = self.mark()
             && to != from
             && let Some(index) = self.header.event_index()
         {
             let mut list = ErasureList::at(from, previous.header.erasure_list());
-            list.push(to.epoch, erased, index.sizes().erasure_list_bytes_max);
+            list.push(to.epoch, cause, index.sizes().erasure_list_bytes_max);
             self.header.set_erasure_list(list);
         }
     }

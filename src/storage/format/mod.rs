@@ -38,6 +38,7 @@ pub(crate) mod segment;
 pub(crate) mod segment_blocks;
 pub(crate) mod segment_set;
 pub(crate) mod state;
+pub(crate) mod state_passes;
 pub mod store_record;
 pub mod submission;
 pub(crate) mod subscription;

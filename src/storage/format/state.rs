@@ -1,58 +1,106 @@
 //! Saved states: their editions, keys and stored form (*pure*).
 //!
 //! ```text
-//! index/<hh>/<incarnation>/events/<FOLDER_ID>/<edition>-<hash of the name, the query and the caller's limit>
+//! index/<hh>/<incarnation>/events/<FOLDER_ID>/<first edition>-<hash of the name, the query and the caller's limit>
 //! ```
-//! To release 0.1.3, this is a segment of a former index. So its sweeps and erasures remove states, too.
+//! The first edition is the one since which only erasures have changed the stream. To release 0.1.3, a state is a segment of a
+//! former index. So its sweeps and erasures remove states, too.
 
 use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::query::{self, QueryItemProto};
 use crate::storage::frame::{self, Damaged};
 use crate::storage::key;
 use crate::types::id::ObjectId;
+use crate::types::mark::Mark;
+use crate::types::query::Query;
 use crate::types::state::{Edition, Fold, SavedState};
 
 const KIND: u8 = b's';
 const WHAT: &str = "saved state";
+/// Takes the place of the hash in the key of the sweeper's note.
+const NOTE: &str = "tested";
 
 /// Takes the place of the id of an index in the keys of states.
 pub(super) const FOLDER_ID: ObjectId = ObjectId::from_bytes(*b"the saved states");
 
 /// The edition of a version whose events begin at `oldest`; `None` if the stream has no index (I-43).
 pub(crate) fn edition(version: &Manifest, oldest: u64) -> Option<Edition> {
+    edition_at(version, version.mark()?, oldest)
+}
+
+/// The edition that the stream of a version has at a mark.
+fn edition_at(version: &Manifest, mark: Mark, oldest: u64) -> Option<Edition> {
     let index = version.header.event_index()?;
-    let epoch = version.edition_epoch();
     Some(Edition(key::short_hash(&[
         &version.header.history().0.to_le_bytes(),
         index.id.as_bytes(),
-        &epoch.to_le_bytes(),
+        &mark.epoch.to_le_bytes(),
         &oldest.to_le_bytes(),
     ])))
 }
 
-/// The keys of the states of one incarnation.
+/// The keys of the states that can be valid in one version.
 #[derive(Debug)]
 pub(crate) struct StateKeys {
-    pub(crate) prefix: String,
+    /// That of the version.
+    pub(crate) edition: Edition,
+    /// The first event of the version.
+    pub(crate) oldest: u64,
+    /// Has the first edition, since which only erasures have changed the stream.
+    prefix: String,
+    /// Has the edition of the version. Release 0.1.5 saves its states there.
+    prefix_of_earlier_release: String,
+    /// Whether anything was erased since the first edition.
+    has_erasures: bool,
 }
 
 impl StateKeys {
-    pub(crate) fn new(stream: &Manifest) -> Self {
+    /// Prefix of all states of an incarnation.
+    pub(crate) fn folder(stream: &Manifest) -> String {
         let pages = key::pages(&stream.hash, stream.header.incarnation);
-        Self {
-            prefix: format!("{pages}events/{FOLDER_ID}/"),
-        }
+        format!("{pages}events/{FOLDER_ID}/")
     }
 
-    /// Prefix of the states of one edition.
-    pub(crate) fn of_edition(&self, edition: Edition) -> String {
-        format!("{}{edition}-", self.prefix)
+    /// The keys in a version whose events begin at `oldest`; `None` if the stream has no index.
+    pub(crate) fn new(version: &Manifest, oldest: u64) -> Option<Self> {
+        let list = version.erasure_list()?;
+        let first_mark = list.mark_of_states();
+        let edition = edition(version, oldest)?;
+        let prefix_of = |edition: Edition| format!("{}{edition}-", Self::folder(version));
+        Some(Self {
+            edition,
+            oldest,
+            prefix: prefix_of(edition_at(version, first_mark, oldest)?),
+            prefix_of_earlier_release: prefix_of(edition),
+            has_erasures: list.since(first_mark).is_none_or(|all| !all.is_empty()),
+        })
     }
 
-    pub(crate) fn key(&self, edition: Edition, fold: Fold<'_>) -> String {
-        format!("{}{}", self.of_edition(edition), digest(fold))
+    pub(crate) fn key(&self, fold: Fold<'_>) -> String {
+        format!("{}{}", self.prefix, digest(fold))
+    }
+
+    /// Key of the note that says how far the sweeper has tested these states.
+    pub(crate) fn note(&self) -> String {
+        format!("{}{NOTE}", self.prefix)
+    }
+
+    /// Whether a key in the folder is that of such a note.
+    pub(crate) fn is_note(key: &str) -> bool {
+        key.ends_with(NOTE)
+    }
+
+    /// Whether a process of any release may look for this key.
+    pub(crate) fn is_in_use(&self, key: &str) -> bool {
+        key.starts_with(&self.prefix) || key.starts_with(&self.prefix_of_earlier_release)
+    }
+
+    /// Whether the state with this key can be older than an erasure.
+    pub(crate) fn may_precede_erasure(&self, key: &str) -> bool {
+        self.has_erasures && key.starts_with(&self.prefix) && !Self::is_note(key)
     }
 }
 
@@ -70,6 +118,16 @@ pub(crate) struct StoredState {
     /// Id of the index of its edition.
     pub(crate) index: ObjectId,
     pub(crate) state: SavedState,
+    /// `None` if release 0.1.5 or an earlier one has saved the state, which is then valid only in its edition.
+    pub(crate) basis: Option<Basis>,
+}
+
+/// What it takes to find out whether later erasures have touched a state.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Basis {
+    /// That of the edition of the state.
+    pub(crate) mark: Mark,
+    pub(crate) query: Query,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -85,6 +143,18 @@ struct StateProto {
     position: u64,
     #[prost(string, tag = "5")]
     data: String,
+    #[prost(message, optional, tag = "6")]
+    basis: Option<BasisProto>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct BasisProto {
+    #[prost(fixed64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    epoch: u64,
+    #[prost(message, repeated, tag = "3")]
+    query: Vec<QueryItemProto>,
 }
 
 impl StoredState {
@@ -95,6 +165,11 @@ impl StoredState {
             edition: self.state.edition.0,
             position: self.state.position,
             data: self.state.data().to_owned(),
+            basis: self.basis.as_ref().map(|basis| BasisProto {
+                index: basis.mark.index,
+                epoch: basis.mark.epoch,
+                query: query::to_proto(&basis.query),
+            }),
         };
         frame::seal_as(KIND, &proto.encode_to_vec())
     }
@@ -110,7 +185,18 @@ impl StoredState {
             .ok_or_else(|| Damaged::new(WHAT, "invalid id of an index"))?;
         let state = SavedState::new(Edition(proto.edition), proto.position, &proto.data)
             .map_err(|why| Damaged::new(WHAT, why.0))?;
-        Ok(Self { index, state })
+        let basis = proto.basis.map(|basis| Basis {
+            mark: Mark {
+                index: basis.index,
+                epoch: basis.epoch,
+            },
+            query: query::from_proto(&basis.query),
+        });
+        Ok(Self {
+            index,
+            state,
+            basis,
+        })
     }
 }
 
@@ -122,7 +208,24 @@ mod tests {
         StoredState {
             index: ObjectId::from_bytes([7; 16]),
             state: SavedState::new(Edition(9), 300, r#"{"balance":30}"#).unwrap(),
+            basis: None,
         }
+    }
+
+    #[test]
+    fn the_frozen_example_of_a_state_with_its_mark_and_query_is_read_and_written() {
+        let basis = Basis {
+            mark: Mark { index: 5, epoch: 6 },
+            query: Query::tag("account:1"),
+        };
+        let example = StoredState {
+            basis: Some(basis),
+            ..example()
+        };
+        let frozen =
+            Bytes::from_static(include_bytes!("../../../tests/fixtures/state-1-basis.bin"));
+        assert_eq!(example.encode("a/key"), frozen);
+        assert_eq!(StoredState::decode(&frozen, "a/key"), Ok(example));
     }
 
     #[test]

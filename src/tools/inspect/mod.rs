@@ -3,6 +3,7 @@
 //! It only reads. A report about a stream describes one version of its manifest.
 
 mod durable;
+mod erasure_list;
 mod erasures;
 mod show;
 mod text;
@@ -30,6 +31,7 @@ use crate::storage::format::{identity::Identity, manifest::Manifest, store_recor
 use crate::storage::{self, key};
 use crate::store::Store;
 use crate::store::list_all;
+use crate::tools::inspect::erasure_list::ErasureListReport;
 use crate::tools::inspect::erasures::ErasuresReport;
 use crate::tools::inspect::show::{IndexReport, Settings};
 use crate::tools::walk::{self, Container};
@@ -158,9 +160,11 @@ impl Inspector {
                 let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
                 let mut event_indexes = Vec::from_iter(IndexReport::new(stream, &manifest));
                 if let Some(index) = event_indexes.first_mut() {
-                    let listed = list_all(&*self.store, StateKeys::new(&manifest).prefix).await;
+                    let listed = list_all(&*self.store, StateKeys::folder(&manifest)).await;
                     let states = listed.map_err(storage::Error::Store)?;
-                    index.saved_states = Some(states.len());
+                    let states = states.iter().filter(|it| !StateKeys::is_note(&it.key));
+                    index.saved_states = Some(states.count());
+                    index.erasure_list = ErasureListReport::new(&manifest);
                 }
                 Overview {
                     report,

@@ -11,6 +11,7 @@ use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::{manifest::Manifest, store_record::StoreRecord};
 use crate::storage::key;
 use crate::tools::inspect::durable::DurableReport;
+use crate::tools::inspect::erasure_list::ErasureListReport;
 use crate::tools::inspect::text::{quoted, write_property, write_table};
 use crate::types::display::{count, duration, size};
 use crate::types::encryption::Cipher;
@@ -86,6 +87,9 @@ pub(super) struct IndexReport {
     /// Number of saved states. Only the report on one stream has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) saved_states: Option<usize>,
+    /// Only the report on one stream has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) erasure_list: Option<ErasureListReport>,
 }
 
 impl IndexReport {
@@ -102,6 +106,7 @@ impl IndexReport {
             id: index.id.to_string(),
             state,
             saved_states: None,
+            erasure_list: None,
         })
     }
 }
@@ -525,6 +530,9 @@ impl StreamReport {
             "next sweep",
             self.next_sweep_at.as_deref().unwrap_or("never"),
         )?;
+        if let Some(list) = index.and_then(|index| index.erasure_list.as_ref()) {
+            write!(f, "{list}")?;
+        }
         if self.objects.is_empty() {
             return Ok(());
         }

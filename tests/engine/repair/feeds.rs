@@ -6,7 +6,7 @@ use leat::{FeedConfig, FeedInfo, RetentionPolicy};
 use super::*;
 use crate::backups::keeping;
 use crate::cluster::{basin, name};
-use crate::feed_restores::{assert_agrees, call, enable, events, former};
+use crate::feed_restores::{assert_agrees, assert_has_lost_nothing, call, enable, events, former};
 use crate::{feeds::container, journals, restores::sweep_all};
 
 /// A feed with a checkpoint and three events. The stream `s` has a chunk, and two more records, the last of which is not collected.
@@ -137,6 +137,8 @@ async fn a_feed_without_its_manifest_is_built_again_above_its_positions() {
             assert_agrees(process, &["s"]).await;
         });
         assert_loss(&shown.await, Some("the positions of its readers"));
+        repair(&cluster).await;
+        assert_has_lost_nothing(&cluster.process()).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use leat::types::config::RetentionPolicy;
 use leat::types::feed::FeedConfig;
 
-use super::events::{EventHarm, EventJob};
+use super::events::{EventHarm, EventJob, Release};
 use super::plan::Action::{self, *};
 use super::plan::Incident::*;
 use super::plan::{FirstPause, Kind, Plan, RETENTIONS};
@@ -229,12 +229,55 @@ pub(super) fn marks() -> Plan {
     // The longer pause has the cleanups of the erasures.
     plan.pauses_ms = &[SECOND, SECOND, 2 * DAY];
     match fastrand::u8(..6) {
-        0 => plan.actions.extend([Events(ChangeRelease); 2]),
+        0 => plan
+            .actions
+            .extend([Events(ChangeRelease(Release::WithoutLists)); 2]),
         1 => {
             plan.incidents = vec![HarmEvents(EventHarm::LoseChunk)];
             plan.has_small_manifests = true;
         }
         2 => return with_damage(plan),
+        _ => {}
+    }
+    plan
+}
+
+/// Saved states beside erasures. Two thirds of the seeds also have an earlier release, lost chunks, or repairs and restores.
+pub(super) fn states() -> Plan {
+    use EventJob::*;
+    let mut plan = races::erasures_during_reads(Plan::mixed());
+    plan.actions = [
+        vec![Events(Fold); 12],
+        vec![
+            Events(SaveState),
+            Append,
+            Append,
+            EraseTag,
+            ErasePositions,
+            ErasePositions,
+        ],
+        subset(&[Events(DropStates), TrimOrSnapshot, ConfigureOrFork]),
+    ]
+    .concat();
+    // Few events have the tag of a fold, so that its state often outlives an erasure.
+    plan.tags = 6;
+    plan.calls = 30..45;
+    plan.bursts = 2..4;
+    plan.pauses_ms = &[SECOND, SECOND, 2 * DAY];
+    match fastrand::u8(..6) {
+        0 | 1 => {
+            let release = pick(&[
+                Release::WithoutLists,
+                Release::WithoutStatesEpoch,
+                Release::WithoutStatesEpoch,
+            ]);
+            plan.actions.extend([Events(ChangeRelease(release)); 2]);
+        }
+        2 => {
+            plan.incidents = vec![HarmEvents(EventHarm::LoseChunk)];
+            plan.has_small_manifests = true;
+        }
+        3 => return with_damage(plan),
         _ => {}
     }
     plan

@@ -153,6 +153,7 @@ subsets! {
     erasure,
     erasure_and_tools,
     marks,
+    states,
     subscriptions,
 }
 

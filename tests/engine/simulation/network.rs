@@ -296,10 +296,9 @@ impl Store for Connection {
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         let what = (Operation::Replace, key);
-        let bytes = if self.host.state.lock().is_earlier_release {
-            super::events::without_erasure_list(bytes)
-        } else {
-            bytes
+        let bytes = match self.host.state.lock().earlier_release {
+            Some(release) => release.rewrite(bytes),
+            None => bytes,
         };
         let etag = etag.clone();
         self.send(what, ETag::as_str, |store, key| async move {

@@ -81,7 +81,7 @@ pub(super) struct HostState {
     /// Their responses wait until this time.
     pub(super) held_ms: u64,
     /// Whether its commits drop the list of erased positions.
-    pub(super) is_earlier_release: bool,
+    pub(super) earlier_release: Option<super::events::Release>,
 }
 
 impl Host {

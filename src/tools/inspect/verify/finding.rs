@@ -36,7 +36,7 @@ pub(crate) enum Damage {
     Attached(Identity, Attachment),
     /// Chunks, index pages or side objects of a stream are damaged or missing.
     Objects(Identity, Vec<ObjectId>),
-    /// Segments of the event index with this id do not have the terms of their records.
+    /// Segments of the event index with this id do not have the terms of their records, or its list of erased positions is wrong.
     EventIndex(Identity, ObjectId),
     /// A segment, a state, a feed or a subscription shows that a stream has lost its records `from` a position on, in this history.
     LostEvents {

@@ -266,6 +266,9 @@ impl StreamCheck<'_> {
                 SegmentFault::Wrong { key } => wrong.push(format!(
                     "segment `{key}` does not agree with the records, so queries and conditions may miss events"
                 )),
+                SegmentFault::ErasureList { why } => wrong.push(format!(
+                    "the list of erased positions is wrong, so states and views may keep erased content: {why}"
+                )),
                 SegmentFault::BeyondTail { key, end } => {
                     // A segment is written after its records were committed (I-33), and this version is newer than the listing.
                     let Some(current) = self.reload().await? else { continue };

@@ -51,7 +51,7 @@ pub(in crate::simulation) enum EventJob {
     AdvanceCopy,
     AdvanceAllCopies,
     /// The process begins or ends to write manifests as an earlier release does.
-    ChangeRelease,
+    ChangeRelease(super::Release),
     Index,
     /// Gives the feed an index, and reads it by a query.
     QueryFeed,
@@ -243,7 +243,7 @@ impl EventJob {
             Self::DropStates => Folder::new(client).drop_states().await,
             Self::AdvanceCopy => Box::pin(Copier::new(client).advance_any()).await,
             Self::AdvanceAllCopies => Box::pin(Copier::new(client).advance_all()).await,
-            Self::ChangeRelease => Copier::new(client).change_release(),
+            Self::ChangeRelease(release) => Copier::new(client).change_release(release),
             Self::Index => drop(client.service.events().index(&calls.target).await),
             Self::QueryFeed => {
                 drop(client.service.events().index(&feed).await);

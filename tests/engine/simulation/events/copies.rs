@@ -2,21 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use leat::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto};
-use leat::storage::format::manifest::Manifest;
-use prost::Message;
-use prost::encoding::{DecodeContext, decode_key, skip_field};
 use serde_json::{Value, json};
 
 use super::folds::Folder;
+use super::releases::Release;
 use crate::simulation::client::Client;
 use crate::simulation::history::marks_in;
 use crate::simulation::ledger::{PLACEHOLDER, Soundness};
 use crate::simulation::{one_in, pick};
 
-/// Number of the field with the list of erased positions in the header of a manifest.
-const ERASURE_LIST_FIELD: u32 = 16;
 /// Copies of one seed. They are few, so that each is advanced often.
 const COPIES_MAX: usize = 4;
 
@@ -77,10 +71,11 @@ impl<'a> Copier<'a> {
         use_them(&mut self.client.history.lock().answers.copies)
     }
 
-    /// Lets the commits of this process drop the list of erased positions, as those of release 0.1.4 do, or ends that.
-    pub(super) fn change_release(&self) {
-        self.copies(|copies| copies.has_earlier_release = true);
-        self.client.host.state.lock().is_earlier_release ^= true;
+    /// Lets the commits of this process drop the fields that an earlier release does not know, or ends that.
+    pub(super) fn change_release(&self, release: Release) {
+        self.copies(|copies| copies.has_earlier_release |= release == Release::WithoutLists);
+        let current = &mut self.client.host.state.lock().earlier_release;
+        *current = current.xor(Some(release));
     }
 
     /// Advances a copy that any process has left, or begins one.
@@ -244,26 +239,4 @@ impl<'a> Copier<'a> {
         }
         Some(())
     }
-}
-
-/// An object as release 0.1.4 writes it, which does not know the list of erased positions.
-pub(in crate::simulation) fn without_erasure_list(object: Bytes) -> Bytes {
-    let Ok(mut manifest) = Manifest::decode_any(&object) else {
-        return object;
-    };
-    let header = manifest.header.to_proto().encode_to_vec();
-    let mut known_fields = Vec::new();
-    let mut rest = &header[..];
-    while !rest.is_empty() {
-        let field = rest;
-        let (number, wire_type) = decode_key(&mut rest).expect("a field");
-        skip_field(wire_type, number, &mut rest, DecodeContext::default()).expect("its value");
-        if number != ERASURE_LIST_FIELD {
-            known_fields.extend(&field[..field.len() - rest.len()]);
-        }
-    }
-    let known = DocumentHeaderProto::decode(&known_fields[..]).expect("a header");
-    manifest.header =
-        DocumentHeader::from_proto(Some(&known), manifest.header.min_writer).expect("a header");
-    manifest.encode()
 }

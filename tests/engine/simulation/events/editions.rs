@@ -60,13 +60,26 @@ impl Editions {
                 "the edition {text} of {stream} follows the erasure of {mark}, but a page of it has that record"
             );
         }
+        let current_ms = edition.current_ms;
+        self.assert_not_dropped(stream, text, current_ms, ledger);
+    }
+
+    /// Fails if the states of a stream were dropped after an edition had begun, and before it or one of its states was in use.
+    pub(super) fn assert_not_dropped(
+        &self,
+        stream: &str,
+        text: &str,
+        used_ms: u64,
+        ledger: &Ledger,
+    ) {
         // Between a loss and its repair, a server may know nothing of it.
         if ledger.soundness == Soundness::Damaged {
             return;
         }
+        let edition = &self.seen[&(stream.to_owned(), text.to_owned())];
         for (_, drop_ms) in self.drops.iter().filter(|(own, _)| own == stream) {
             assert!(
-                drop_ms.start <= edition.begun_ms || edition.current_ms <= drop_ms.end,
+                drop_ms.start <= edition.begun_ms || used_ms <= drop_ms.end,
                 "the edition {text} of {stream} has outlasted the dropping of its states"
             );
         }

@@ -19,6 +19,8 @@ pub(super) struct Folded {
     name: &'static str,
     query: Value,
     edition: Value,
+    /// The `history` and `oldest` of its pages.
+    bounds: Value,
     head: u64,
     entries: Vec<Value>,
 }
@@ -31,7 +33,7 @@ impl Folded {
 
     /// What a state of this fold is valid for.
     fn label(&self) -> Value {
-        json!({"name": self.name, "query": self.query, "edition": self.edition})
+        json!({"name": self.name, "query": self.query, "bounds": self.bounds})
     }
 
     /// Continues with the state of a page.
@@ -39,7 +41,7 @@ impl Folded {
         assert_eq!(
             state["data"]["label"],
             self.label(),
-            "a state was saved for another question or edition"
+            "a state was saved for another question, history or first event"
         );
         assert!(
             state["position"].as_u64() <= page["head"].as_u64(),
@@ -97,7 +99,12 @@ impl<'a> Folder<'a> {
         let since_ms = if is_current { sent_ms } else { 0 };
         let times_ms = since_ms..self.client.host.now_ms();
         let editions = &mut self.client.history.lock().answers.editions;
-        editions.note(stream, &page, &times_ms, &self.client.ledger.lock());
+        let ledger = self.client.ledger.lock();
+        editions.note(stream, &page, &times_ms, &ledger);
+        if let Some(saved_in) = page["state"]["data"]["edition"].as_str() {
+            editions.assert_not_dropped(stream, saved_in, since_ms, &ledger);
+        }
+        drop(ledger);
         Some(page)
     }
 
@@ -141,6 +148,7 @@ impl<'a> Folder<'a> {
             .page(&fold, &format!("{start}&{end}&limit={limit}"))
             .await?;
         fold.edition = page.get("edition")?.clone();
+        fold.bounds = json!([page["history"], page["oldest"]]);
         if let Some(state) = page.get("state") {
             fold.begin_with(state, &page);
         }
@@ -172,6 +180,7 @@ impl<'a> Folder<'a> {
                 json!([{"tags": ["tag0"]}]),
             ]),
             edition: Value::Null,
+            bounds: Value::Null,
             head: 0,
             entries: Vec::new(),
         };
@@ -228,8 +237,9 @@ impl<'a> Folder<'a> {
             edition,
             head,
             entries,
+            ..
         } = folded;
-        let data = json!({"label": folded.label(), "entries": entries});
+        let data = json!({"label": folded.label(), "edition": edition, "entries": entries});
         let body = json!({"name": name, "query": query, "position": head, "edition": edition, "data": data});
         let sent_ms = self.client.host.now_ms();
         if self.call("PUT", &format!("{stream}/state"), &body).await.0 == 204 {

@@ -6,6 +6,7 @@
 //! | `folds` | the calls with saved states, and their checks |
 //! | `copies` | readers that keep events and follow erasures by marks, and their checks |
 //! | `editions` | the check of the editions that pages have |
+//! | `releases` | manifests as earlier releases write them |
 //! | `observer` | scans the stream between calls, and harms it |
 //! | `check` | the checks |
 
@@ -15,11 +16,12 @@ mod copies;
 mod editions;
 mod folds;
 mod observer;
+mod releases;
 
 pub(super) use self::check::{check, check_segments};
 pub(super) use self::clients::{Answers, EventJob};
-pub(super) use self::copies::without_erasure_list;
 pub(super) use self::observer::{EventHarm, Observer};
+pub(super) use self::releases::Release;
 use super::ledger::Soundness;
 use super::site::Site;
 
