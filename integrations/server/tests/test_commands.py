@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import termios
 from pathlib import Path
 
 import leat_server
@@ -24,13 +25,14 @@ from support import (
 )
 
 # A program in the place of Leat that prints each signal. It blocks them, so that none is lost before it waits.
+# With PYTHONUNBUFFERED, `print` writes a line in two parts, and the line of another process can come between them.
 SIGNAL_PRINTER = """
-import signal
+import os, signal
 signals = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
 signal.pthread_sigmask(signal.SIG_BLOCK, signals)
-print("ready", flush=True)
+os.write(1, b"ready\\n")
 while True:
-    print(signal.Signals(signal.sigwait(signals)).name, flush=True)
+    os.write(1, f"{signal.Signals(signal.sigwait(signals)).name}\\n".encode())
 """
 # Two equal signals can merge, so this prints what the npm command receives and passes on. It also replaces the clock,
 # which moves only for the fourth signal.
@@ -151,12 +153,16 @@ def test_the_npm_command_passes_on_neither_a_signal_of_its_group_nor_the_repeat_
 def test_the_terminal_passes_through(python):
     program = f"open('/dev/tty').close(); import os; assert all(map(os.isatty, [0, 1, 2]))\n{SIGNAL_PRINTER}"
     keyboard, terminal = os.openpty()
+    # The echo of Ctrl-C could appear anywhere in the output.
+    modes = termios.tcgetattr(terminal)
+    modes[3] &= ~termios.ECHO
+    termios.tcsetattr(terminal, termios.TCSANOW, modes)
     command = [sys.executable, "-c", IN_TERMINAL, python, program]
     with started(*command, stdin=terminal, start_new_session=False), open(keyboard) as screen:
         os.close(terminal)
         assert screen.readline() == "ready\n"
         os.write(keyboard, b"\x03")
-        assert screen.readline().endswith("SIGINT\n")
+        assert screen.readline() == "SIGINT\n"
 
 
 @pytest.mark.parametrize(
