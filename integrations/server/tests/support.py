@@ -2,12 +2,10 @@
 
 import os
 import re
-import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
-from urllib.parse import urlsplit
 
 CHECKOUT = Path(os.environ["CHECKOUT"])
 PROJECT = Path.cwd()
@@ -28,12 +26,6 @@ def output_of(*command, **options):
 
 def url_in(line):
     return re.search(r"http://\S+", line)[0]
-
-
-def listens(url):
-    address = urlsplit(url)
-    with socket.socket() as probe:
-        return probe.connect_ex((address.hostname, address.port)) == 0
 
 
 def wait_until(condition):

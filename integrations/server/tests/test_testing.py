@@ -12,33 +12,33 @@ import pytest
 from leat_events import AsyncEventStream, Event, EventStream
 from leat_events.testing import start_leat
 from leat_server import binary_path
-from support import CHECKOUT, PROJECT, listens, output_of, run, wait_until, write_program
+from support import CHECKOUT, PROJECT, output_of, run, wait_until, write_program
 
 # Each program starts a server with its arguments, and prints the URL. If it then reads a line, it stops the server.
 PROGRAMS = {
     "node": """
-import { text } from "node:stream/consumers";
+import { createInterface } from "node:readline";
 import { startLeat } from "leat-events/testing";
 const leat = await startLeat({ args: process.argv.slice(2) });
 console.log(leat.url);
-if (await text(process.stdin)) {
+for await (const _ of createInterface({ input: process.stdin })) {
   await leat[Symbol.asyncDispose]();
   await leat.stop();
-  console.log(await fetch(leat.url).then(() => "running", () => "stopped"));
+  console.log("stopped");
 }
 """,
     "python": """
-import os, socket, sys
+import os, sys
 if "WITHOUT_PACKAGE" in os.environ:
     sys.modules["leat_server"] = None
 from leat_events.testing import start_leat
 leat = start_leat(*sys.argv[1:])
 print(leat.url, flush=True)
-if sys.stdin.read():
+for _ in sys.stdin:
     with leat:
         pass
     leat.stop()
-    print("stopped" if socket.socket().connect_ex(("127.0.0.1", int(leat.url.split(":")[2]))) else "running")
+    print("stopped", flush=True)
 """,
 }
 
@@ -51,6 +51,19 @@ def program(request, tmp_path):
     path = tmp_path / ("program.mjs" if is_node else "program.py")
     path.write_text(PROGRAMS[request.param])
     return ["node" if is_node else sys.executable, path]
+
+
+@pytest.fixture
+def is_running(tmp_path):
+    """Writes a program `bin/leat`, and returns a function that tells whether its server runs.
+
+    The server holds a pipe open. Its port would not tell, because another test can take that at once.
+    """
+    path = tmp_path / "pipe"
+    os.mkfifo(path)
+    write_program(tmp_path / "bin/leat", f'#!/bin/sh\nexec "{binary_path()}" "$@" 3>"{path}"\n')
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as pipe:
+        yield lambda: pipe.read(1) is None
 
 
 def without_package(folder):
@@ -83,14 +96,29 @@ def test_a_server_ignores_the_settings_of_the_user_calls_webhooks_and_stops(prog
     assert not (tmp_path / "store").exists()
 
 
+def test_stop_waits_for_the_end_of_the_server(program, tmp_path, is_running):
+    with started(program, **without_package(tmp_path)) as process:
+        assert process.stdout.readline() and is_running()
+        print("stop", file=process.stdin, flush=True)
+        assert process.stdout.readline() == "stopped\n"
+        assert not is_running()
+
+
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "without stop"])
-def test_a_server_ends_with_its_test(program, is_killed):
-    with started(program) as process:
-        url = process.stdout.readline().strip()
-        assert listens(url)
+def test_a_server_ends_with_its_test(program, tmp_path, is_running, is_killed):
+    with started(program, **without_package(tmp_path)) as process:
+        assert process.stdout.readline() and is_running()
         if is_killed:
             process.kill()
-    wait_until(lambda: not listens(url))
+    wait_until(lambda: not is_running())
+
+
+def test_a_server_also_ends_behind_a_wrapper_that_stays_its_parent(program, tmp_path, is_running):
+    wrapped = (tmp_path / "bin/leat").rename(tmp_path / "wrapped")
+    write_program(tmp_path / "bin/leat", f'#!/bin/sh\n"{wrapped}" "$@"\nexit\n')
+    with started(program, **without_package(tmp_path)) as process:
+        assert process.stdout.readline() and is_running()
+    wait_until(lambda: not is_running())
 
 
 def test_a_server_that_does_not_start_fails_with_its_output(program):
@@ -99,13 +127,9 @@ def test_a_server_that_does_not_start_fails_with_its_output(program):
     assert re.search("did not start.*unexpected argument '--no-such-flag'", result.stderr, re.DOTALL)
 
 
-def test_without_the_package_the_program_comes_from_the_path(program, tmp_path):
+def test_a_missing_program_fails_with_the_remedy(program, tmp_path):
     missing = run(*program, **without_package(tmp_path))
     assert "Leat was not found. Install the package leat-server, or put leat on the path." in missing.stderr
-    # This wrapper stays the parent of the server.
-    write_program(tmp_path / "bin/leat", f'#!/bin/sh\n"{binary_path()}" "$@"\nexit\n')
-    url = output_of(*program, input="", **without_package(tmp_path)).strip()
-    wait_until(lambda: not listens(url))
 
 
 def test_the_package_takes_precedence_over_the_path(program, tmp_path):
@@ -114,17 +138,20 @@ def test_the_package_takes_precedence_over_the_path(program, tmp_path):
     assert output_of(*program, input="stop", env=variables).endswith("stopped\n")
 
 
-def test_a_fork_does_not_keep_a_server_from_stopping():
+def test_a_fork_does_not_keep_a_server_from_stopping(monkeypatch, tmp_path, is_running):
+    monkeypatch.setitem(sys.modules, "leat_server", None)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
     reader, writer = os.pipe()
-    with start_leat() as leat:
+    with start_leat():
+        assert is_running()
         if (fork := os.fork()) == 0:
             os.close(writer)
             os.read(reader, 1)
             os._exit(0)
+    assert not is_running()
     os.close(writer)
     os.close(reader)
     os.waitpid(fork, 0)
-    assert not listens(leat.url)
 
 
 @pytest.mark.parametrize("_", range(2))
