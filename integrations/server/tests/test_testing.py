@@ -5,8 +5,8 @@ import re
 import shutil
 import subprocess
 import sys
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from queue import Queue
 
 import pytest
 from leat_events import AsyncEventStream, Event, EventStream
@@ -74,24 +74,27 @@ def started(program, **options):
     return subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options)
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-def test_a_server_ignores_the_settings_of_the_user_calls_webhooks_and_stops(program, tmp_path, host):
-    called = threading.Event()
+def test_a_server_ignores_the_settings_of_the_user_calls_webhooks_and_stops(program, tmp_path):
+    uncalled = {"number": "127.0.0.1", "name": "localhost"}
+    calls = Queue()
 
     class Receiver(BaseHTTPRequestHandler):
         # The request stays without an answer, which must not keep the server from stopping.
         def do_POST(self):
-            called.set()
+            calls.put(self.path.removeprefix("/"))
             self.rfile.read()
 
     settings = {"LEAT_STORE": str(tmp_path / "store"), "LEAT_ROOT_TOKEN": "secret" * 6, "LEAT_LOG_FORMAT": "wrong"}
-    with started(program, env=os.environ | settings) as process, HTTPServer(("127.0.0.1", 0), Receiver) as receiver:
-        threading.Thread(target=receiver.handle_request, daemon=True).start()
+    receiver = ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
+    with receiver, started(program, env=os.environ | settings) as process:
         shop = EventStream(process.stdout.readline().strip(), "test-shop", "orders")
         shop.set_up()
-        shop.subscribe("mail", url=f"http://{host}:{receiver.server_port}")
+        for name, host in uncalled.items():
+            shop.subscribe(name, url=f"http://{host}:{receiver.server_port}/{name}")
         shop.append([Event("placed")])
-        called.wait()
+        while uncalled:
+            receiver.handle_request()
+            uncalled.pop(calls.get(), None)
         assert process.communicate("stop")[0] == "stopped\n"
     assert not (tmp_path / "store").exists()
 
