@@ -154,6 +154,8 @@ class Stopping(TestCase):
                 break
 
         in_short_pages(self, {1: lose})
+        # Earlier tests can have left tasks that log when they are collected.
+        gc.collect()
         with self.assertNoLogs("asyncio"):
             asyncio.run(main())
             gc.collect()
