@@ -94,6 +94,14 @@ measure-loads:
 build-trained:
     benches/peer/build-trained
 
+# Measure the figures of docs/performance.md; needs Linux, Python, Node 22.13, wrk and PostgreSQL
+bench-manual *parts: _event-stores
+    CARGO_PROFILE_RELEASE_LTO=false CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite" --version 0.43.4 --bin server s2-lite
+    cargo build --release
+    npm ci --prefix benches/peer/views --ignore-scripts
+    "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet ./integrations/python
+    target=$(realpath "${CARGO_TARGET_DIR:-target}") && PATH="$target/event-stores/bin:$PATH" benches/peer/manual "$target/release/leat" "$target/s2-lite/bin/server" {{parts}}
+
 # Compare Leat with s2-lite, which the first run builds with the settings of the profile `dist`; needs Linux, Python and wrk
 bench-peer *args:
     CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite

@@ -46,6 +46,9 @@ OPERATIONS = {
     "a sweep that finds nothing to do": (2, 1),
     "visit of the sweeper to a stream without data objects": (2, 2),
 }
+# The cleanup of an erasure lists the saved states and reads each: tests/engine/states_and_erasures.rs counts that.
+STATES = 100_000
+STATES_LISTS = STATES // 1_000
 
 # Means of a command with a state on a function, counted in the same way: `just bench-commands --loads long`.
 COMMANDS = {
@@ -344,6 +347,10 @@ def sentences():
     yield "template.yaml", f"deliveries * {(LAMBDA_REQUESTS + 3 * QUEUE_REQUESTS) / MILLION:.7f}"
     yield "infra/COSTS.md", f"An HTTP API adds ${money(HTTP_API_REQUESTS)} per million requests"
 
+    listing = STATES_LISTS * STANDARD["put"] / MILLION
+    tests = money(listing + STATES * STANDARD["get"] / MILLION)
+    yield "infra/COSTS.md", f"For {STATES:,} states, that is {STATES_LISTS} LIST and {STATES:,} GET, or ${tests}"
+    yield "infra/COSTS.md", f"only lists them, for ${listing:.4f}"
     yield "infra/COSTS.md", f"A command is {COMMAND_HTTP_REQUESTS} HTTP requests"
 
     backups = money(HOURS * 4 / MILLION * function(IDLE_BACKUP, memory_gb=1))

@@ -299,23 +299,34 @@ def measure(store: EventStore, load: str, seconds: int) -> list[float]:
     return [*figures, 100 * client / elapsed, 100 * (server_seconds(store.pid) - server_before) / elapsed]
 
 
+def print_rows(load: str, runs: dict[str, list[list[float]]]) -> None:
+    """Prints the medians of each store, and the median of the ratios between the runs of Leat and its own."""
+    for name, own in runs.items():
+        cells = [number(statistics.median(values)) for values in zip(*own, strict=True)]
+        ratios = [ours[0] / theirs[0] for ours, theirs in zip(runs.get("leat", []), own, strict=False)]
+        ratio = f"{statistics.median(ratios):.2f}" if ratios else ""
+        print(f"| `{load}` | {name} | {' | '.join(cells)} | {ratio} |", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--leat", type=program, help="an optimised build of Leat")
+    parser.add_argument("--baseline", type=program, help="another build of Leat to compare with")
     parser.add_argument("--umadb", type=program, help="the server of UmaDB")
     parser.add_argument(
         "--postgres", type=program, help="the server of PostgreSQL, in a folder with its other programs"
     )
     parser.add_argument("--stores", nargs="+", choices=STORES, default=list(STORES))
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
-    parser.add_argument("--seconds", type=positive, default=4, help="duration of each load")
+    parser.add_argument("--seconds", type=positive, default=2, help="duration of each run")
+    parser.add_argument("--rounds", type=positive, default=5, help="runs of each load; the table has their medians")
     arguments = parser.parse_args()
     for name in arguments.stores:
         if not (found := getattr(arguments, name) or shutil.which(name)):
             parser.error(f"cannot find the program `{name}`: name it with --{name}, or leave it out of --stores")
         setattr(arguments, name, Path(found))
-    print("| Load | Store | Requests a second | p50 ms | p99 ms | Client, % of a core | Server, % of a core |")
-    print("|---|---|--:|--:|--:|--:|--:|", flush=True)
+    print("| Load | Store | Requests a second | p50 ms | p99 ms | Client, % of a core | Server, % | Leat / store |")
+    print("|---|---|--:|--:|--:|--:|--:|--:|", flush=True)
     has_failed = False
     with ExitStack() as cleanup:
         stores: dict[str, EventStore] = {}
@@ -325,15 +336,19 @@ def main() -> None:
             except STORE_FAILURES as error:
                 has_failed = True
                 print(f"{name} has failed: {error!r:.1000}", file=sys.stderr)
-        # The stores take turns, because the speed of a machine drifts.
+        if arguments.baseline:
+            stores["baseline"] = Leat(argparse.Namespace(leat=arguments.baseline), cleanup)
         for load in arguments.loads:
-            for name, store in stores.items():
+            runs: dict[str, list[list[float]]] = {}
+            # The stores take turns, because the speed of a machine drifts.
+            for name, store in list(stores.items()) * arguments.rounds:
                 try:
-                    cells = " | ".join(map(number, measure(store, load, arguments.seconds)))
-                    print(f"| `{load}` | {name} | {cells} |", flush=True)
+                    figures = measure(store, load, arguments.seconds)
+                    runs.setdefault(name, []).append(figures)
                 except STORE_FAILURES as error:
                     has_failed = True
                     print(f"{load} has failed on {name}: {error!r:.1000}", file=sys.stderr)
+            print_rows(load, runs)
     sys.exit(has_failed)
 
 
