@@ -241,7 +241,12 @@ impl Restorer {
             return Ok(Some(Outcome::Blocked(why)));
         }
         let engine = self.target.engine();
-        let mut saved = StreamState::saved(&self.archive, job.saved.clone(), &job.chunks);
+        // A feed returns under the name of a former feed, which says what an erasure leaves of its records.
+        let saved = Manifest {
+            identity: live.identity.clone(),
+            ..job.saved.clone()
+        };
+        let mut saved = StreamState::saved(&self.archive, saved, &job.chunks);
         let now_ms = engine.clock().now_ms();
         let lost = async {
             let store = &**engine.store();

@@ -241,7 +241,7 @@ impl StreamReport {
             name: name.to_string(),
             state: state_name(manifest.header.state),
             created_at: rfc3339(manifest.created_at_ms),
-            last_append_at: (log.next_seq_num > 0).then(|| rfc3339(log.last_arrival_ms)),
+            last_append_at: (log.last_arrival_ms > 0).then(|| rfc3339(log.last_arrival_ms)),
             first_seq_num: log.last_trim(),
             next_seq_num: log.next_seq_num,
             metered_bytes: manifest.metered_bytes(),

@@ -3,6 +3,7 @@
 use leat::backup::Saved;
 
 use super::*;
+use crate::feed_restores::enable;
 use crate::restores::{delete_basin, restore, whole_basin};
 
 fn one_stream() -> Selection {
@@ -276,4 +277,20 @@ async fn a_restore_erases_the_headers_of_a_record_that_only_looks_like_a_placeho
             .all(|header| header.name != "email"),
         "{restored:?}"
     );
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_that_has_erased_a_copy_in_a_feed_can_be_repeated() {
+    let process = keeping(&small()).await;
+    enable(&process).await;
+    fill(&process, &[20, 20]).await;
+    process.tail("$all").await.expect("collected");
+    process.save().await;
+    erase(&process, &odd()).await.expect("erased");
+    delete_basin(&process).await;
+    for _ in 0..2 {
+        let report = restore(&process, whole_basin(), Expired::Remove).await;
+        let report = report.expect("restored");
+        assert_eq!(report.problems.count, 0, "{report}");
+    }
 }
