@@ -152,14 +152,17 @@ impl<'a> ErasureVisit<'a> {
         &mut self,
         StoredErasure { key, doc, .. }: &StoredErasure,
     ) -> Result<Removal> {
-        let goal = Goal {
-            saved_ms: doc.cleanup_ms().unwrap_or(u64::MAX),
-            erased_ms: doc.finished_ms.unwrap_or(u64::MAX),
-        };
+        let goal = Goal::of_cleanup(doc);
         for part in &doc.parts {
-            let Some(_turn) = self.turns.take(&part.identity().hash()).await else {
+            let known = self.service.engine().stream(&part.identity()).known();
+            let may_have_states = known.is_none_or(|it| it.doc.header.event_index().is_some());
+            let mut turn = None;
+            if may_have_states {
+                turn = self.turns.take(&part.identity().hash()).await;
+            }
+            if may_have_states && turn.is_none() {
                 return Ok(Removal::Unfinished);
-            };
+            }
             let mut attempts = 1;
             let removal = loop {
                 match self.try_remove_orphans(key, part, goal).await {

@@ -4,16 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 
-use crate::engine::{ManifestVersion, States, Stream};
+use crate::engine::{self, ManifestVersion, States, Stream};
+use crate::storage::format::erasure::{CLEANUP_AFTER_MS, Erasure};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::state::StateKeys;
 use crate::storage::format::state_passes::{Pass, Passes, Start};
 use crate::store::{Listed, Store};
 use crate::sweeper::compaction::UnusedObject;
 use crate::sweeper::garbage::{self, GRACE_MS};
-use crate::sweeper::{Result, report::Report};
+use crate::sweeper::{Error, Result, report::Report};
+use crate::types::error::ErrorWithCause;
 use crate::types::mark::Mark;
 use crate::types::time::Deadline;
 
@@ -21,7 +23,7 @@ use crate::types::time::Deadline;
 const STATE_KEPT_MS: u64 = 180 * 24 * 60 * 60 * 1_000;
 /// Time for which one visit tests states. The same sweep continues, if it has time left.
 const TEST_TIME_MAX: Duration = Duration::from_secs(20);
-/// Time after which a pass removes the states that it has not reached, so that erased bytes leave in time.
+/// Time after which a pass removes the states that it has not reached or cannot test, so that erased bytes leave in time.
 const PASS_MS_MAX: u64 = 60 * 60 * 1_000;
 /// States that are tested at the same time.
 const TESTS_AT_ONCE: usize = 32;
@@ -79,9 +81,27 @@ impl<'a> ListedStates<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Goal {
     /// Those that were saved before this time.
-    pub(super) saved_ms: u64,
+    saved_ms: u64,
     /// The test must know the erasures that were finished before this time.
-    pub(super) erased_ms: u64,
+    erased_ms: u64,
+}
+
+impl Goal {
+    /// The goal of a search for orphans. It leaves recent erasures to their cleanups, and is content with a pass that it has begun
+    /// in an earlier visit.
+    pub(super) fn of_collection(now_ms: u64) -> Self {
+        Self {
+            saved_ms: now_ms.saturating_sub(PASS_MS_MAX),
+            erased_ms: now_ms.saturating_sub(CLEANUP_AFTER_MS),
+        }
+    }
+
+    pub(super) fn of_cleanup(erasure: &Erasure) -> Self {
+        Self {
+            saved_ms: erasure.cleanup_ms().unwrap_or(u64::MAX),
+            erased_ms: erasure.finished_ms.unwrap_or(u64::MAX),
+        }
+    }
 }
 
 /// The tests of one visit.
@@ -108,25 +128,24 @@ impl StateTests<'_> {
         let stored = note.and_then(|note| Passes::from_stored(&note.bytes).ok());
         let stored = stored.unwrap_or_default();
         let mut passes = stored.clone();
-        while let Some(mut pass) = passes
-            .running
-            .take()
-            .or_else(|| self.next_pass(&passes, mark, goal))
+        let mut outcome = Ok(true);
+        while matches!(outcome, Ok(true))
+            && let Some(mut pass) = passes
+                .running
+                .take()
+                .or_else(|| self.next_pass(&passes, mark, goal))
         {
-            if !self.advance(&mut pass, &states.doubtful, deadline).await? {
-                passes.running = Some(pass);
-                break;
-            }
-            passes.finish(&pass);
-            // No pass can do more than one that has begun now and read all states.
-            if pass.start.at_ms == self.now_ms && pass.written_from_ms.is_none() {
-                break;
+            outcome = self.advance(&mut pass, &states.doubtful, deadline).await;
+            match outcome {
+                Ok(true) => passes.finish(&pass),
+                // After a failure, too, the note must say since when the pass is running.
+                Ok(false) | Err(_) => passes.running = Some(pass),
             }
         }
         if passes != stored {
             self.store.put(&states.note, passes.to_stored()).await?;
         }
-        Ok(passes.running.is_none())
+        outcome
     }
 
     /// The pass that the goal needs. It reads all states only if an erasure has followed the last pass that did.
@@ -162,45 +181,50 @@ impl StateTests<'_> {
             state.key > pass.done_to && Some(state.last_modified_ms) >= pass.written_from_ms
         };
         let left: Vec<_> = states.iter().copied().filter(is_left).collect();
+        let is_late = pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms;
         let mut batches = left.chunks(TESTS_AT_ONCE);
         for batch in batches.by_ref() {
-            let mut failed = self.failing(batch).await;
-            // Another erasure or a sweep may have replaced the chunks that a test needs.
-            if !matches!(&failed, Ok(failed) if failed.is_empty())
-                && let Ok(Some(newer)) = self.stream.refresh().await
-                && newer.doc.header.version != self.version.doc.header.version
-            {
-                self.version = newer;
-                failed = self.failing(batch).await;
+            let (failing, error) = self.test(batch).await;
+            self.remove(&failing).await?;
+            match error {
+                Some(error) if !is_late => return Err(error),
+                Some(_) => self.remove(batch).await?,
+                None => {}
             }
-            self.remove(&failed?).await?;
-            pass.done_to = batch
-                .last()
-                .map(|last| last.key.clone())
-                .unwrap_or_default();
+            let last = batch.last().map(|last| last.key.clone());
+            pass.done_to = last.unwrap_or_default();
             if deadline.has_passed() {
                 break;
             }
         }
         let untested: Vec<_> = batches.flatten().copied().collect();
-        let is_late = pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms;
         if is_late {
             self.remove(&untested).await?;
         }
         Ok(untested.is_empty() || is_late)
     }
 
-    /// The states that are not shown to be untouched.
-    async fn failing<'b>(&self, states: &[&'b Listed]) -> Result<Vec<&'b Listed>> {
-        let test = |state: &&'b Listed| {
-            let state = *state;
-            async move {
-                let stays = States(self.stream).may_stay(&self.version, state).await;
-                stays.map(|stays| (!stays).then_some(state))
+    /// The states that fail the test, and why one could not be tested.
+    async fn test<'b>(&self, states: &[&'b Listed]) -> (Vec<&'b Listed>, Option<Error>) {
+        let mut tests = Vec::new();
+        for state in states {
+            tests.push(States(self.stream).may_stay(&self.version, state));
+        }
+        let mut failing = Vec::new();
+        let mut failure = None;
+        for (state, outcome) in states.iter().zip(join_all(tests).await) {
+            match outcome {
+                Ok(true) => {}
+                Ok(false) => failing.push(*state),
+                // Another erasure or a sweep may have replaced the chunk. The visit then starts over.
+                Err(engine::Error::Missing(id)) => failure = Some(Error::Missing(id.to_string())),
+                Err(error) => {
+                    let what = format!("cannot test the saved state `{}`", state.key);
+                    failure = Some(ErrorWithCause::new(what, error).into());
+                }
             }
-        };
-        let failed = try_join_all(states.iter().map(test)).await?;
-        Ok(failed.into_iter().flatten().collect())
+        }
+        (failing, failure)
     }
 
     async fn remove(&mut self, states: &[&Listed]) -> Result<()> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::engine::{self, ManifestVersion, States, Stream, Updated};
 use crate::service::EntryState;
 use crate::storage::cas::header::State;
-use crate::storage::format::erasure::CLEANUP_AFTER_MS;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
 };
@@ -365,11 +364,7 @@ impl Sweeper {
                 now_ms: started_ms,
                 report,
             };
-            // Each later erasure has a cleanup of its own.
-            let goal = Goal {
-                saved_ms: started_ms,
-                erased_ms: started_ms.saturating_sub(CLEANUP_AFTER_MS),
-            };
+            let goal = Goal::of_collection(started_ms);
             if !Box::pin(tests.run(&states, goal)).await? {
                 progress.collected_ms = None;
                 progress.is_unfinished = true;

@@ -365,6 +365,49 @@ async fn states_that_are_untested_after_an_hour_are_removed() {
 }
 
 #[apply(simulated_test!)]
+async fn a_search_for_orphans_ends_although_the_recent_states_need_several_visits() {
+    let (cluster, slow) = with_slow_states().await;
+    sweep(&cluster.process()).await;
+    cluster.clock.advance_ms(40 * DAY);
+    let process = cluster.process();
+    for number in 0..100 {
+        let name = &format!("recent-{number}");
+        Fold { name, ..of_tag(1) }
+            .save_at(&process, 9, "kept")
+            .await;
+    }
+    let bounded = sweeper::Options {
+        visits_max: 20,
+        ..sweeper::Options::default()
+    };
+    let report = slow.sweep_as(bounded).await.expect("swept");
+    assert!(!report.more_is_due, "{report}");
+    assert_eq!(states_read(&slow), 100);
+}
+
+#[apply(simulated_test!)]
+async fn a_state_that_cannot_be_read_stays_for_an_hour_and_keeps_no_other_one() {
+    let cluster = small();
+    let process = with_events(&cluster, 10).await;
+    of_tag(1).save_at(&process, 9, "unreadable").await;
+    let key = state_keys(&process).await.remove(0);
+    of_tag(2).save_at(&process, 9, &secret(2)).await;
+    erase(&process, 2).await;
+    await_cleanups(&cluster).await;
+    let refused = cluster.process();
+    refused
+        .faults
+        .inject(Operation::Get, &key, 100, Fault::Refused);
+    let report = refused.sweep_as(sweeper::Options::default()).await;
+    assert_eq!(report.expect("swept").failures, 1);
+    assert_eq!(state_keys(&process).await, [key]);
+
+    cluster.clock.advance_ms(HOUR);
+    sweep(&refused).await;
+    assert_eq!(state_keys(&process).await, [""; 0]);
+}
+
+#[apply(simulated_test!)]
 async fn a_damaged_state_or_note_keeps_no_erased_bytes() {
     let cluster = small();
     let process = with_events(&cluster, 10).await;

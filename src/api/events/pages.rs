@@ -142,6 +142,7 @@ impl Pages {
         let buffering = self.gateway.filter(|it| it.buffered_bytes_max.is_some());
         if buffering.is_some_and(|gateway| !gateway.fits(&page_json(&page))) {
             self.reader.return_to(bookmark);
+            self.large = None;
             return Ok(None);
         }
         let bytes = memory_of(&page);

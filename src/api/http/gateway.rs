@@ -21,6 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reserve in a buffered response for its headers, the JSON around 1,000 records, and up to 1,000 ranges of erased positions.
 const OVERHEAD_BYTES: usize = 256 * 1024;
+/// Reserve for the fields around the data of a server-sent event.
+const EVENT_FRAME_BYTES: usize = 1024;
 /// Most bytes of a buffered JSON response for one metered byte: `\u0001` with its backslash escaped has 7 bytes.
 const JSON_BYTES_PER_METERED_BYTE: usize = 8;
 /// Most bytes of protobuf in base64 for one metered byte. The worst case is a header with a name of
@@ -55,8 +57,9 @@ impl GatewayLimits {
 
     /// Whether a body of JSON fits into a response, as text or in base64.
     pub(crate) fn fits(&self, json: &[u8]) -> bool {
+        let bytes = json_string_bytes(json).max(json.len() / 3 * 4) + EVENT_FRAME_BYTES;
         self.body_bytes_max()
-            .is_none_or(|bytes_max| json_string_bytes(json).max(json.len() / 3 * 4) <= bytes_max)
+            .is_none_or(|bytes_max| bytes <= bytes_max)
     }
 
     /// Metered bytes of records that always fit into a protobuf response, except for a single large record.

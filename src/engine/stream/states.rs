@@ -153,13 +153,10 @@ impl States<'_> {
         self,
         version: &Arc<ManifestVersion>,
         Listed { key, size, .. }: &Listed,
-    ) -> store::Result<bool> {
-        let Ok(memory) = self
+    ) -> Result<bool> {
+        let memory = self
             .hold(usize::try_from(*size).unwrap_or(usize::MAX))
-            .await
-        else {
-            return Ok(false);
-        };
+            .await?;
         let Some(object) = self.0.shared().store.get(key).await? else {
             return Ok(true);
         };
@@ -178,7 +175,7 @@ impl States<'_> {
             is_untouched(self.0, version, &basis, events).await
         };
         let deadline = self.0.shared().deadline();
-        Ok(Box::pin(in_time(deadline, test)).await.unwrap_or(false))
+        Box::pin(in_time(deadline, test)).await
     }
 
     /// Replaces the state of a fold, if it fits the current version. The inner error says why it does not.

@@ -59,9 +59,6 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
         .rebuild(container, &lost.config, Some(lost.feed.id))
         .await
         .map_err(failed)?;
-    // Nothing says whether the lost feed had an index, and views need one.
-    let started = service.feeds().start_index(container).await;
-    started.map_err(|error| failed(error.into()))?;
     for document in &documents {
         Box::pin(service.subscriptions().manage().restore_subscription(
             container,
@@ -71,7 +68,9 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
         .await
         .map_err(|error| failed(error.into()))?;
     }
-    Ok(())
+    // Nothing says whether the lost feed had an index, and views need one.
+    let started = service.feeds().start_index(container).await;
+    started.map_err(|error| failed(error.into()))
 }
 
 /// Writes a checkpoint before the oldest event. Collectors then find the positions in the events.
