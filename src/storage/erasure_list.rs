@@ -283,7 +283,7 @@ mod tests {
             |list| {
                 list.entries
                     .iter_mut()
-                    .for_each(|entry| entry.distances.push(0))
+                    .for_each(|entry| entry.distances.push(0));
             },
         ];
         for harm in harms {
