@@ -103,8 +103,8 @@ async fn a_larger_limit_never_gives_a_smaller_page() {
     for (stream, letter, factor) in [("usual", "x", 3), ("escaped", "\u{1}", 1)] {
         let path = format!("/streams/{stream}/events");
         let event = json!({"type": "a", "metadata": {"text": letter.repeat(5_000)}});
-        for _ in 0..6 {
-            let append = call("POST", &path).json(&json!({"events": vec![&event; 100]}));
+        for _ in 0..12 {
+            let append = call("POST", &path).json(&json!({"events": vec![&event; 50]}));
             function.call(Gateway::Url, append).await.is(200);
         }
         for gateway in GATEWAYS {
