@@ -247,23 +247,21 @@ pub(super) fn states() -> Plan {
     use EventJob::*;
     let mut plan = races::erasures_during_reads(Plan::mixed());
     plan.actions = [
-        vec![Events(Fold); 12],
+        [Events(FoldAroundErasures), Append].repeat(5),
         vec![
+            Events(Fold),
+            Events(Fold),
             Events(SaveState),
-            Append,
-            Append,
-            EraseTag,
-            ErasePositions,
             ErasePositions,
         ],
         subset(&[Events(DropStates), TrimOrSnapshot, ConfigureOrFork]),
     ]
     .concat();
-    // Few events have the tag of a fold, so that its state often outlives an erasure.
-    plan.tags = 6;
-    plan.calls = 30..45;
-    plan.bursts = 2..4;
-    plan.pauses_ms = &[SECOND, SECOND, 2 * DAY];
+    plan.tags = 20;
+    plan.calls = 20..30;
+    plan.gap_ms_max = pick(&[1_500, 4_000]);
+    plan.bursts = 3..4;
+    plan.pauses_ms = &[SECOND, 2 * DAY];
     match fastrand::u8(..6) {
         0 | 1 => {
             let release = pick(&[

@@ -42,6 +42,7 @@ pub(in crate::simulation) enum EventJob {
     NextPage,
     /// Folds from a saved state, and compares that with the fold of all events.
     Fold,
+    FoldAroundErasures,
     /// Saves a state that was folded earlier.
     SaveState,
     DropStates,
@@ -238,6 +239,7 @@ impl EventJob {
             Self::Fold => {
                 Box::pin(Folder::new(client).fold()).await;
             }
+            Self::FoldAroundErasures => Folder::new(client).fold_around_erasures().await,
             Self::SaveState => Folder::new(client).save_earlier().await,
             Self::Watch => _ = Box::pin(Folder::new(client).watch()).await,
             Self::DropStates => Folder::new(client).drop_states().await,

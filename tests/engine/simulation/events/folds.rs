@@ -8,8 +8,10 @@ use super::STREAM;
 use crate::cluster::basin;
 use crate::library::send;
 use crate::simulation::client::Client;
+use crate::simulation::erasure::erase;
 use crate::simulation::history::{Mark, marks_in};
-use crate::simulation::ledger::Soundness;
+use crate::simulation::ledger::{Soundness, Wanted};
+use crate::simulation::workload::any_tag;
 use crate::simulation::{one_in, pick};
 
 /// A fold up to `head`. It has an entry with the name of the fold and the whole event for each match.
@@ -169,9 +171,8 @@ impl<'a> Folder<'a> {
         }
     }
 
-    /// Folds from a state, compares that with the fold of all events, and mostly saves it. A later job may save it, too.
-    pub(super) async fn fold(&self) -> Option<()> {
-        let empty = Folded {
+    fn any_fold(&self) -> Folded {
+        Folded {
             stream: self.any_stream(4),
             name: pick(&["one", "one", "one", "two"]),
             query: pick(&[
@@ -183,7 +184,36 @@ impl<'a> Folder<'a> {
             bounds: Value::Null,
             head: 0,
             entries: Vec::new(),
+        }
+    }
+
+    pub(super) async fn fold(&self) -> Option<()> {
+        self.check(self.any_fold()).await
+    }
+
+    /// Uses one fold before and after erasures, so that its state often meets them. Few events have the tag of its query.
+    pub(super) async fn fold_around_erasures(&self) {
+        let plan = &self.client.plan;
+        let empty = Folded {
+            query: json!([{"tags": [any_tag(plan)]}]),
+            ..self.any_fold()
         };
+        let path = format!("{}/index", empty.stream);
+        self.call("PUT", &path, &json!({})).await;
+        if let Some(folded) = self.read(empty.clone(), "", "").await {
+            self.save(&folded).await;
+        }
+        for _ in 0..pick(&[1, 1, 2]) {
+            erase(self.client, STREAM, Wanted::Tag(any_tag(plan))).await;
+        }
+        // A state that no later save replaces is left to the cleanup.
+        if !one_in(3) {
+            self.check(empty).await;
+        }
+    }
+
+    /// Folds from a state, compares that with the fold of all events, and mostly saves it. A later job may save it, too.
+    async fn check(&self, empty: Folded) -> Option<()> {
         let may_be_old = one_in(4);
         let max_age = if may_be_old { "&max_age_ms=60000" } else { "" };
         let began_ms = self.client.host.now_ms();
