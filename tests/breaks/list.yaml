@@ -1115,7 +1115,7 @@
 - name: states-outlast-cleanup
   invariant: I-44
   description: Sweeps and the cleanup of an erasure leave the states of other editions.
-  test: *events
+  test: &states simulation::seeds_pass_with::states
   edits:
     - file: src/sweeper/states.rs
       old: 'keys.is_in_use(&state.key)'
@@ -1124,7 +1124,7 @@
 - name: touched-state-served
   invariant: I-43
   description: A state of an earlier edition is served without a search of the erased ranges.
-  test: &states simulation::seeds_pass_with::states
+  test: *states
   edits:
     - file: src/engine/stream/states.rs
       old: '!Box::pin(is_untouched(self.0, version, basis, events)).await?'
