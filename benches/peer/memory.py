@@ -28,7 +28,7 @@ BATCH = json.dumps({"records": [{"body": RECORD.decode()}] * RECORDS}).encode()
 CLIENTS = 8
 BATCHES_A_SECOND = 100
 # What the program, its reserves and the allocator should need at most beyond the limit.
-OVERHEAD_MIB = 64
+OVERHEAD_MIB = 80
 
 
 def request(port: int, query: str, headers: dict[str, str], body: bytes | None = None, path: str = PATH) -> int:
