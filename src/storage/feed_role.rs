@@ -19,8 +19,14 @@ pub(crate) struct FeedRef {
 pub(crate) enum FeedRole {
     /// A basin or bucket that has the feed.
     Container(FeedLink),
-    /// The stream with the events. Those from `kept_from` on may be newer than the checkpoint, and must stay.
-    Events { feed: FeedRef, kept_from: u64 },
+    /// The stream with the events.
+    Events {
+        feed: FeedRef,
+        /// The events from this one on may be newer than the checkpoint, and must stay.
+        kept_from: u64,
+        /// That of the link, for the repair of a lost one. Release 0.1.5 drops it, and the feed then seems to have lost its start.
+        first_seq_num: u64,
+    },
     /// A stream whose changes become events.
     Member(Membership),
 }
@@ -124,6 +130,9 @@ pub(crate) struct FeedRoleProto {
     feed: Option<FeedRefProto>,
     #[prost(oneof = "RoleProto", tags = "2, 3, 4")]
     role: Option<RoleProto>,
+    /// Belongs to the role `Events`.
+    #[prost(uint64, tag = "5")]
+    first_seq_num: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -230,9 +239,14 @@ impl FeedRole {
                 deleted_ms: member.deleted_ms,
             }),
         };
+        let first_seq_num = match self {
+            Self::Events { first_seq_num, .. } => *first_seq_num,
+            Self::Container(_) | Self::Member(_) => 0,
+        };
         FeedRoleProto {
             feed: Some(self.feed().to_proto()),
             role: Some(role),
+            first_seq_num,
         }
     }
 
@@ -260,6 +274,7 @@ impl FeedRole {
             RoleProto::Events(kept_from) => Self::Events {
                 feed,
                 kept_from: *kept_from,
+                first_seq_num: proto.first_seq_num,
             },
             RoleProto::Member(member) => Self::Member(Membership {
                 feed,

@@ -363,6 +363,7 @@ impl FeedSetup<'_> {
             first.header.set_feed_role(Some(FeedRole::Events {
                 feed: link.feed.clone(),
                 kept_from: 0,
+                first_seq_num: link.first_seq_num,
             }));
             first.log.trim_point = link.first_seq_num;
             first.log.next_seq_num = link.first_seq_num;

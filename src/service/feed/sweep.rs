@@ -130,6 +130,7 @@ impl FeedSweep<'_> {
             next.header.set_feed_role(Some(FeedRole::Events {
                 feed: named.clone(),
                 kept_from: end,
+                first_seq_num: feed.link.first_seq_num,
             }));
             Some(next)
         };

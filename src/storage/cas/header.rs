@@ -587,7 +587,11 @@ mod tests {
         let all = Features {
             is_followed: true,
             origin: Some(Incarnation::fresh()),
-            feed_role: Some(Arc::new(FeedRole::Events { feed, kept_from: 0 })),
+            feed_role: Some(Arc::new(FeedRole::Events {
+                feed,
+                kept_from: 0,
+                first_seq_num: 0,
+            })),
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,
             orphan_epochs: 3,

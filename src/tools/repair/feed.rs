@@ -181,7 +181,12 @@ pub(super) async fn header_with_feed(
             Err(error) if error.is_damage() => continue,
             Err(error) => return Err(error.into()),
         };
-        let Some(FeedRole::Events { feed, .. }) = version.doc.header.feed_role() else {
+        let Some(FeedRole::Events {
+            feed,
+            first_seq_num,
+            ..
+        }) = version.doc.header.feed_role()
+        else {
             continue;
         };
         if feed.container != record.name() {
@@ -224,7 +229,7 @@ pub(super) async fn header_with_feed(
             config,
             state: FeedState::Active,
             done_to: None,
-            first_seq_num: 0,
+            first_seq_num: *first_seq_num,
         };
         header.version = header.version.max(feed.since_version);
         header.set_feed_role(Some(FeedRole::Container(link)));

@@ -4,7 +4,7 @@ use leat::storage::{format::manifest::Manifest, key};
 use leat::{FeedConfig, FeedInfo, RetentionPolicy};
 
 use super::*;
-use crate::backups::keeping;
+use crate::backups::{DAY, keeping};
 use crate::cluster::{basin, name};
 use crate::feed_restores::{assert_agrees, assert_has_lost_nothing, call, enable, events, former};
 use crate::{feeds::container, journals, restores::sweep_all};
@@ -175,6 +175,23 @@ async fn a_basin_keeps_its_feed_when_its_record_is_replaced() {
         assert_loss(&repair(&cluster).await, Some("the settings of its feed"));
         assert_eq!(enable(&cluster.process()).await, feed);
         assert_agrees(&cluster.process(), &["s"]).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_feed_that_was_built_again_keeps_its_start_when_the_record_of_its_basin_is_replaced() {
+    for is_swept in [false, true] {
+        let (cluster, _) = with_feed().await;
+        let manifest = key::manifest(&manifest_of(&cluster, "$all").await.hash);
+        harm(&cluster, &manifest, Harm::Removed).await;
+        repair(&cluster).await;
+        if is_swept {
+            cluster.clock.advance_ms(2 * DAY);
+            cluster.process().sweep().await.expect("swept");
+        }
+        harm(&cluster, &key::basin(&basin()), Harm::Removed).await;
+        assert_loss(&repair(&cluster).await, Some("the settings of its feed"));
+        assert_has_lost_nothing(&cluster.process()).await;
     }
 }
 
