@@ -1,6 +1,6 @@
 // Saves JSON Lines: records in the format of `leat export`, or the events of a query.
 
-import { call, details, isDurable, readEvents } from "./api.js"
+import { Failure, call, details, isDurable, readEvents } from "./api.js"
 import { bytes, check, dialog, field, h, plural, toast } from "./dom.js"
 import { fieldsOf } from "./json.js"
 import { parseQuery } from "./query.js"
@@ -83,10 +83,10 @@ async function* recordLines(source, { from, last }, text) {
  */
 async function* eventLines(source, { from, last }, query) {
   // The download ends where the stream ends now, however fast it grows.
-  const { head, oldest, history } = await readEvents(source, query, { backwards: true, limit: 1 })
+  const { head, history } = await readEvents(source, query, { backwards: true, limit: 1 })
   if (head === null || from > head) return
   const before = Math.min(last, head) + 1
-  let after = from > oldest ? from - 1 : undefined
+  let after = await cursorBefore(source, query, from)
   for (let hasMore = from < before; hasMore;) {
     const page = await readEvents(source, query, { after, before, history })
     for (const event of page.events) {
@@ -95,6 +95,25 @@ async function* eventLines(source, { from, last }, query) {
     }
     after = page.next
     hasMore = page.has_more
+  }
+}
+
+/**
+ * The `after` of a read that begins at a position, or nothing if the stream begins later. The `oldest` of a page does not
+ * show that, because it is 0 for a feed that was built again.
+ * @param {Source} source
+ * @param {import("./query.js").Item[]} query
+ * @param {number} position
+ */
+async function cursorBefore(source, query, position) {
+  if (position === 0) return undefined
+  const after = position - 1
+  try {
+    await readEvents(source, query, { after, before: position + 1, limit: 1 })
+    return after
+  } catch (error) {
+    if (error instanceof Failure && error.body.code === "events_gone") return undefined
+    throw error
   }
 }
 

@@ -113,6 +113,28 @@ await step("a download has the same bytes as an export", async () => {
   }
 })
 
+await step("a download of events can begin before a stream whose pages hide its late start", async () => {
+  // A feed that was built again has such pages.
+  await page.route(/\/events\/query/, async (route) => {
+    const response = await route.fetch()
+    await route.fulfill({ response, body: (await response.text()).replace(`"oldest":${FIRST},"h`, '"oldest":0,"h') })
+  })
+  await go("#/basins/shop-orders/streams/long?type=Refunded")
+  await shows(".records li:first-child .seq", [FIRST + 2_086])
+  for (const [from, expected] of [
+    [1, [FIRST, FIRST + 14]],
+    [FIRST, [FIRST, FIRST + 14]],
+    [FIRST + 1, [FIRST + 14]],
+  ]) {
+    const lines = (await downloaded(String(from), String(FIRST + 20))).trim().split("\n")
+    assert.deepEqual(
+      lines.map((line) => JSON.parse(line).position),
+      expected,
+    )
+  }
+  await page.unrouteAll({ behavior: "ignoreErrors" })
+})
+
 const STUDENT = "student:<b>a&b?</b> #1"
 const follow = (name) => page.getByRole("link", { name, exact: true }).first().click()
 
