@@ -189,6 +189,31 @@ async fn a_state_is_served_only_to_callers_with_the_same_limit() {
 }
 
 #[apply(simulated_test!)]
+async fn the_state_of_a_tenant_outlives_every_erasure_but_that_of_its_events() {
+    let [root, ann, bob] = tenants().await;
+    let edition = page(&root, "").await["edition"].take();
+    // For a tenant, the empty query stands for its own events.
+    for (client, data) in [(&ann, "of ann"), (&bob, "of bob")] {
+        let state =
+            json!({"name": "n", "query": [], "position": 1, "edition": edition, "data": data});
+        let saved = client.put("/streams/s/state").json(&state).send().await;
+        saved.is(204);
+    }
+    let load = async |client: &Client| page(client, "state=n").await["state"]["data"].take();
+
+    let own_events = json!({"query": [], "confirm_all": true});
+    erase(&bob, own_events).await.is(200);
+    assert_ne!(page(&ann, "").await["edition"], edition);
+    assert_eq!(load(&ann).await, "of ann");
+    assert_eq!(load(&bob).await, Value::Null);
+    let unlimited = page(&root, "tag=tenant:ann&state=n").await;
+    assert_eq!(unlimited["state"], Value::Null);
+
+    erase(&root, json!({"positions": [0]})).await.is(200);
+    assert_eq!(load(&ann).await, Value::Null);
+}
+
+#[apply(simulated_test!)]
 async fn a_tenant_erases_only_its_own_events_and_their_copies() {
     let [root, ann, _] = tenants().await;
     let feed = root.put("/basins/test-basin/feed");
