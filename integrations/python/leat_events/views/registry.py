@@ -149,7 +149,9 @@ class OpenView:
                 await self._run(view, this_moment(), None)
                 if not self._copies or not self._copies.awaits_replacement:
                     return
-            raise self._routes.other_edition()
+            fact = f"The view {self.view.name!r} is rebuilt, but new processes still get its former copy"
+            cause = "an erasure in the stream came before each attempt to replace that"
+            raise LeatError(f"{fact}, because {cause}. Call rebuild again", code="other_edition")
 
     async def check(self, view: View[Any]) -> None:
         for seconds in self._routes.api.pauses_after_first(lambda: 0):

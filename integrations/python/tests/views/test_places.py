@@ -136,7 +136,8 @@ class Copies(ViewCase):
             self.assertNotIn(saved_copy(self.stream, self.people), [former, None])
             self.assertEqual(self.applied, [*range(20)] * 2)
             erasures = 10
-            self.assert_fails("other_edition", self.stream.rebuild, self.people)
+            error = self.assert_fails("other_edition", self.stream.rebuild, self.people)
+            self.assertIn("former copy", str(error))
 
     def test_no_copy_is_saved_until_the_files_are_clean(self):
         self.names(self.people)

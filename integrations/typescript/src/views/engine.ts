@@ -79,7 +79,9 @@ export class Engine<Db> implements OpenView<Db> {
         await this.#catchUp({ signal });
         if (!this.#home.parts.copies?.awaitsReplacement) return;
       }
-      throw this.#client.reader.otherEdition();
+      const fact = `${titleOf(this.#home.parts.definition)} is rebuilt, but new processes still get its former copy`;
+      const cause = "an erasure in the stream came before each attempt to replace that";
+      throw new LeatError("other_edition", `${fact}, because ${cause}. Call rebuild again.`);
     });
   }
 

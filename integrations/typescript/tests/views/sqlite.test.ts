@@ -94,7 +94,7 @@ test("rebuild replaces the copy although an erasure comes before its save, or it
   assert.deepEqual(statuses, [409, 204]);
   assert.deepEqual(applied, ["ann", "ann"]);
   erasures = Infinity;
-  await assert.rejects(rebuilding.rebuild(view), { code: "other_edition" });
+  await assert.rejects(rebuilding.rebuild(view), { code: "other_edition", message: /former copy/ });
 });
 
 test("a copy is saved again when the newer events cost more", async () => {
