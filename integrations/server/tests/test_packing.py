@@ -60,6 +60,24 @@ def test_links_become_absolute_and_code_stays(tmp_path):
     page.parent.mkdir(parents=True)
     page.write_text(code + "[`a`](../../docs/a.md#b) [c](#d) [e](https://example.org/f)")
     root = "https://example.com/v1/"
-    output_of(sys.executable, CHECKOUT / ".github/absolute_links.py", root, tmp_path)
+    output_of(sys.executable, CHECKOUT / ".github/registry_pages.py", root, tmp_path)
     links = f"[`a`]({root}docs/a.md#b) [c]({root}integrations/python/README.md#d) [e](https://example.org/f)"
     assert page.read_text() == code + links
+
+
+def test_the_pages_of_the_clients_show_the_install_from_their_registry(tmp_path):
+    commands = {
+        "typescript": "npm install leat-events",
+        "emmett": "npm install leat-emmett",
+        "python": 'pip install "leat-events[webhooks]"',
+        "eventsourcing": "pip install leat-eventsourcing",
+    }
+    for package in commands:
+        page = tmp_path / "integrations" / package / "README.md"
+        page.parent.mkdir(parents=True)
+        page.write_bytes((CHECKOUT / page.relative_to(tmp_path)).read_bytes())
+    output_of(sys.executable, CHECKOUT / ".github/registry_pages.py", "https://example.com/v1/", tmp_path)
+    for package, command in commands.items():
+        text = (tmp_path / "integrations" / package / "README.md").read_text("utf-8")
+        assert text.split("```")[1] == f"sh\n{command}\n"
+        assert "HOST/OWNER" not in text

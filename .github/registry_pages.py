@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Makes the links in the READMEs of the packages absolute.
+"""Turns the READMEs of the packages into pages of a registry: links become absolute, and the install needs no checkout.
 
-Usage: absolute_links.py URL FOLDER
+Usage: registry_pages.py URL FOLDER
 
 FOLDER is a copy of the repository, and URL is the address of its root, with a slash at the end.
 """
@@ -13,6 +13,8 @@ from urllib.parse import urljoin
 
 # Code is matched only to be skipped: `handlers[name](event)` is no link.
 CODE_OR_TARGET = re.compile(r"^```.*?^```|`[^`]*`|(?<=\]\()(?P<target>[^)\s]+)", re.MULTILINE | re.DOTALL)
+# The comment names the command that replaces the text after it, up to the end of the next block of code.
+INSTALL = re.compile(r"^<!-- in a registry: (?P<command>[^\n]+) -->$.*?^```$", re.MULTILINE | re.DOTALL)
 
 
 def with_absolute_links(text: str, page_url: str) -> str:
@@ -22,7 +24,8 @@ def with_absolute_links(text: str, page_url: str) -> str:
 def main(url: str, folder: str) -> None:
     for page in Path(folder).glob("integrations/*/README.md"):
         page_url = url + page.relative_to(folder).as_posix()
-        page.write_text(with_absolute_links(page.read_text("utf-8"), page_url), "utf-8")
+        text = INSTALL.sub(r"```sh\n\g<command>\n```", page.read_text("utf-8"))
+        page.write_text(with_absolute_links(text, page_url), "utf-8")
 
 
 if __name__ == "__main__":
