@@ -112,9 +112,11 @@ class Load:
 
     def read(self, stream: str) -> None:
         """Reads as many pages as there are bulk appends."""
-        after = 0
+        after = None
         for _ in range(self.events // BULK_EVENTS):
-            after = self.send("GET", f"/v1/streams/{stream}/events?after={after}")["next"]
+            # The feed can still be empty, and then has no cursor.
+            cursor = "" if after is None else f"?after={after}"
+            after = self.send("GET", f"/v1/streams/{stream}/events{cursor}")["next"]
 
     def follow(self) -> None:
         """Follows the stream until it has got all bulk events, and reconnects after an error."""
