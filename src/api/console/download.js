@@ -99,8 +99,8 @@ async function* eventLines(source, { from, last }, query) {
 }
 
 /**
- * The `after` of a read that begins at a position, or nothing if the stream begins later. The `oldest` of a page does not
- * show that, because it is 0 for a feed that was built again.
+ * The `after` of a read that begins at a position, or nothing if the stream begins later. The `oldest` of a page
+ * does not show that, because it is 0 for a feed that was built again.
  * @param {Source} source
  * @param {import("./query.js").Item[]} query
  * @param {number} position
