@@ -24,7 +24,8 @@ pub(crate) enum FeedRole {
         feed: FeedRef,
         /// The events from this one on may be newer than the checkpoint, and must stay.
         kept_from: u64,
-        /// That of the link, for the repair of a lost one. Release 0.1.5 drops it, and the feed then seems to have lost its start.
+        /// Sequence number of the feed's first event. A repair needs this copy if the record of the basin or bucket is lost.
+        /// Release 0.1.5 drops it when it commits. After such a repair, a rebuilt feed then seems to have lost its start.
         first_seq_num: u64,
     },
     /// A stream whose changes become events.

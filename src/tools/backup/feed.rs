@@ -23,6 +23,7 @@ pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
         Some(FeedRole::Events { feed, .. }) => Some(FeedRole::Events {
             feed: feed.clone(),
             kept_from: u64::MAX,
+            // The row of the basin or bucket has this number.
             first_seq_num: 0,
         }),
         Some(_) => None,
