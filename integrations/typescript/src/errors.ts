@@ -1,6 +1,6 @@
 // The errors of the client.
 
-import type { Appended } from "./types.js";
+import type { Appended } from "./common/types.js";
 
 /** The codes that a program may want to handle. Leat has further ones, so any string is allowed. */
 export type ErrorCode =

@@ -1,33 +1,33 @@
 // The client of one stream, whose methods call the other modules.
 
-import type { CommandClient } from "./command.js";
-import { Connection } from "./connection.js";
-import { decide } from "./decisions.js";
-import { Declarations } from "./declarations.js";
-import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHandler } from "./deliveries.js";
-import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./deliveries.js";
-import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./deliveries.js";
-import { erase } from "./erasure.js";
+import type { CommandClient } from "./commands/command.js";
+import { decide } from "./commands/decide.js";
+import { Turns } from "./common/turns.js";
+import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
+import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
+import type { Query, RangeOptions, ReadEvent, ReadOptions, StateOptions } from "./common/types.js";
+import { Warnings } from "./common/warnings.js";
 import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
-import type { DeclaredEvents } from "./events.js";
-import { Folds } from "./folds.js";
-import { sqsHandler, WebhookHandlers } from "./handlers.js";
-import { createLink } from "./links.js";
-import { checkClientOptions, conditionOf, warnAboutUnknown } from "./options.js";
-import type { LenientMethod } from "./options.js";
-import { Reader } from "./reader.js";
-import { Reads } from "./reads.js";
-import { Receiver, subscriptionsOf } from "./receiver.js";
-import { setUp } from "./setup.js";
-import { Subscriptions } from "./subscriptions.js";
-import { Turns } from "./turns.js";
-import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./types.js";
-import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options, Query } from "./types.js";
-import type { RangeOptions, ReadEvent, ReadOptions, StateOptions } from "./types.js";
-import { checkNotNested, OpenViews } from "./view.js";
-import type { SelectOptions, View, ViewStatus } from "./view.js";
-import { Warnings } from "./warnings.js";
-import { withFirstId, Writer } from "./writer.js";
+import { withFirstId, Writer } from "./events/append.js";
+import type { DeclaredEvents } from "./events/define.js";
+import { erase } from "./events/erase.js";
+import { createLink } from "./events/links.js";
+import { checkClientOptions, conditionOf, warnAboutUnknown } from "./events/options.js";
+import type { LenientMethod } from "./events/options.js";
+import { Reader } from "./events/pages.js";
+import { Reads } from "./events/read.js";
+import { setUp } from "./events/setup.js";
+import { Declarations } from "./events/stored-form.js";
+import { Connection } from "./http/connection.js";
+import { States } from "./models/states.js";
+import { sqsHandler, WebhookHandlers } from "./reactions/handlers.js";
+import { Receiver, subscriptionsOf } from "./reactions/receiver.js";
+import { Subscriptions } from "./reactions/subscriptions.js";
+import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHandler } from "./reactions/types.js";
+import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./reactions/types.js";
+import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
+import { checkNotNested, OpenViews } from "./views/view.js";
+import type { SelectOptions, View, ViewStatus } from "./views/view.js";
 
 /** Gateways end a request after about 30 seconds. */
 const WAIT_SECS = 20;
@@ -63,7 +63,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const reader = new Reader(connection, options, path, declarations);
     const parts = { connection, declarations, reader, warnings, options, path };
     const turns = new Turns(connection.timeoutMs);
-    this.#client = { ...parts, writer: new Writer(parts), folds: new Folds(parts), turns };
+    this.#client = { ...parts, writer: new Writer(parts), states: new States(parts), turns };
     this.#reads = new Reads(parts);
     this.#views = new OpenViews(parts);
     this.#subscriptions = new Subscriptions(parts);
@@ -133,15 +133,15 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    */
   async state<State>(model: Model<State, E, OnErased>, options: StateOptions = {}): Promise<State> {
     this.#warnAboutUnknown("state", options);
-    const { folds } = this.#client;
+    const { states } = this.#client;
     const { asOf, signal } = options;
-    const checked = folds.check(model);
+    const checked = states.check(model);
     if (asOf !== undefined) {
       const cursor = await this.#reads.cursorAsOf(checked.query, asOf, signal);
-      return (await folds.readPast(checked, cursor, { signal })).state() as State;
+      return (await states.readPast(checked, cursor, { signal })).state() as State;
     }
-    const folded = await folds.read(checked, { signal });
-    await folds.keep(folded, signal);
+    const folded = await states.read(checked, { signal });
+    await states.keep(folded, signal);
     return folded.state() as State;
   }
 
@@ -152,7 +152,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    */
   dropStates(options: { signal?: AbortSignal } = {}): Promise<void> {
     this.#warnAboutUnknown("dropStates", options);
-    return this.#client.folds.drop(options.signal);
+    return this.#client.states.drop(options.signal);
   }
 
   /**

@@ -1,8 +1,8 @@
 // Parses requests, and refuses them with the statuses and codes of Leat.
 
-import { fromBase64, toBase64, utf8 } from "../bytes.js";
-import type { ConditionItem } from "../models.js";
-import type { NewEvent } from "../types.js";
+import { fromBase64, toBase64, utf8 } from "../common/bytes.js";
+import type { NewEvent } from "../common/types.js";
+import type { ConditionItem } from "../events/queries.js";
 
 export const BATCH_EVENTS_MAX = 1_000;
 export const BATCH_BYTES_MAX = 1 << 20;

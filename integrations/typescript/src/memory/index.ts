@@ -1,10 +1,10 @@
 // A store in memory for unit tests. It replaces only `fetch`, so all logic of the client is the real one.
 
-import { toBase64Url, utf8 } from "../bytes.js";
-import type { SqsAnswer, SqsEvent } from "../deliveries.js";
-import type { DeclaredEvents } from "../events.js";
+import { toBase64Url, utf8 } from "../common/bytes.js";
+import type { AnyEvent, Options } from "../common/types.js";
+import type { DeclaredEvents } from "../events/define.js";
+import type { SqsAnswer, SqsEvent } from "../reactions/types.js";
 import { EventStream } from "../stream.js";
-import type { AnyEvent, Options } from "../types.js";
 import { attempt, malformed, Refusal } from "./checks.js";
 import { randomId } from "./log.js";
 import { Routes } from "./routes.js";

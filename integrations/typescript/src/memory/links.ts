@@ -1,7 +1,7 @@
 // The links that a store in memory has issued, and what they permit.
 
-import { toBase64Url, utf8 } from "../bytes.js";
-import type { Query, QueryItem } from "../types.js";
+import { toBase64Url, utf8 } from "../common/bytes.js";
+import type { Query, QueryItem } from "../common/types.js";
 import { checkRange, fieldsOf, parseQuery, Refusal, required } from "./checks.js";
 import { randomId } from "./log.js";
 

@@ -1,11 +1,11 @@
 // The events and saved states of one stream in memory.
 
-import { utf8 } from "../bytes.js";
-import { matchesEverything, matchesQuery } from "../models.js";
-import type { ConditionItem } from "../models.js";
-import type { Page } from "../reader.js";
-import { isSameEvent } from "../repeats.js";
-import type { Query } from "../types.js";
+import { isSameEvent } from "../commands/repeats.js";
+import { utf8 } from "../common/bytes.js";
+import type { Query } from "../common/types.js";
+import type { Page } from "../events/pages.js";
+import { matchesEverything, matchesQuery } from "../events/queries.js";
+import type { ConditionItem } from "../events/queries.js";
 import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
 import { parseCondition, parseEvents, parseQuery, Refusal, required } from "./checks.js";
 import type { Event } from "./checks.js";

@@ -1,6 +1,6 @@
 // The routes of Leat that the client uses, on streams in memory.
 
-import type { Query } from "../types.js";
+import type { Query } from "../common/types.js";
 import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, required } from "./checks.js";
 import { Links } from "./links.js";
 import { Log } from "./log.js";

@@ -1,7 +1,7 @@
 // One subscription in memory: its settings, its position and its next batch.
 
-import { utf8 } from "../bytes.js";
-import type { Query } from "../types.js";
+import { utf8 } from "../common/bytes.js";
+import type { Query } from "../common/types.js";
 import { BATCH_EVENTS_MAX, checkRange, fieldsOf, invalid, malformed, parseQuery, required } from "./checks.js";
 import { firstBatch } from "./log.js";
 import type { Log, Stored } from "./log.js";

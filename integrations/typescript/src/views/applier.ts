@@ -1,15 +1,15 @@
 // Gives the events of one transaction to `apply` and `erase`.
 
 import { setImmediate } from "node:timers/promises";
+import type { ErasedEvent } from "../common/types.js";
 import { hasCode, LeatError, messageOf } from "../errors.js";
-import type { Found } from "../reader.js";
-import type { ErasedEvent } from "../types.js";
-import { BrokenRule } from "../view.js";
+import type { Found } from "../events/pages.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Session } from "./driver.js";
 import { isPassing, withCauses, within } from "./failures.js";
 import { Lease } from "./guards.js";
+import { BrokenRule } from "./view.js";
 
 /** A transaction takes no further event after this time, so that short calls make progress, too. */
 const TRANSACTION_MS = 1_000;

@@ -1,10 +1,10 @@
 // Brings the tables of a view up to the end of the stream.
 
 import { setImmediate } from "node:timers/promises";
-import type { Limits } from "../connection.js";
+import type { Warnings } from "../common/warnings.js";
 import { hasCode, LeatError } from "../errors.js";
-import type { Found, Page } from "../reader.js";
-import type { Warnings } from "../warnings.js";
+import type { Found, Page } from "../events/pages.js";
+import type { Limits } from "../http/connection.js";
 import { NotErasable } from "./applier.js";
 import { Committer } from "./committer.js";
 import type { Copies } from "./copies.js";

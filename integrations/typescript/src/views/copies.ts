@@ -1,12 +1,12 @@
 // Keeps a copy of a temporary view as a saved state of its stream.
 
 import { brotliCompressSync, brotliDecompressSync, constants } from "node:zlib";
+import type { Query } from "../common/types.js";
 import { hasCode, messageOf } from "../errors.js";
-import { STATE_BYTES_MAX } from "../folds.js";
-import type { Client } from "../folds.js";
-import { START } from "../reader.js";
-import type { Page } from "../reader.js";
-import type { Query } from "../types.js";
+import type { Client } from "../events/client.js";
+import { START } from "../events/pages.js";
+import type { Page } from "../events/pages.js";
+import { STATE_BYTES_MAX } from "../models/states.js";
 import { titleOf } from "./definition.js";
 import { SMALL_BYTES_MAX } from "./sqlite-file.js";
 import type { SqliteFile } from "./sqlite-file.js";

@@ -1,15 +1,14 @@
 // Checks the definition of a view, and derives the name of its tables.
 
-import { hashCode } from "../code-hash.js";
+import { hash, hashCode } from "../common/code-hash.js";
+import type { AnyEvent, Query } from "../common/types.js";
 import { checkOptions } from "../errors.js";
-import type { Client } from "../folds.js";
-import { hash } from "../identity.js";
-import { isQuery, itemsOf, matchesEverything } from "../models.js";
-import { DEFAULT_TIMEOUT_MS } from "../retries.js";
-import { withoutCopiedTag } from "../tags.js";
-import type { AnyEvent, Query } from "../types.js";
-import type { ViewDefinition } from "../view.js";
+import type { Client } from "../events/client.js";
+import { withoutCopiedTag } from "../events/command-tag.js";
+import { isQuery, itemsOf, matchesEverything } from "../events/queries.js";
+import { DEFAULT_TIMEOUT_MS } from "../http/retries.js";
 import { checkSchema } from "./guards.js";
+import type { ViewDefinition } from "./view.js";
 
 const FIELDS = [
   "name",

@@ -1,7 +1,7 @@
 // What the engine of views needs from a database. A driver marks its passing errors with `judged`.
 
-import type { ViewStatus } from "../view.js";
 import type { Lease } from "./guards.js";
+import type { ViewStatus } from "./view.js";
 
 export type Row = Record<string, unknown>;
 

@@ -1,10 +1,9 @@
 // Runs the calls of one client on one view.
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { untilAborted } from "../common/signals.js";
 import { LeatError, messageOf } from "../errors.js";
-import type { Client } from "../folds.js";
-import { untilAborted } from "../signals.js";
-import type { OpenView, SelectOptions, ViewStatus } from "../view.js";
+import type { Client } from "../events/client.js";
 import { CatchUp, eraseNeeded, RESTARTS_MAX } from "./catch-up.js";
 import type { CatchUpOptions, Reached } from "./catch-up.js";
 import { contentsOf, firstDifference } from "./comparison.js";
@@ -20,6 +19,7 @@ import type { Moment } from "./moments.js";
 import type { Requested } from "./source.js";
 import { Tables } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
+import type { OpenView, SelectOptions, ViewStatus } from "./view.js";
 
 /** The pause of a follower doubles while an outage lasts. */
 const FIRST_PAUSE_MS = 1_000;

@@ -1,7 +1,7 @@
 // Tells the failures that pass from those that the same code would get again.
 
-import { isTemporary } from "../connection.js";
 import { LeatError } from "../errors.js";
+import { isTemporary } from "../http/connection.js";
 
 const CAUSES_MAX = 10;
 /** The passing errors of the client that are no answers of Leat. */

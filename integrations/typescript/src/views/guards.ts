@@ -1,8 +1,8 @@
 // Keeps the functions of the user inside their transaction.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { BrokenRule, callbacks } from "../view.js";
-import type { Callback } from "../view.js";
+import { BrokenRule, callbacks } from "./view.js";
+import type { Callback } from "./view.js";
 
 /** Comments, quoted names and strings, also those of PostgreSQL with escapes and with dollars. */
 const QUOTED = /--[^\n]*|\/\*.*?\*\/|"[^"]*"|`[^`]*`|\bE'(?:[^'\\]|\\.|'')*'|'[^']*'|(\$(?:[a-z_]\w*)?\$).*?\1/gis;

@@ -3,8 +3,8 @@
 // A token can put a prefix before the name of the stream, which only an answer of Leat shows. So a client begins with
 // the tables for the plain name, and moves if its first answer has a namespace.
 
-import type { Limits } from "../connection.js";
-import type { Client } from "../folds.js";
+import type { Client } from "../events/client.js";
+import type { Limits } from "../http/connection.js";
 import type { Parts } from "./catch-up.js";
 import type { Copies } from "./copies.js";
 import { identify } from "./definition.js";

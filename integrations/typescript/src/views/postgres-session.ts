@@ -1,14 +1,14 @@
 // One transaction of PostgreSQL, and its handle for the user.
 
+import { hash } from "../common/code-hash.js";
 import { messageOf } from "../errors.js";
-import { hash } from "../identity.js";
-import { BrokenRule } from "../view.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
 import { judged, Repeatable, within } from "./failures.js";
 import { checkStatements } from "./guards.js";
 import type { Lease } from "./guards.js";
 import { COMPARED_AS_TEXT, CREATED_OUTSIDE, WRITTEN_OUTSIDE } from "./postgres-catalog.js";
+import { BrokenRule } from "./view.js";
 
 type Statement = string | { text: string; name?: string; values?: unknown[] };
 

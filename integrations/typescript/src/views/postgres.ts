@@ -1,13 +1,13 @@
 // Views in PostgreSQL, with a pool of the package `pg`.
 
-import type { Client } from "../folds.js";
-import type { AnyEvent } from "../types.js";
-import type { View, ViewDefinition } from "../view.js";
+import type { AnyEvent } from "../common/types.js";
+import type { Client } from "../events/client.js";
 import { checkDefinition, definitionFor } from "./definition.js";
 import type { Identity } from "./definition.js";
 import { Engine } from "./engine.js";
 import { PostgresSchema } from "./postgres-schema.js";
 import type { Db, Pool } from "./postgres-session.js";
+import type { View, ViewDefinition } from "./view.js";
 
 export type { Db, Pool };
 

@@ -1,11 +1,11 @@
 // Requests the pages and erasures that follow the checkpoint of a view.
 
-import type { Limits } from "../connection.js";
+import type { Cursor } from "../common/types.js";
 import { hasCode, isUnknownField, LeatError } from "../errors.js";
-import type { Client } from "../folds.js";
-import { LARGE_PAGE_EVENTS, START } from "../reader.js";
-import type { Found, Page, PageOptions } from "../reader.js";
-import type { Cursor } from "../types.js";
+import type { Client } from "../events/client.js";
+import { LARGE_PAGE_EVENTS, START } from "../events/pages.js";
+import type { Found, Page, PageOptions } from "../events/pages.js";
+import type { Limits } from "../http/connection.js";
 import { asksForAll, titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import { thisMoment } from "./moments.js";

@@ -4,7 +4,7 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync }
 import { basename, dirname, join } from "node:path";
 import type { DatabaseSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
-import { retry } from "../retries.js";
+import { retry } from "../http/retries.js";
 import { NEIGHBOUR_LOCK_MS } from "./driver.js";
 import type { Mode, Place, Session } from "./driver.js";
 import { isPassing, judged } from "./failures.js";

@@ -2,7 +2,6 @@
 
 import type { DatabaseSync, StatementSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
-import { BrokenRule } from "../view.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
 import { isPassing } from "./failures.js";
@@ -10,6 +9,7 @@ import { checkStatements } from "./guards.js";
 import type { Lease } from "./guards.js";
 import { classified } from "./sqlite-module.js";
 import { keepRowids, wordsOf } from "./sqlite-search.js";
+import { BrokenRule } from "./view.js";
 
 /** Has a row for each transaction whose erased bytes may still be in the files. It outlives the other tables. */
 export const UNSCRUBBED = "leat_unscrubbed";

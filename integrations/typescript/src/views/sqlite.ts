@@ -2,14 +2,14 @@
 
 import { resolve } from "node:path";
 import type { DatabaseSync } from "node:sqlite";
-import type { Client } from "../folds.js";
-import type { AnyEvent } from "../types.js";
-import type { View, ViewDefinition } from "../view.js";
+import type { AnyEvent } from "../common/types.js";
+import type { Client } from "../events/client.js";
 import { Copies } from "./copies.js";
 import { checkDefinition, definitionFor, identify } from "./definition.js";
 import type { Identity } from "./definition.js";
 import { Engine } from "./engine.js";
 import { SqliteFile } from "./sqlite-file.js";
+import type { View, ViewDefinition } from "./view.js";
 
 /** The handle that `apply`, `erase` and `select` get. Its `prepare` compiles each text once for many events. */
 export type Db = DatabaseSync;

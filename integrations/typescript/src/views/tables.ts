@@ -1,16 +1,16 @@
 // The tables of a view and their checkpoint, which change only together.
 
 import { randomUUID } from "node:crypto";
+import type { Cursor } from "../common/types.js";
 import { messageOf } from "../errors.js";
-import type { Found } from "../reader.js";
-import type { Cursor } from "../types.js";
-import type { ViewStatus } from "../view.js";
+import type { Found } from "../events/pages.js";
 import { Applier, maySetAside, NotErasable, Rejection, stopped } from "./applier.js";
 import type { Decode } from "./applier.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Mode, Place, Session } from "./driver.js";
 import { isPassing, Repeatable } from "./failures.js";
+import type { ViewStatus } from "./view.js";
 
 const OWN_SCHEMA = `
   CREATE TABLE leat_view (

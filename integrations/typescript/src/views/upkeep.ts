@@ -1,7 +1,7 @@
 // Removes erased bytes and unused tables after a catch-up.
 
+import type { Warnings } from "../common/warnings.js";
 import { messageOf } from "../errors.js";
-import type { Warnings } from "../warnings.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Place } from "./driver.js";

@@ -1,0 +1,260 @@
+// Runs one command on models: reads their states, decides, and appends.
+
+import type { Turn, Turns } from "../common/turns.js";
+import type { Appended, Cursor, NewEvent, Query } from "../common/types.js";
+import { hasCode, isUnknownField, LeatError } from "../errors.js";
+import { withFirstId } from "../events/append.js";
+import type { Identified, Writer } from "../events/append.js";
+import type { Client } from "../events/client.js";
+import { canonicalQuery, matches } from "../events/queries.js";
+import type { ConditionItem } from "../events/queries.js";
+import type { Limits } from "../http/connection.js";
+import type { Folded } from "../models/fold.js";
+import { isModel, strictItems } from "../models/model.js";
+import type { AnyModel } from "../models/model.js";
+import type { States } from "../models/states.js";
+import type { CommandId, EarlierCommand } from "./repeats.js";
+import { tryEvents } from "./trial.js";
+
+/** Age of the stream that a command accepts after it has waited for another one, which has just read or committed. */
+const AGE_AFTER_WAIT_MS = 1_000;
+
+/** The parts of a client that all of its commands share. */
+export type CommandClient = Client & { writer: Writer; states: States; turns: Turns };
+
+export type Call = {
+  /** A model, or an object of models. */
+  subject: unknown;
+  /** `query` has the items of all models. */
+  decideOn(input: unknown, query: Query): Promise<readonly NewEvent[]>;
+  id: CommandId | undefined;
+  signal: AbortSignal | undefined;
+};
+
+/** The result of a search for the id of the command. */
+type Search = { earlier: EarlierCommand | undefined; cursor: Cursor };
+
+/** Events that have passed their trial, and the items of their condition. */
+type Approval = { kind: "approval"; identified: Identified; items: ConditionItem[] };
+type Verdict = Approval | { kind: "no events" } | { kind: "error"; error: unknown };
+
+export class Command {
+  readonly #client: CommandClient;
+  readonly #call: Call;
+  readonly #models: AnyModel[];
+  /** The keys of the models, unless the caller has given a single model. */
+  readonly #fields: string[] | undefined;
+  readonly #saves: Promise<void>[] = [];
+  readonly #limits: Limits & { waitedMs: number };
+  readonly #startMs = performance.now();
+  /** A fold reports the same error as these, but only when the time is over. */
+  readonly #misalignments = new Set<unknown>();
+  #isFirstAttempt = true;
+  #mayTolerate = true;
+
+  constructor(client: CommandClient, call: Call) {
+    this.#client = client;
+    this.#call = call;
+    this.#limits = { signal: call.signal, waitedMs: 0 };
+    if (isModel(call.subject)) {
+      this.#models = [client.states.check(call.subject)];
+      return;
+    }
+    const entries = typeof call.subject === "object" ? Object.entries(call.subject ?? {}) : [];
+    if (entries.length === 0) {
+      throw new TypeError("decide needs a query, a model, or an object with at least one model.");
+    }
+    this.#fields = entries.map(([field]) => field);
+    this.#models = entries.map(([field, model]) =>
+      client.states.check(model, `The first argument of decide, or its field ${JSON.stringify(field)},`),
+    );
+  }
+
+  /** Decides until the events are stored, or the decision has none. */
+  async run(): Promise<Appended | undefined> {
+    const isConflict = (error: unknown) =>
+      hasCode(error, "condition_failed") || hasCode(error, "other_history") || this.#misalignments.has(error);
+    const waitedMs = () => this.#limits.waitedMs;
+    try {
+      return await this.#client.connection.retry(() => this.#attempt(), isConflict, this.#call.signal, waitedMs);
+    } finally {
+      // A function is frozen after its answer, so no request may outlast the call.
+      await Promise.all(this.#saves);
+    }
+  }
+
+  /** Whether the condition can miss events that change a state. */
+  get #isNarrowed(): boolean {
+    return this.#models.some(({ conflictsWith }) => conflictsWith !== undefined);
+  }
+
+  async #attempt(): Promise<Appended | undefined> {
+    const { connection, turns } = this.#client;
+    const keys = this.#models.map(({ name, query }) => canonicalQuery(query) + name);
+    const arrivalMs = performance.now();
+    const turn = await turns.take(keys, this.#startMs, this.#call.signal);
+    if (turn.hasWaited) this.#limits.waitedMs += performance.now() - arrivalMs;
+    // The condition catches an old state, unless it is narrower than the queries.
+    const maxAgeMs = turn.hasWaited && this.#isFirstAttempt && !this.#isNarrowed ? AGE_AFTER_WAIT_MS : undefined;
+    this.#isFirstAttempt = false;
+    try {
+      if (this.#limits.waitedMs > connection.timeoutMs) throw timedOut(connection.timeoutMs);
+      return await this.#decide(turn, maxAgeMs);
+    } finally {
+      turn.end();
+    }
+  }
+
+  async #decide(turn: Turn, maxAgeMs: number | undefined): Promise<Appended | undefined> {
+    const searching = this.#search({ maxAgeMs });
+    const folding = this.#fold({ maxAgeMs });
+    await Promise.allSettled([searching, folding]);
+    // A repeat does not need the current states, which may fail at a later event that was erased.
+    const search = await searching;
+    if (search?.earlier) return this.#repeat(turn, search.earlier, search.cursor);
+    let states = await folding;
+    const searched = search ? [search] : [];
+    this.#checkOneHistory([...states, ...searched]);
+    for (const folded of states) this.#saves.push(this.#client.states.keep(folded, this.#call.signal));
+
+    // A condition catches appends between the reads, unless it is narrower. It misses erasures, and a refusal has none.
+    const alignsFirst = this.#isNarrowed || !haveOneEdition(states);
+    if (alignsFirst) states = await this.#align(states);
+    let verdict = await this.#judge(states);
+    if (verdict.kind !== "approval" && maxAgeMs !== undefined) return this.#decide(turn, undefined);
+    if (verdict.kind !== "approval" && !alignsFirst) {
+      const aligned = await this.#align(states);
+      if (!areEqual(aligned, states)) verdict = await this.#judge(aligned);
+      states = aligned;
+    }
+    if (verdict.kind === "approval") return this.#append(turn, verdict, states, lowest([...states, ...searched]));
+
+    turn.end();
+    // The states must not have the events of a command with the same id.
+    if (search && states.some((folded) => positionOf(folded) > positionOf(search))) {
+      const later = await this.#search({ after: search.cursor });
+      if (later?.earlier) return this.#repeat(turn, later.earlier, later.cursor);
+    }
+    if (verdict.kind === "error") throw verdict.error;
+    return undefined;
+  }
+
+  /** Looks for the events of a command with the same id, if this command has an id. */
+  async #search({ after, maxAgeMs }: { after?: Cursor; maxAgeMs?: number }): Promise<Search | undefined> {
+    const { id } = this.#call;
+    if (!id) return undefined;
+    // Each model knows whether it may miss events that are gone.
+    const options = { ...this.#limits, maxAgeMs, mayBeginLate: true };
+    const { events, cursor } = await this.#client.reader.all([id.item], after, options);
+    return { earlier: id.findIn(events), cursor };
+  }
+
+  #fold(options: { maxAgeMs?: number; before?: number }): Promise<Folded[]> {
+    return all(this.#models.map(async (model) => this.#client.states.read(model, { ...this.#limits, ...options })));
+  }
+
+  /** Brings states to the highest of their heads, so that they have existed at the same moment. */
+  async #align(states: Folded[]): Promise<Folded[]> {
+    const { reader } = this.#client;
+    const head = Math.max(...states.map(positionOf));
+    const isInStep = (folded: Folded) => positionOf(folded) === head && haveOneEdition(states);
+    if (states.every(isInStep)) return states;
+    // Without a sound codec, a state has no copy, and the decision may have changed it.
+    const stays = (folded: Folded) => isInStep(folded) && folded.flaw !== "lossy codec";
+    const options = { ...this.#limits, before: head + 1 };
+    const aligned = await all(
+      states.map(async (folded) => (stays(folded) ? folded : this.#client.states.advance(folded, options))),
+    );
+    this.#checkOneHistory([...states, ...aligned]);
+    // An erasure that has changed none of the states does not matter.
+    if (haveOneEdition([...states, ...aligned]) || areEqual(aligned, states)) return aligned;
+    const error = reader.otherEdition();
+    this.#misalignments.add(error);
+    throw error;
+  }
+
+  /** Calls the decision, and tries its events. */
+  async #judge(states: Folded[]): Promise<Verdict> {
+    try {
+      const decided = await this.#callDecision(states);
+      if (decided.length === 0) return { kind: "no events" };
+      const identified = withFirstId(decided);
+      return { kind: "approval", identified, items: tryEvents(states, identified.events, this.#client.declarations) };
+    } catch (error) {
+      return { kind: "error", error };
+    }
+  }
+
+  /** Decides on the states from before the earlier command. Its condition has allowed what it has not seen of them. */
+  async #repeat(turn: Turn, earlier: EarlierCommand, cursor: Cursor): Promise<Appended> {
+    turn.end();
+    const states = await this.#fold({ before: earlier.first });
+    this.#checkOneHistory([{ cursor }, ...states]);
+    return earlier.confirm(this.#callDecision(states), this.#call.signal);
+  }
+
+  async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Appended> {
+    const { id } = this.#call;
+    const { identified } = approval;
+    // Releases of Leat that send no edition know no tolerance.
+    const tolerates = this.#mayTolerate && states.every(({ edition }) => edition !== undefined);
+    const items: ConditionItem[] = tolerates ? approval.items : this.#models.flatMap(strictItems);
+    // The next command waits only if these events would fail it.
+    const failsNext = items.some((item) => !item.tolerate && identified.events.some((event) => matches(item, event)));
+    if (!failsNext) turn.end();
+    const condition = { failIfEventsMatch: id ? [...items, id.item] : items, after };
+    const oldest = Math.max(...states.map((folded) => folded.oldest));
+    try {
+      return await this.#client.writer.appendDecided(identified, condition, oldest, this.#limits);
+    } catch (error) {
+      // During an upgrade, the append can reach an earlier release than the read.
+      if (!tolerates || !isUnknownField(error, "tolerate")) throw error;
+      this.#mayTolerate = false;
+      return this.#append(turn, approval, states, after);
+    }
+  }
+
+  #checkOneHistory(reads: Read[]): void {
+    if (new Set(reads.map(({ cursor }) => cursor.history)).size > 1) throw this.#client.reader.otherHistory();
+  }
+
+  #callDecision(states: Folded[]): Promise<readonly NewEvent[]> {
+    const values = states.map((folded) => folded.state());
+    const entries = this.#fields?.map((field, index) => [field, values[index]]);
+    const query = this.#models.flatMap((model) => model.query);
+    return this.#call.decideOn(entries ? Object.fromEntries(entries) : values[0], query);
+  }
+}
+
+type Read = { cursor: Cursor };
+
+/** Waits for all reads, also if one of them fails. */
+async function all(reads: Promise<Folded>[]): Promise<Folded[]> {
+  await Promise.allSettled(reads);
+  return Promise.all(reads);
+}
+
+function timedOut(timeoutMs: number): LeatError {
+  const fact = `The command has waited for others on its model for more than ${timeoutMs} ms, and has stored nothing.`;
+  return new LeatError("timed_out", `${fact} Repeat it, or raise timeoutMs.`);
+}
+
+function haveOneEdition(states: Folded[]): boolean {
+  return new Set(states.map(({ edition }) => edition)).size === 1;
+}
+
+/** The JSON of a codec that loses something does not show a change. */
+function areEqual(states: Folded[], earlier: Folded[]): boolean {
+  return states.every((folded, index) => {
+    const other = earlier[index];
+    return folded === other || (folded.json === other?.json && folded.flaw !== "lossy codec");
+  });
+}
+
+function lowest(reads: Read[]): Cursor {
+  return reads.reduce((low, read) => (positionOf(read) < positionOf(low) ? read : low)).cursor;
+}
+
+function positionOf({ cursor }: Read): number {
+  return cursor.position ?? -1;
+}

@@ -1,0 +1,67 @@
+// Prepares the call of `decide`, and runs a decision on the events of a query.
+
+import { untilAborted } from "../common/signals.js";
+import type { Appended, DecideOptions, Decision, Query } from "../common/types.js";
+import { checkArray, hasCode } from "../errors.js";
+import type { LeatError } from "../errors.js";
+import { withFirstId } from "../events/append.js";
+import { withoutCopiedTag } from "../events/command-tag.js";
+import { START } from "../events/pages.js";
+import type { Found } from "../events/pages.js";
+import { isModel } from "../models/model.js";
+import { Command } from "./command.js";
+import type { Call, CommandClient } from "./command.js";
+import { CommandId } from "./repeats.js";
+
+/** `subject` is a query, a model, or an object of models. */
+export function decide(
+  client: CommandClient,
+  subject: unknown,
+  decision: Decision<never>,
+  { commandId, signal }: DecideOptions,
+): Promise<Appended | undefined> {
+  const { declarations, options, writer } = client;
+  const id = commandId === undefined ? undefined : new CommandId(commandId, options.stream, declarations);
+  const metadata = writer.metadataOfCall();
+  const decideOn = async (input: unknown, query: Query) => {
+    const decided = await untilAborted(decision(input as never), signal);
+    checkArray(decided, "The result of a decision");
+    const events = writer.prepare(decided, query, metadata);
+    return id ? id.tagged(events) : events;
+  };
+  const call = { subject, decideOn, id, signal };
+  return Array.isArray(subject) ? decideOnEvents(client, subject, call) : new Command(client, call).run();
+}
+
+async function decideOnEvents(client: CommandClient, given: Query, call: Call): Promise<Appended | undefined> {
+  const { connection, declarations, reader, writer } = client;
+  const { decideOn, id, signal } = call;
+  if (given.some(isModel)) {
+    throw new TypeError("Several models must be in an object, such as { course, student }, but are in an array.");
+  }
+  const query = given.map(withoutCopiedTag);
+  const boundary = declarations.expand(id && query.length > 0 ? [...query, id.item] : query);
+  // A decision that changes its argument must not change that of the next attempt.
+  const inputOf = (events: Found[]) => reader.delivered(structuredClone(events));
+  let known = { events: [] as Found[], cursor: START };
+  const adviseModel = (error: unknown) => {
+    const oldest = hasCode(error, "events_gone") ? (error as LeatError).oldest : undefined;
+    if (oldest === undefined) throw error;
+    throw reader.eventsGone(oldest, 'To decide without them, use a model that has the field from: "oldest".');
+  };
+  const attempt = async () => {
+    const { events, cursor } = await reader.all(boundary, known.cursor, { signal }).catch(adviseModel);
+    known = { events: known.events.concat(events), cursor };
+    const earlier = id?.findIn(events);
+    if (earlier) {
+      // The condition of the earlier command has ensured that it has seen exactly these events.
+      const before = inputOf(known.events.filter(({ position }) => position < earlier.first));
+      return earlier.confirm(decideOn(before, query), signal);
+    }
+    const decided = await decideOn(inputOf(known.events), query);
+    if (decided.length === 0) return undefined;
+    const condition = { failIfEventsMatch: boundary, after: cursor };
+    return writer.appendDecided(withFirstId(decided), condition, 0, { signal });
+  };
+  return connection.retry(attempt, (error) => hasCode(error, "condition_failed"), signal);
+}

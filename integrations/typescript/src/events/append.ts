@@ -1,0 +1,149 @@
+// Appends events at most once, and reports an unknown outcome as unknown.
+
+import { utf8 } from "../common/bytes.js";
+import type { Appended, Condition, Cursor, NewEvent, Options, Query } from "../common/types.js";
+import type { Warnings } from "../common/warnings.js";
+import { hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
+import { isAbort, isIndefinite } from "../http/connection.js";
+import type { Connection, Limits } from "../http/connection.js";
+import type { Client } from "./client.js";
+import { MARK, withoutCopiedTags } from "./command-tag.js";
+import { checkMetadata } from "./options.js";
+import { checkCursor } from "./pages.js";
+import { VERSION_KEY } from "./stored-form.js";
+import type { Declarations } from "./stored-form.js";
+
+const REQUEST_BYTES_MAX = 2 << 20;
+
+type Receipt = { first: number; last: number; warning?: string };
+
+/** The events of an append, of which the first has an id. Leat recognises a repeat by that id. */
+export type Identified = {
+  events: readonly NewEvent[];
+  /** Whether the user has chosen the id. A random one can only be found again by another attempt of the same call. */
+  hasOwnId: boolean;
+};
+
+export class Writer {
+  readonly #connection: Connection;
+  readonly #declarations: Declarations;
+  readonly #warnings: Warnings;
+  readonly #options: Options<"deliver">;
+  readonly #path: string;
+
+  constructor({ connection, declarations, warnings, options, path }: Client) {
+    this.#declarations = declarations;
+    this.#connection = connection;
+    this.#warnings = warnings;
+    this.#options = options;
+    this.#path = path;
+  }
+
+  /** What the option `metadata` gives to the events of the current call. */
+  metadataOfCall(): Record<string, string> | undefined {
+    const { metadata } = this.#options;
+    const given = typeof metadata === "function" ? metadata() : metadata;
+    if (given === undefined) return undefined;
+    // A function can pass on the metadata of another event, whose version and command are not those of these.
+    return Object.fromEntries(checkMetadata(given).filter(([name]) => name !== VERSION_KEY && name !== MARK));
+  }
+
+  /** Checks the new events of a call, and returns their stored form. `query` is that of its condition. */
+  prepare(events: readonly NewEvent[], query: Query, metadata: Record<string, string> | undefined): NewEvent[] {
+    return events.map((given) => {
+      const event = this.#declarations.encode(withoutCopiedTags(given, query));
+      return metadata ? { ...event, metadata: { ...metadata, ...event.metadata } } : event;
+    });
+  }
+
+  async append({ events, hasOwnId }: Identified, condition: Condition | undefined, limits: Limits): Promise<Appended> {
+    const { position, history } = checkCursor(condition?.after);
+    const query = this.#declarations.expand(condition?.failIfEventsMatch ?? []);
+    const body = JSON.stringify({
+      events,
+      condition: condition && { fail_if_events_match: query, after: position, history },
+    });
+    // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
+    if (utf8(body).length > REQUEST_BYTES_MAX) {
+      throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
+    }
+    let mayBeStored = false;
+    const note = (error: unknown, signal: AbortSignal | undefined) => {
+      // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
+      const isSettled = hasCode(error, "condition_failed") || hasCode(error, "id_in_use");
+      mayBeStored = isAbort(error, signal) || (!isSettled && (mayBeStored || isIndefinite(error)));
+    };
+    const { basin, stream } = this.#options;
+    const request = { path: `${this.#path}/events`, parameters: { basin }, body, expects: "last" };
+    const send = async ({ signal, waitedMs }: Limits): Promise<Appended> => {
+      const answer = this.#connection.call<Receipt>({ ...request, signal, waitedMs }, (error) => note(error, signal));
+      const { body: receipt, headers } = await answer.catch((error: unknown) => {
+        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : this.#explain(error, events, query);
+      });
+      const { first, last, warning } = receipt;
+      const name = JSON.stringify(stream);
+      if (warning) this.#warnings.once("retention", `Leat warns about the stream ${name}: ${warning}`);
+      return appended(first, last, hasOwnId && headers.get("leat-repeat") === "true" ? "repeat" : "new");
+    };
+    return send(limits);
+  }
+
+  /**
+   * Appends the events of a decision. `oldest` is the first position that the stream still has.
+   *
+   * Leat looks for an id only after the cursor of a condition, and a later command has a later cursor. So events with
+   * the user's own id first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
+   */
+  async appendDecided(
+    identified: Identified,
+    condition: Condition & { after: Cursor },
+    oldest: number,
+    limits: Limits,
+  ): Promise<Appended> {
+    const { position, history } = condition.after;
+    if (identified.hasOwnId && position !== null && position >= oldest) {
+      const anyEvent = { failIfEventsMatch: [], after: { position: oldest > 0 ? oldest - 1 : null, history } };
+      try {
+        return await this.append(identified, anyEvent, limits);
+      } catch (error) {
+        const later = error instanceof LeatError && error.code === "events_gone" ? (error.oldest ?? 0) : 0;
+        if (later > oldest) return this.appendDecided(identified, condition, later, limits);
+        if (!hasCode(error, "condition_failed")) throw error;
+      }
+    }
+    return this.append(identified, condition, limits);
+  }
+
+  /** Leat compares the stored form, and its advice to choose another id would store the events of a repeat twice. */
+  #explain(error: unknown, events: readonly NewEvent[], query: Query): unknown {
+    if (!hasCode(error, "id_in_use") || !events.some(({ type }) => this.#declarations.has(type))) {
+      return this.#declarations.explainDenial(error, [...query, { types: events.map(({ type }) => type) }]);
+    }
+    const { status, position } = error as LeatError;
+    const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;
+    const cause = "If a release with other declarations has made this append, its events are stored already.";
+    const remedy = "Keep the id, and read that event to compare it. A commandId recognises such repeats.";
+    return new LeatError("id_in_use", `${fact} ${cause} ${remedy}`, { status, position });
+  }
+}
+
+export function withFirstId(events: readonly NewEvent[]): Identified {
+  const id = events[0]?.id ?? randomUuid();
+  const hasOwnId = id === events[0]?.id;
+  return { events: events.map((event, index) => (index === 0 ? { ...event, id } : event)), hasOwnId };
+}
+
+/** Browsers have `crypto.randomUUID` only on secure pages, so this function makes the same kind of id. */
+function randomUuid(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  // These bits are the version and the variant.
+  bytes[6] = 0x40 | (bytes[6]! & 0x0f);
+  bytes[8] = 0x80 | (bytes[8]! & 0x3f);
+  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+}
+
+/** `isRepeat` is not enumerable, so that a repeat has a result that equals the first one, also as JSON. */
+export function appended(first: number, last: number, outcome: "new" | "repeat"): Appended {
+  return Object.defineProperty({ first, last }, "isRepeat", { value: outcome === "repeat" });
+}

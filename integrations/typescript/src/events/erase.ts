@@ -1,0 +1,80 @@
+// Erases events, and repeats the request until the erasure is complete.
+
+import type { EraseOptions, Erasure, Query } from "../common/types.js";
+import { checkArray, checkOptions, LeatError } from "../errors.js";
+import { isAbort, isIndefinite } from "../http/connection.js";
+import type { Client } from "./client.js";
+import type { Declarations } from "./stored-form.js";
+
+/** The code of an answer after which the erasure has not advanced. */
+const STALLED = "erasure_incomplete";
+
+type Answer = {
+  records: number;
+  copies: number;
+  searched: number;
+  is_complete: boolean;
+  types?: Record<string, number>;
+  other_tags?: Record<string, number>;
+  has_more_types?: boolean;
+  has_more_tags?: boolean;
+};
+
+export async function erase(client: Client, query: Query, options: EraseOptions): Promise<Erasure> {
+  const { connection, declarations } = client;
+  checkArray(query, "The query of an erasure");
+  // A misspelt `dryRun` would erase.
+  checkOptions("erase", options, ["dryRun", "confirmAll", "signal"]);
+  const { dryRun, confirmAll, signal } = options;
+  const body = JSON.stringify({ query: declarations.expand(query), dry_run: dryRun, confirm_all: confirmAll });
+  const request = {
+    path: `${client.path}/erase`,
+    parameters: { basin: client.options.basin },
+    body,
+    expects: "is_complete",
+    signal,
+  };
+  if (dryRun) return previewOf((await connection.call<Answer>(request)).body, declarations);
+
+  let hasBegun = false;
+  let searched = -1;
+  const advance = async () => {
+    const { body: answer } = await connection.call<Answer>(request, (error) => (hasBegun ||= isIndefinite(error)));
+    hasBegun = true;
+    if (!answer.is_complete && answer.searched === searched) {
+      throw new LeatError(STALLED, `It stays at ${searched} searched positions.`);
+    }
+    searched = answer.searched;
+    return answer;
+  };
+  try {
+    for (;;) {
+      const answer = await connection.retry(
+        advance,
+        (error) => error instanceof LeatError && error.code === STALLED,
+        signal,
+      );
+      if (answer.is_complete) return { events: answer.records, copies: answer.copies, isComplete: true };
+    }
+  } catch (cause) {
+    if (!hasBegun) throw declarations.explainDenial(cause, query);
+    const reason = isAbort(cause, signal) || !(cause instanceof Error) ? "The signal has aborted." : cause.message;
+    throw new LeatError(
+      STALLED,
+      `The erasure may have begun, and is not known to be complete: call erase again. ${reason}`,
+      { cause },
+    );
+  }
+}
+
+function previewOf(answer: Answer, declarations: Declarations): Erasure {
+  const isCut = answer.has_more_types === true || answer.has_more_tags === true;
+  const { records, copies, other_tags } = answer;
+  const counts = new Map<string, number>();
+  for (const [storedName, count] of Object.entries(answer.types ?? {})) {
+    const name = declarations.nameOf(storedName);
+    counts.set(name, (counts.get(name) ?? 0) + count);
+  }
+  const types = answer.types && Object.fromEntries(counts);
+  return { events: records, copies, isComplete: answer.is_complete && !isCut, types, otherTags: other_tags };
+}

@@ -1,0 +1,86 @@
+// Checks the options of a client and of its calls.
+
+import type { AppendOptions, Condition, Options } from "../common/types.js";
+import type { Warnings } from "../common/warnings.js";
+import { checkArray } from "../errors.js";
+import { withoutCopiedTag } from "./command-tag.js";
+
+const PAST = ["after", "before", "asOf"];
+
+/**
+ * The options of the methods that only warn about others, because their earlier releases have ignored those. A link
+ * has `expiresAt` among its options.
+ */
+const KNOWN = {
+  EventStream: [
+    ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "events", "metadata"],
+    ...["timeoutMs", "codeVersion", "erased", "lost", "fetch"],
+  ],
+  setUp: [],
+  read: [...PAST, "limit", "signal"],
+  readBackwards: [...PAST, "limit", "signal"],
+  last: [...PAST, "signal"],
+  catchUp: ["after", "signal"],
+  follow: ["after", "signal"],
+  state: ["asOf", "signal"],
+  dropStates: ["signal"],
+  append: ["failIfEventsMatch", "after", "signal"],
+  decide: ["commandId", "signal"],
+  unsubscribe: ["signal"],
+  close: [],
+} satisfies Record<string, string[]>;
+
+export type LenientMethod = keyof typeof KNOWN;
+
+export function warnAboutUnknown(warnings: Warnings, method: LenientMethod, options: object | undefined): void {
+  const known: string[] = KNOWN[method];
+  for (const name of Object.keys(options ?? {})) {
+    if (known.includes(name)) continue;
+    const list = known.length > 0 ? `only ${new Intl.ListFormat("en-GB").format(known)}` : "none";
+    warnings.once(
+      `option ${name} of ${method}`,
+      `${method} ignores the option ${JSON.stringify(name)}. It has ${list}.`,
+    );
+  }
+}
+
+/** `Connection` and `Declarations` check the others. */
+export function checkClientOptions(options: Options<"deliver">): void {
+  const { basin, stream, erased = "error", lost = "error", codeVersion = "", metadata = {} } = options;
+  for (const [name, value] of Object.entries({ basin, stream })) {
+    // A URL cannot have dots as a part of its path.
+    if (typeof value !== "string" || /^\.{0,2}$/.test(value)) {
+      throw new TypeError(`${JSON.stringify(value)} cannot be the name of a ${name}.`);
+    }
+  }
+  if (!["error", "deliver", "skip"].includes(erased)) {
+    throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
+  }
+  if (!["error", "skip"].includes(lost)) {
+    throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
+  }
+  if (typeof codeVersion !== "string") {
+    throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
+  }
+  if (typeof metadata !== "function") checkMetadata(metadata);
+}
+
+/** Returns the fields that have a value. */
+export function checkMetadata(metadata: unknown): [string, string][] {
+  const rule = "The option metadata must be an object of strings, or a function that returns one at once";
+  if (Object.prototype.toString.call(metadata) !== "[object Object]") throw new TypeError(`${rule}.`);
+  const entries = Object.entries(metadata as object).filter(([, value]) => value !== undefined);
+  const wrong = entries.find(([, value]) => typeof value !== "string");
+  if (wrong) throw new TypeError(`${rule}, but its field ${JSON.stringify(wrong[0])} is no string.`);
+  return entries;
+}
+
+/**
+ * The condition among the options of an append. Only a signal may stand alone, so that a misspelt condition is noticed.
+ */
+export function conditionOf(options: AppendOptions | undefined): Condition | undefined {
+  if (options === undefined || Object.keys(options).join() === "signal") return undefined;
+  checkArray(options.failIfEventsMatch, "failIfEventsMatch");
+  const condition = options as Condition;
+  return { after: condition.after, failIfEventsMatch: condition.failIfEventsMatch.map(withoutCopiedTag) };
+}

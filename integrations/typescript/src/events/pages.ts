@@ -1,0 +1,269 @@
+// Reads pages of events, and checks that they leave no gap.
+
+import type { AnyEvent, Cursor, Options, Query, RangeOptions, StoredEvent } from "../common/types.js";
+import { LeatError } from "../errors.js";
+import { isAbort, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
+import type { Connection, Limits, Request } from "../http/connection.js";
+import { ReadAhead } from "../http/read-ahead.js";
+import { withWholeCharacters } from "./data.js";
+import { queryOfLink } from "./queries.js";
+import type { Declarations } from "./stored-form.js";
+
+export const START: Cursor = { position: null, history: null };
+/** Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page. */
+export const LARGE_PAGE_EVENTS = 10_000;
+/** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
+const URL_QUERY_BYTES_MAX = 6_000;
+
+export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true; reference?: true };
+/** A batch with its erased and lost events. */
+type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
+
+export type Page<E extends AnyEvent = AnyEvent> = {
+  state?: { position: number; data: unknown };
+  events: Found<E>[];
+  head: number | null;
+  next: number | null;
+  has_more: boolean;
+  oldest: number;
+  history: string | null;
+  edition?: string;
+  /** Stands for all erasures so far. */
+  mark?: string;
+  /** The ranges of positions in which events may have been erased after the mark `since`. */
+  erased?: [first: number, last: number][];
+  warning?: string;
+  /** Stands for the prefix that the token puts before the names of streams. */
+  namespace?: string;
+};
+
+export type PageOptions = Limits & {
+  /** A read without a position may miss events that have expired or were trimmed. */
+  mayBeginLate?: boolean;
+  waitSecs?: number;
+  /** The page may miss what other processes have appended within this time. */
+  maxAgeMs?: number;
+  /** The name of a saved state with which the page may begin. */
+  state?: string;
+  /** The mark of an earlier page. */
+  since?: string;
+  before?: number;
+  /** Only events whose timestamp is below this one are read. */
+  until?: number;
+  backwards?: true;
+  limit?: number;
+  ahead?: ReadAhead;
+};
+
+/** Its events are in their stored form, apart from those of `backwards` and `delivered`. */
+export class Reader<E extends AnyEvent = AnyEvent> {
+  readonly #connection: Connection;
+  readonly #declarations: Declarations;
+  readonly #options: Options<"deliver">;
+  readonly #path: string;
+  readonly #name: string;
+  /** Stands for an empty query, because a server without a root token ignores links, and would send all events. */
+  readonly #queryOfLink: Query;
+
+  constructor(connection: Connection, options: Options<"deliver">, path: string, declarations: Declarations) {
+    this.#connection = connection;
+    this.#declarations = declarations;
+    this.#options = options;
+    this.#path = path;
+    this.#name = JSON.stringify(options.stream);
+    this.#queryOfLink = queryOfLink(options.link ?? "") ?? [];
+  }
+
+  /** Returns all matches after a cursor. */
+  async all(query: Query, after: Cursor | undefined, options: PageOptions): Promise<FoundBatch<E>> {
+    const all: FoundBatch<E> = { events: [], cursor: checkCursor(after) };
+    for (;;) {
+      const page = await this.page(query, all.cursor, options);
+      all.events.push(...page.events);
+      all.cursor = { position: page.head, history: page.history };
+      if (!page.has_more) return all;
+    }
+  }
+
+  /** Yields batches of up to 1,000 events, and at least one. With `waitSecs`, it does not end. */
+  async *batches(query: Query, after: Cursor | undefined, options: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
+    const { waitSecs, signal } = options;
+    const ahead = new ReadAhead(LARGE_PAGE_EVENTS);
+    let cursor = checkCursor(after);
+    // The first request does not wait, so that a wrong cursor is noticed at once.
+    let next: PageOptions = {};
+    try {
+      for (;;) {
+        const page = await this.page(query, cursor, { ...next, signal, ahead });
+        for (const batch of batchesOf(page)) {
+          signal?.throwIfAborted();
+          yield batch;
+        }
+        if (!page.has_more && !waitSecs) return;
+        cursor = { position: page.head, history: page.history };
+        next = page.has_more ? { limit: LARGE_PAGE_EVENTS } : { waitSecs };
+      }
+    } finally {
+      ahead.cancel();
+    }
+  }
+
+  /** Returns the page that follows a cursor. */
+  async page(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    const page = await this.#fetchPage(query, cursor, options);
+    if (!options.mayBeginLate || cursor.position !== null) this.#checkContinues(page, cursor);
+    return page;
+  }
+
+  /** Returns the event at a position, also if it is erased or lost. */
+  async at(position: number): Promise<Found<E> | undefined> {
+    const cursor = { position: position > 0 ? position - 1 : null, history: null };
+    const page = await this.page([], cursor, { before: position + 1 });
+    return page.events[0];
+  }
+
+  /** Returns the newest matches that the user accepts, the newest first. */
+  async backwards(query: Query, { after, before, limit, signal }: RangeOptions): Promise<FoundBatch<E>> {
+    const start = checkCursor(after);
+    const events: Found<E>[] = [];
+    let cursor: Cursor | undefined;
+    for (let bound = before; ;) {
+      const missing = Math.min((limit ?? Infinity) - events.length, PAGE_EVENTS_MAX);
+      const history = cursor?.history ?? start.history;
+      const page = await this.#fetchPage(
+        query,
+        { ...start, history },
+        { backwards: true, before: bound, limit: missing, signal },
+      );
+      cursor ??= { position: page.head, history: page.history };
+      events.push(...this.delivered(page.events));
+      if (events.length === limit) return { events, cursor };
+      if (!page.has_more) {
+        // With a bound, the head of a page is not the end of the stream.
+        this.#checkContinues(bound === undefined ? page : { ...page, head: start.position }, start);
+        return { events, cursor };
+      }
+      bound = page.next ?? undefined;
+    }
+  }
+
+  /** Leaves out the erased and lost events that the user skips, and throws at those that the user does not expect. */
+  accepted(events: Found<E>[], onErased = this.#options.erased): Found<E>[] {
+    return events.filter((event) => this.#accepts(event, onErased));
+  }
+
+  /** The accepted events, as the code knows them. */
+  delivered(events: Found<E>[]): Found<E>[] {
+    return this.accepted(events).map((event) => this.#declarations.decode(event) as Found<E>);
+  }
+
+  async #fetchPage(given: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    const query = this.#declarations.expand(given?.length === 0 ? this.#queryOfLink : given);
+    const request = this.#request(query, cursor, options);
+    const answer = await this.#connection.call<Page<E>>(request).catch((error: unknown) => {
+      if (isAbort(error, options.signal)) throw error;
+      throw this.#explain(this.#declarations.explainDenial(error, query), cursor);
+    });
+    const page = answer.body;
+    // A saved state stays as it is.
+    const mended = withWholeCharacters(answer.text);
+    if (mended !== answer.text) page.events = JSON.parse(mended).events;
+    for (const event of page.events) this.#declarations.unmark(event);
+    page.namespace = namespaceOf(answer.headers);
+    return page;
+  }
+
+  /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
+  #request(query: Query, { position, history }: Cursor, options: PageOptions): Request {
+    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, until, backwards, limit, ahead } = options;
+    const range = { after: position, history, before, until, backwards: backwards && "true", limit };
+    const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state, since };
+    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs, ahead };
+    const json = JSON.stringify(query);
+    if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
+      return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
+    }
+    return { ...request, path: `${this.#path}/events/query`, parameters, body: JSON.stringify({ query }) };
+  }
+
+  /** Gives a read that Leat has refused the error that `#checkContinues` has for the same cause. */
+  #explain(error: unknown, cursor: Cursor): unknown {
+    if (!(error instanceof LeatError)) return error;
+    // A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
+    const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
+    if (isOtherHistory || error.code === "other_history") return this.otherHistory();
+    if (error.code === "beyond_end") return this.#beyondEnd(cursor);
+    if (error.code === "events_gone" && error.oldest !== undefined) {
+      return this.#gapBefore(error.oldest, cursor.history);
+    }
+    return error;
+  }
+
+  /** Leat accepts a read from the start although events are gone, and its earlier releases accept any position. */
+  #checkContinues({ head, oldest, history }: Page<E>, cursor: Cursor): void {
+    const position = cursor.position ?? -1;
+    if (position > (head ?? -1)) throw this.#beyondEnd(cursor);
+    if (oldest > position + 1) throw this.#gapBefore(oldest, history);
+  }
+
+  otherHistory(): LeatError {
+    return new LeatError(
+      "other_history",
+      `${this.#name} was deleted, restored or recovered, or the cursor is from another stream. Read from the start.`,
+    );
+  }
+
+  otherEdition(): LeatError {
+    const fact = `Events of ${this.#name} have been erased or have expired during each attempt to read them.`;
+    return new LeatError("other_edition", `${fact} Repeat the call when that has ended, or raise timeoutMs.`);
+  }
+
+  eventsGone(oldest: number, remedy: string): LeatError {
+    const fact = `The first ${oldest} events of ${this.#name} have expired or were trimmed.`;
+    return new LeatError("events_gone", `${fact} ${remedy}`, { oldest });
+  }
+
+  #beyondEnd({ position }: Cursor): LeatError {
+    return new LeatError("beyond_end", `Position ${position} is beyond the end of ${this.#name}.`);
+  }
+
+  #gapBefore(oldest: number, history: string | null): LeatError {
+    const cursor = JSON.stringify({ position: oldest - 1, history });
+    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`);
+  }
+
+  /** Throws for an event without its content, unless the user wants it delivered or skipped. */
+  #accepts({ erased, lost, position }: Found<E>, onErased: Options<"deliver">["erased"]): boolean {
+    if (!erased && !lost) return true;
+    const kind = lost ? "lost" : "erased";
+    const treatment = lost ? this.#options.lost : onErased;
+    if (treatment === "deliver") return true;
+    if (treatment === "skip") return false;
+    const remedy = lost
+      ? 'To go on without lost events, set the option lost: "skip".'
+      : "Your state may depend on it. " +
+        'To get its type and tags, set the option erased: "deliver", and handle events whose field erased is true.';
+    const message = `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`;
+    throw new LeatError(`event_${kind}`, message, { position });
+  }
+}
+
+function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Generator<FoundBatch<E>, void> {
+  let start = 0;
+  for (; start + PAGE_EVENTS_MAX < events.length; start += PAGE_EVENTS_MAX) {
+    const part = events.slice(start, start + PAGE_EVENTS_MAX);
+    yield { events: part, cursor: { position: part.at(-1)!.position, history } };
+  }
+  yield { events: events.slice(start), cursor: { position: head, history } };
+}
+
+/** Anything else would silently count as the start. */
+export function checkCursor(after: Cursor | undefined, name = "after"): Cursor {
+  const { position, history } = after ?? START;
+  if ((position === null || Number.isSafeInteger(position)) && (history === null || typeof history === "string")) {
+    return { position, history };
+  }
+  throw new TypeError(
+    `${name} must be the cursor of a read, with position and history, but is ${JSON.stringify(after)}.`,
+  );
+}

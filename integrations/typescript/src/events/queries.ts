@@ -1,0 +1,60 @@
+// Matches events with queries, and compares queries.
+
+import { fromBase64 } from "../common/bytes.js";
+import type { NewEvent, Query, QueryItem } from "../common/types.js";
+
+/** An item of a condition, which fails if more than `tolerate` events match it. */
+export type ConditionItem = QueryItem & { tolerate?: number };
+
+export function matches({ types, tags }: QueryItem, event: NewEvent): boolean {
+  const hasType = !types?.length || types.includes(event.type);
+  return hasType && (tags ?? []).every((tag) => event.tags?.includes(tag));
+}
+
+export function matchesQuery(query: Query, event: NewEvent): boolean {
+  return itemsOf(query).some((item) => matches(item, event));
+}
+
+/** Whether no event can fail to match. */
+export function matchesEverything(query: Query): boolean {
+  return itemsOf(query).some((item) => !item?.types?.length && !item?.tags?.length);
+}
+
+/** A text that is equal for queries that differ only in order and repeats. */
+export function canonicalQuery(query: Query): string {
+  return JSON.stringify([...new Set(itemsOf(query).map(canonicalItem))].sort());
+}
+
+/** The items of a query, in a form that can be joined with others. A query without items matches every event. */
+export function itemsOf(query: Query): Query {
+  return query.length > 0 ? query : [{}];
+}
+
+export function isQuery(query: unknown): boolean {
+  return Array.isArray(query) && query.every(isItem);
+}
+
+/** Leat checks the rest. */
+export function isItem(item: unknown): boolean {
+  if (typeof item !== "object" || item === null || Array.isArray(item) || "tolerate" in item) return false;
+  const { types = [], tags = [] } = item as QueryItem;
+  return Array.isArray(types) && Array.isArray(tags);
+}
+
+export function isSameItem(one: QueryItem, other: QueryItem): boolean {
+  return canonicalItem(one) === canonicalItem(other);
+}
+
+function canonicalItem({ types, tags }: QueryItem): string {
+  return JSON.stringify([types, tags].map((terms) => [...new Set(terms)].sort()));
+}
+
+/** The query in the claims of a link, if it has one. Releases that cannot enforce it refuse such claims. */
+export function queryOfLink(link: string): Query | undefined {
+  try {
+    const { query } = JSON.parse(new TextDecoder().decode(fromBase64(link.split(".")[1] ?? ""))).events;
+    return Array.isArray(query) && !matchesEverything(query) ? query : undefined;
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,109 @@
+// Reads events for the user: forwards, backwards, in batches, and as of the past.
+
+import type { AsOf, Cursor, Query, RangeOptions, ReadOptions } from "../common/types.js";
+import { checkWholeNumber, explainUnknownParameter, LeatError } from "../errors.js";
+import { PAGE_EVENTS_MAX } from "../http/connection.js";
+import type { Client } from "./client.js";
+import { hasCopiedTag, itemForRead } from "./command-tag.js";
+import { checkCursor, START } from "./pages.js";
+import type { Found } from "./pages.js";
+
+type Result = { events: Found[]; cursor: Cursor };
+
+export class Reads {
+  readonly #client: Client;
+
+  constructor(client: Client) {
+    this.#client = client;
+  }
+
+  async forwards(given: Query, options: RangeOptions): Promise<Result> {
+    const { reader } = this.#client;
+    const query = this.#queryOf(given);
+    const { after, before, limit = Infinity, signal } = await this.#rangeOf(query, options);
+    const result: Result = { events: [], cursor: after };
+    const isEmpty = before !== undefined && before <= (after.position ?? -1) + 1;
+    for (let hasMore = !isEmpty; hasMore && result.events.length < limit;) {
+      const missing = limit - result.events.length;
+      const range = { before, limit: missing < PAGE_EVENTS_MAX ? missing : undefined };
+      const page = await reader.page(query, result.cursor, { ...range, signal });
+      result.events.push(...reader.delivered(page.events));
+      result.cursor = { position: page.head, history: page.history };
+      hasMore = page.has_more;
+    }
+    return result;
+  }
+
+  async backwards(given: Query, options: RangeOptions): Promise<Result> {
+    const query = this.#queryOf(given);
+    return this.#client.reader.backwards(query, await this.#rangeOf(query, options));
+  }
+
+  /** Yields only batches that advance. With `waitSecs`, it does not end. */
+  async *batches(query: Query, { after, signal }: ReadOptions, waitSecs?: number): AsyncGenerator<Result, void> {
+    const { reader } = this.#client;
+    let position = after?.position ?? null;
+    for await (const { events, cursor } of reader.batches(this.#queryOf(query), after, { signal, waitSecs })) {
+      if (cursor.position === position) continue;
+      position = cursor.position;
+      yield { events: reader.delivered(events), cursor };
+    }
+  }
+
+  /** Returns the cursor of the stream at a moment of its past. The query only has to be one that the token permits. */
+  async cursorAsOf(query: Query, asOf: AsOf, signal: AbortSignal | undefined): Promise<Cursor> {
+    const { reader } = this.#client;
+    const { stream } = this.#client.options;
+    const { cursor, until } = boundOf(asOf);
+    const before = cursor && (cursor.position ?? -1) + 1;
+    const start = { ...START, history: cursor?.history ?? null };
+    const probe = { before, until, backwards: true, limit: 1, mayBeginLate: true, signal } as const;
+    const { head, history } = await reader.page(query, start, probe).catch((error: unknown) => {
+      throw explainUnknownParameter(error, "until", "read as of a time", "0.1.6");
+    });
+    if (!cursor) return { position: head, history };
+    if ((cursor.position ?? -1) <= (head ?? -1)) return { position: cursor.position, history };
+    const fact = `asOf is the position ${cursor.position}, which is beyond the end of ${JSON.stringify(stream)}.`;
+    throw new LeatError("beyond_end", `${fact} For a time, pass a Date.`);
+  }
+
+  /** Unlike a decision, a read or an erasure can mean the events of one command on one entity. */
+  checkTags(query: Query): void {
+    const item = Array.isArray(query) ? query.find(hasCopiedTag) : undefined;
+    if (!item) return;
+    const fact = `The query ${JSON.stringify(item)} matches only the events of one command.`;
+    const remedy = "If you have copied the tags of an event, leave its last one out.";
+    this.#client.warnings.once("copied tag", `${fact} ${remedy}`);
+  }
+
+  #queryOf(given: Query): Query {
+    const query = Array.isArray(given) ? given.map(itemForRead) : given;
+    this.checkTags(query);
+    return query;
+  }
+
+  /** Turns `asOf` into `before`, and into the history that all pages must have. */
+  async #rangeOf(query: Query, options: RangeOptions): Promise<RangeOptions & { after: Cursor }> {
+    const { asOf, before, limit, signal } = options;
+    checkWholeNumber("limit", limit, 1);
+    checkWholeNumber("before", before, 0);
+    const after = checkCursor(options.after);
+    if (asOf === undefined) return { after, before, limit, signal };
+    const { position, history } = await this.cursorAsOf(query, asOf, signal);
+    const end = Math.min((position ?? -1) + 1, before ?? Infinity);
+    return { after: { ...after, history: after.history ?? history }, before: end, limit, signal };
+  }
+}
+
+/** `until` is the first millisecond that does not count. */
+function boundOf(asOf: AsOf): { cursor?: Cursor; until?: number } {
+  if (typeof asOf === "number") {
+    checkWholeNumber("asOf", asOf, 0);
+    return { cursor: { position: asOf, history: null } };
+  }
+  // Fake timers and test runners have their own `Date`.
+  const timeMs = asOf && typeof asOf === "object" && "getTime" in asOf ? asOf.getTime() : undefined;
+  if (Number.isFinite(timeMs)) return { until: Math.max(Number(timeMs) + 1, 0) };
+  if (asOf && typeof asOf === "object" && "history" in asOf) return { cursor: checkCursor(asOf, "asOf") };
+  throw new TypeError("asOf must be a position, the cursor of a read, or a valid Date.");
+}

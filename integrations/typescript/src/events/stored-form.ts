@@ -1,0 +1,269 @@
+// Converts events and queries between the form in the code and the stored form.
+
+import { hashCode } from "../common/code-hash.js";
+import type { NewEvent, Query, QueryItem } from "../common/types.js";
+import type { Warnings } from "../common/warnings.js";
+import { hasCode, LeatError, withAdvice } from "../errors.js";
+import { COMMAND_PREFIX, MARK, markedTag, unmark } from "./command-tag.js";
+import { canonicalData, checkData, checkFields, checkResult, isPlainData, pathText } from "./data.js";
+import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
+import type { Found } from "./pages.js";
+import { itemsOf } from "./queries.js";
+
+/** The key of the metadata that has the version of an event, unless that is 1. */
+export const VERSION_KEY = "client-event-version";
+
+/** The output of a schema, or why there is none. `fault` has no data. */
+type Parsed = { value: unknown; fault?: undefined } | { fault: string; issues?: readonly SchemaIssue[] };
+
+/** The declarations of one client. Types without one pass in both directions as they are. */
+export class Declarations {
+  readonly #types: readonly EventType[];
+  /** Has the name in the code and all stored names of each type. */
+  readonly #byName = new Map<string, EventType>();
+  readonly #warnings: Warnings;
+
+  constructor(events: Pick<DeclaredEvents, "declared"> | undefined, warnings: Warnings) {
+    if (events !== undefined && !Array.isArray(events?.declared)) {
+      throw new TypeError("The option events must be the result of defineEvents.");
+    }
+    this.#types = events?.declared.toSorted((one, other) => (one.name < other.name ? -1 : 1)) ?? [];
+    this.#warnings = warnings;
+    for (const type of this.#types) {
+      for (const name of [type.name, ...type.storedAs]) this.#byName.set(name, type);
+    }
+  }
+
+  has(name: string): boolean {
+    return this.#byName.has(name);
+  }
+
+  /** The name in the code for a stored one. */
+  nameOf(storedName: string): string {
+    return this.#byName.get(storedName)?.name ?? storedName;
+  }
+
+  /** Replaces any name of a type with all its stored names. Leat checks a query that is malformed. */
+  expand(query: Query): Query {
+    return Array.isArray(query) && query.some(this.needsNames) ? query.map(this.expandItem) : query;
+  }
+
+  /** Stands for the types that a query can match: `types` for their names and versions, `code` for their casts. */
+  identityOf(query: Query): { types: string; code: string } {
+    const canMatch = (type: EventType, { types }: QueryItem) =>
+      !types?.length || types.some((name) => this.#byName.get(name) === type);
+    const matched = this.#types.filter((type) => itemsOf(query).some((item) => canMatch(type, item)));
+    const types = matched.map(({ name, version, storedAs }) => JSON.stringify([name, version, storedAs.toSorted()]));
+    const casts = matched.flatMap(({ upcast, downcast }) => Object.values({ ...upcast, ...downcast }));
+    return { types: types.join(), code: casts.map(hashCode).join() };
+  }
+
+  /** Checks a new event, and returns its stored form. */
+  encode(event: NewEvent): NewEvent {
+    if (typeof event !== "object" || event === null) throw new TypeError("An event must be an object with a type.");
+    checkFields(event);
+    checkData(event);
+    const type = this.#byName.get(event.type);
+    if (!type) return event;
+    const refusal = (fault: string) =>
+      new TypeError(`The new event ${JSON.stringify(event.type)} ${fault}, so nothing was stored.`);
+    if (event.type !== type.name) throw refusal(`must have its name in the code, ${JSON.stringify(type.name)}`);
+    if (type.schema && event.data_base64 !== undefined) throw refusal("has data_base64, which no schema can check");
+    // The schema gets what readers will get, and may change it.
+    const parsed = parse(type, copyOf(event.data));
+    if (parsed.fault !== undefined) throw withIssues(refusal(parsed.fault), parsed.issues);
+    if (type.schema && differ(parsed, parse(type, copyOf(event.data)))) {
+      throw refusal("gets a random value or the time from its schema, and each read would get another");
+    }
+    const tags = type.tags ? type.tags(parsed.value) : [];
+    if (!Array.isArray(tags)) throw refusal("gets no array from the function tags of its declaration");
+    if (!Array.isArray(event.tags ?? [])) throw refusal("has tags that are no array");
+    const metadata = without(event.metadata, VERSION_KEY);
+    return {
+      ...without(event, "commandId"),
+      type: type.storedAs[0]!,
+      tags: [...new Set([...tags, ...(event.tags ?? [])])],
+      metadata: type.version > 1 ? { ...metadata, [VERSION_KEY]: String(type.version) } : metadata,
+    };
+  }
+
+  /** Takes the mark of a command out of an event that Leat has sent. A declared event keeps it until `decode`. */
+  unmark(event: NewEvent): void {
+    if (!this.#byName.has(event.type)) unmark(event);
+  }
+
+  /** Returns a stored event as the code knows it. It does not change the stored one. */
+  decode(stored: Found): Found {
+    const type = this.#typeOf(stored);
+    if (!type) return stored;
+    const event: Found & { commandId?: string } = { ...without(stored, "metadata"), type: type.name };
+    const commandTag = markedTag(stored);
+    if (commandTag !== undefined) {
+      event.commandId = commandTag.slice(COMMAND_PREFIX.length);
+      event.tags = stored.tags.filter((tag) => tag !== commandTag);
+    }
+    const metadata = without(stored.metadata, VERSION_KEY, ...(commandTag === undefined ? [] : [MARK]));
+    if (Object.keys(metadata).length > 0) event.metadata = metadata;
+    const isReference = stored.reference || stored.metadata?.["leat-type"] === "reference";
+    if (stored.erased || stored.lost || isReference) return event;
+    const data = cast(type, stored);
+    this.#checkTags(type, stored, data);
+    const parsed = parse(type, data);
+    if (parsed.fault !== undefined) throw withIssues(badEvent(stored, parsed.fault), parsed.issues);
+    if (parsed.value !== undefined) event.data = parsed.value;
+    else delete event.data;
+    return event;
+  }
+
+  /**
+   * Whether a new event of a declared type repeats a stored one, which another release may have written. Both are in
+   * their stored form. The tags of the declaration do not count, because that release may have had others.
+   */
+  isRepeat(decided: NewEvent, stored: Found): boolean {
+    const type = this.#typeOf(stored);
+    if (!type || type !== this.#byName.get(decided.type)) return false;
+    const output = parse(type, copyOf(decided.data));
+    if (output.fault !== undefined) return false;
+    const given = type.tags?.(output.value) ?? [];
+    const hasTags = (decided.tags ?? []).every((tag) => given.includes(tag) || stored.tags.includes(tag));
+    const hasNoOthers = type.tags !== undefined || stored.tags.every((tag) => decided.tags?.includes(tag));
+    if (!hasTags || !hasNoOthers) return false;
+    if (stored.erased) return mayBeSameEntity(decided.tags ?? [], stored.tags);
+    const data = cast(type, stored);
+    if (canonicalData({ ...stored, data }) === canonicalData(decided)) return true;
+    // A field that has got a default since then is equal only in the output.
+    const storedOutput = type.schema && parse(type, data);
+    if (!storedOutput || storedOutput.fault !== undefined) return false;
+    const outputs = [output.value, storedOutput.value];
+    return outputs.every(isPlainData) && new Set(outputs.map((value) => canonicalData({ data: value }))).size === 1;
+  }
+
+  /** Adds to a refusal of Leat that a token or link may lack one of the stored names in these queries. */
+  explainDenial(error: unknown, query: Query): unknown {
+    if (!hasCode(error, "permission_denied") || !Array.isArray(query)) return error;
+    const types = query.flatMap((item) => item?.types ?? []).map((name) => this.#byName.get(name));
+    const renamed = types.find((type) => type && hasOtherNames(type));
+    if (!renamed) return error;
+    const fact = `The type ${JSON.stringify(renamed.name)} is stored as ${JSON.stringify(renamed.storedAs)}.`;
+    return withAdvice(error as LeatError, `${fact} A token or link that names types needs all these names.`);
+  }
+
+  readonly needsNames = (item: QueryItem): boolean =>
+    Array.isArray(item?.types) && item.types.some((name) => hasOtherNames(this.#byName.get(name)));
+
+  /** The names are sorted, so that a query stays the same when another one is written. */
+  readonly expandItem = (item: QueryItem): QueryItem => {
+    if (!this.needsNames(item)) return item;
+    const names = item.types!.flatMap((name) => this.#byName.get(name)?.storedAs.toSorted() ?? name);
+    return { ...item, types: [...new Set(names)] };
+  };
+
+  #typeOf(stored: Found): EventType | undefined {
+    const type = this.#byName.get(stored.type);
+    if (!type || type.storedAs.includes(stored.type)) return type;
+    throw badEvent(stored, "has a name that its declaration lacks in storedAs");
+  }
+
+  /** It only warns. The function `tags` gets an output of its own, because it may change that, as `sort` does. */
+  #checkTags(type: EventType, event: Found, data: unknown): void {
+    const { name, tags } = type;
+    if (!tags) return;
+    const output = parse(type, copyOf(data));
+    try {
+      if (output.fault !== undefined || tags(output.value).every((tag) => event.tags.includes(tag))) return;
+    } catch {
+      // An older event can lack the field of a newer tag.
+    }
+    const fact = `The event at position ${event.position} lacks a tag that the type ${JSON.stringify(name)} now gets.`;
+    this.#warnings.once(`missing tag of ${name}`, `${fact} Stored tags never change, so queries by that tag miss it.`);
+  }
+}
+
+/** Returns a copy of the stored data in the version that the declaration writes. */
+function cast({ schema, version, upcast, downcast }: EventType, stored: Found): unknown {
+  const text = stored.metadata?.[VERSION_KEY] ?? "1";
+  const isNumber = /^[1-9]\d*$/.test(text);
+  const storedVersion = Number(text);
+  const [casts, step] = storedVersion < version ? [upcast, 1] : [downcast, -1];
+  if (!isNumber || (storedVersion !== version && !casts[storedVersion])) {
+    const remedy =
+      step > 0 ? "Add an upcaster for it." : "A later release has written it: deploy that, or add a downcast.";
+    const fact = `has ${isNumber ? `the version ${text}` : "a version"}, which this release does not know`;
+    throw new LeatError("unknown_version", `${titleOf(stored)} ${fact}. ${remedy}`, { position: stored.position });
+  }
+  if (stored.data_base64 && (schema || storedVersion !== version)) {
+    throw badEvent(stored, "has bytes that are no JSON, which no schema or upcaster can read");
+  }
+  let data = copyOf(stored.data);
+  for (let from = storedVersion; from !== version; from += step) {
+    try {
+      const result = casts[from]!(data);
+      if (result === undefined && data !== undefined) throw new TypeError("It has returned nothing.");
+      checkResult(result);
+      data = copyOf(result);
+    } catch (cause) {
+      const name = `${step > 0 ? "upcast" : "downcast"}[${from}]`;
+      throw badEvent(stored, `fails in ${name}, which has thrown or has returned no JSON`, { cause });
+    }
+  }
+  return data;
+}
+
+function parse({ schema }: EventType, data: unknown): Parsed {
+  if (!schema) return { value: data };
+  let result: ReturnType<(typeof schema)["~standard"]["validate"]>;
+  try {
+    result = schema["~standard"].validate(data);
+  } catch (error) {
+    return { fault: "makes its schema throw", issues: [{ message: String(error) }] };
+  }
+  if ("then" in result) {
+    // Zod also returns a promise if a transform throws. Nobody awaits it.
+    result.then(undefined, () => undefined);
+    return { fault: "makes its schema throw, or that is asynchronous" };
+  }
+  if (!result.issues) return { value: result.value };
+  // The messages of a schema can quote the data.
+  const paths = result.issues.map(({ path = [] }) => path.map((part) => (typeof part === "object" ? part.key : part)));
+  const places = [...new Set(paths.map(pathText))].slice(0, 3);
+  return { fault: `does not fit its schema in ${places.join(", ")}`, issues: result.issues };
+}
+
+/** Whether two outputs of a schema are known to differ. One with a `bigint` or a circle cannot be compared. */
+function differ(one: Parsed, other: Parsed): boolean {
+  try {
+    return JSON.stringify(one) !== JSON.stringify(other);
+  } catch {
+    return false;
+  }
+}
+
+/** Only the tags of an erased event say whose it was. Another release can have given more of them, or fewer. */
+function mayBeSameEntity(decided: readonly string[], stored: readonly string[]): boolean {
+  return decided.every((tag) => stored.includes(tag)) || stored.every((tag) => decided.includes(tag));
+}
+
+function hasOtherNames(type: EventType | undefined): boolean {
+  return type !== undefined && type.storedAs.some((name) => name !== type.name);
+}
+
+function badEvent(stored: Found, fault: string, details: { cause?: unknown } = {}): LeatError {
+  return new LeatError("bad_event", `${titleOf(stored)} ${fault}.`, { ...details, position: stored.position });
+}
+
+function titleOf({ type, position }: Found): string {
+  return `The event ${JSON.stringify(type)} at position ${position}`;
+}
+
+/** The field is not enumerable, so that logs do not show it. */
+function withIssues(error: Error, issues: readonly SchemaIssue[] | undefined): Error {
+  return Object.defineProperty(error, "issues", { value: issues });
+}
+
+function copyOf(data: unknown): unknown {
+  return data === undefined ? undefined : JSON.parse(JSON.stringify(data));
+}
+
+function without<Fields extends object>(object: Fields | undefined, ...names: string[]): Fields {
+  return Object.fromEntries(Object.entries(object ?? {}).filter(([name]) => !names.includes(name))) as Fields;
+}

@@ -1,0 +1,230 @@
+// Sends requests to Leat, with time limits and retries.
+
+import type { Options } from "../common/types.js";
+import { LeatError } from "../errors.js";
+import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
+import { isRedirect, isTemporaryFailure, retry, withoutCache } from "./retries.js";
+
+/** What ends the requests of a call early. */
+export type Limits = {
+  signal?: AbortSignal;
+  /** The time for which the call has waited for others, which counts against its time limit. */
+  waitedMs?: number;
+};
+
+export type Request = Limits & {
+  /** The part after `/v1/`. */
+  path: string;
+  parameters?: Record<string, string | number | null | undefined>;
+  /** JSON to send. */
+  body?: string;
+  /** By default, a request with a body is a POST, and any other a GET. */
+  method?: "PUT" | "PATCH" | "DELETE";
+  /** A field without which an answer is not from Leat. */
+  expects?: string;
+  /** Time for which Leat may hold the request. */
+  waitMs?: number;
+  /** Gets each attempt, and the function that sends a request. */
+  ahead?: { exchange(request: Request, send: Exchange): Promise<Exchanged> };
+};
+
+export type Exchanged = [response: Response, text: string];
+export type Exchange = (request: Request) => Promise<Exchanged>;
+
+type Answer<Body> = { body: Body; text: string; headers: Headers };
+
+const TIMEOUT_MS_MAX = 2 ** 31;
+/** Longest time for which a caller waits for a request that it does not need. */
+const OPTIONAL_REQUEST_MS_MAX = 5_000;
+/** The codes with which Node reports that it has no connection. */
+const CONNECT_CODES = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+/** A page with a higher `limit` is a large one. */
+export const PAGE_EVENTS_MAX = 1_000;
+const LOOPBACK_HOST = /^(localhost|127(\.\d+){3}|\[::1\])$/;
+
+export class Connection {
+  readonly timeoutMs: number;
+  readonly #url: string;
+  readonly #headers: Headers;
+  readonly #headersOfLargePage: Headers;
+  readonly #link: string | undefined;
+  readonly #fetch: NonNullable<Options["fetch"]>;
+
+  constructor({ url, accessToken, link, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
+    if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
+      throw new TypeError(
+        `url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`,
+      );
+    }
+    if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
+      throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
+    }
+    if (link !== undefined && (typeof link !== "string" || link === "")) {
+      throw new TypeError("link must be the field link of what the method link returns.");
+    }
+    if (link && accessToken) {
+      throw new TypeError("A client takes either a link or an accessToken, and a browser must not get the token.");
+    }
+    this.#link = link;
+    this.#url = url.replace(/\/+$/, "");
+    this.#headers = new Headers({
+      "content-type": "application/json",
+      ...(accessToken && { authorization: `Bearer ${accessToken}` }),
+    });
+    this.#headersOfLargePage = new Headers(this.#headers);
+    // Within one machine, compression would double the work for a large page. Browsers ignore this header.
+    if (LOOPBACK_HOST.test(new URL(url).hostname)) this.#headersOfLargePage.set("accept-encoding", "identity");
+    this.timeoutMs = timeoutMs;
+    // Browsers refuse `fetch` as a method of another object.
+    this.#fetch = (url, init) => (ownFetch ?? fetch)(url, init);
+  }
+
+  /** Sends a request, and repeats it while it fails with a temporary error. `onFailure` sees each failed attempt. */
+  call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
+    const send: Exchange = (sent) => this.#exchange(sent, attemptMs(this.timeoutMs, sent.waitMs ?? 0));
+    const attempt = async () => {
+      request.signal?.throwIfAborted();
+      try {
+        return this.#answerOf<Body>(request, await (request.ahead?.exchange(request, send) ?? send(request)));
+      } catch (error) {
+        onFailure?.(error);
+        throw error;
+      }
+    };
+    return this.retry(attempt, isTemporary, request.signal, () => request.waitedMs ?? 0);
+  }
+
+  /** Sends a request once, and waits for it only briefly. It does not throw, but returns the error if there is one. */
+  async sendOptional(request: Request): Promise<unknown> {
+    const limitMs = Math.min(attemptMs(this.timeoutMs, 0), OPTIONAL_REQUEST_MS_MAX);
+    try {
+      this.#answerOf(request, await this.#exchange(request, limitMs));
+      return undefined;
+    } catch (error) {
+      return error;
+    }
+  }
+
+  /**
+   * Repeats an operation after growing pauses. The time limit begins with its first failure. The operation must obey
+   * the signal.
+   */
+  retry<Result>(
+    operation: () => Promise<Result>,
+    mayRepeat: (error: unknown) => boolean,
+    signal?: AbortSignal,
+    spentMs?: () => number,
+  ): Promise<Result> {
+    return retry(operation, {
+      timeoutMs: this.timeoutMs,
+      spentMs,
+      mayRepeat: (error) => !isAbort(error, signal) && mayRepeat(error),
+      wake: signal,
+    });
+  }
+
+  #answerOf<Body>(request: Request, [response, text]: Exchanged): Answer<Body> {
+    const { ok, status, headers } = response;
+    if (isRedirect(status)) {
+      const target = withoutQuery(headers.get("location") ?? "another address");
+      const fact = `${this.#url} has answered ${status}, a redirect to ${target}, which a write cannot follow.`;
+      throw new LeatError("redirect", `${fact} Set url to the address of Leat itself.`, { status });
+    }
+    const source = response.redirected ? `${this.#url} (after a redirect to ${withoutQuery(response.url)})` : this.#url;
+    const answer = status === 204 ? {} : parseObject(text);
+    if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, text, headers };
+    // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
+    if (ok) {
+      throw new LeatError(
+        "no_answer",
+        `The answer of ${source} is incomplete, or not from Leat: ${text.slice(0, 200)}`,
+      );
+    }
+    const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
+    const details = { status, position, oldest, namespace: namespaceOf(headers) };
+    throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
+  }
+
+  async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<Exchanged> {
+    signal?.throwIfAborted();
+    const given = Object.entries({ ...parameters, link: this.#link });
+    const query = given.flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
+    const url = `${this.#url}/v1/${path}${query.length > 0 ? "?" : ""}${query.join("&")}`;
+    const attempt = new AbortController();
+    const abort = () => attempt.abort(new Error("the time is over"));
+    const timer = setTimeout(abort, limitMs);
+    signal?.addEventListener("abort", abort);
+    try {
+      const headers = Number(parameters.limit) > PAGE_EVENTS_MAX ? this.#headersOfLargePage : this.#headers;
+      const init = { method: method ?? (body ? "POST" : "GET"), headers, body, signal: attempt.signal };
+      const response = await this.#fetchAsSent(url, { ...init, ...withoutCache() });
+      return [response, await response.text()];
+    } catch (cause) {
+      signal?.throwIfAborted();
+      if (isFrameworkSignal(cause)) throw cause;
+      const reason = (cause instanceof Error && cause.cause) || cause;
+      throw new LeatError("no_answer", `Leat at ${this.#url} has not answered: ${reason}`, { cause });
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", abort);
+    }
+  }
+
+  /** Follows only those redirects that keep the method. */
+  async #fetchAsSent(url: string, init: RequestInit & { method: string }): Promise<Response> {
+    if (init.method === "GET") return this.#fetch(url, init);
+    const response = await this.#fetch(url, { ...init, redirect: "manual" });
+    // Browsers hide the status of a redirect.
+    const isMoved = response.type === "opaqueredirect" || isRedirect(response.status);
+    if (!isMoved || dropsMethod(init.method, response.status)) return response;
+    await response.body?.cancel();
+    return this.#fetch(url, init);
+  }
+}
+
+/** Stands for the prefix that the token puts before the names of streams, if it has one. */
+export function namespaceOf(headers: Headers): string | undefined {
+  return headers.get("leat-namespace") ?? undefined;
+}
+
+/** Whether a request that failed with this error may have an effect. */
+export function isIndefinite(error: unknown): boolean {
+  if (!(error instanceof LeatError)) return !isFrameworkSignal(error);
+  return isIndefiniteFailure(error) && !hasNotConnected(error.cause);
+}
+
+/** Whether the error is the reason of the signal, which can be any value, also the `LeatError` of another call. */
+export function isAbort(error: unknown, signal: AbortSignal | undefined): boolean {
+  return signal?.aborted === true && error === signal.reason;
+}
+
+/** Whether `fetch` has failed before it had a connection. Browsers do not tell. */
+function hasNotConnected(failure: unknown): boolean {
+  type Details = { code?: string; syscall?: string; errors?: unknown; cause?: Details };
+  const outer = (failure ?? {}) as Details;
+  const reason = outer.cause ?? outer;
+  // A name with several addresses has an error for each.
+  const attempts: (Details | undefined)[] = Array.isArray(reason.errors) ? reason.errors : [reason];
+  return (
+    attempts.length > 0 &&
+    attempts.every((attempt) => attempt?.syscall === "connect" || CONNECT_CODES.includes(attempt?.code ?? ""))
+  );
+}
+
+export function isTemporary(error: unknown): boolean {
+  return error instanceof LeatError && isTemporaryFailure(error);
+}
+
+/** The query of a URL can have a link. */
+function withoutQuery(url: string): string {
+  return url.replace(/\?.*/s, "");
+}
+
+function parseObject(text: string): { code?: string; message?: string; position?: number; oldest?: number } | null {
+  try {
+    const value = JSON.parse(text);
+    return typeof value === "object" ? value : null;
+  } catch {
+    return null;
+  }
+}

@@ -1,0 +1,104 @@
+// Tells the states of a model from those that other code has made.
+
+import { hash, hashCode } from "../common/code-hash.js";
+import type { Options, StoredEvent } from "../common/types.js";
+import { VERSION_KEY } from "../events/stored-form.js";
+import type { Declarations } from "../events/stored-form.js";
+import { isCapacity } from "./model.js";
+import type { AnyModel } from "./model.js";
+import { decodeState, encodeState } from "./state-json.js";
+
+/** The limits of a sample, which each call folds. */
+const FIRST_CHARACTERS_MAX = 2_048;
+const LATER_CHARACTERS_MAX = 8_192;
+const TYPES_MAX = 32;
+
+/** A model, as one client folds it. */
+export type Identity = {
+  model: AnyModel;
+  declarations: Declarations;
+  savedName: string;
+  /** Identifies the state among those of the stream. */
+  key: string;
+  initialJson: string;
+  erased: "error" | "skip" | "deliver";
+};
+
+/**
+ * Some events of a model as JSON in their stored form, and a hash of their states.
+ *
+ * The text of a function does not show the values that it has captured, or the code that it calls. Their effect on
+ * these events does.
+ */
+export type Sample = {
+  first: readonly string[];
+  /** The first event of each type and version that `first` lacks, because most code is for one type. */
+  later: readonly string[];
+  types: readonly string[];
+  /** Whether an event has not fitted into `first`. */
+  isFull: boolean;
+  result: string;
+};
+
+export function identify(model: AnyModel, options: Options<"deliver">, declarations: Declarations): Identity {
+  const { name, query, apply, codec, from = "start" } = model;
+  const { lost = "error", codeVersion = "" } = options;
+  const erased = model.erased ?? defaultForErased(model, options);
+  const initialJson = encodeState(model, model.initial, "copy");
+  const code = [apply, codec?.encode, codec?.decode].map(hashCode);
+  const { types, code: casts } = declarations.identityOf(query);
+  const parts = [initialJson, code, types, casts, codeVersion, erased, lost, from];
+  const savedName = `${name};${hash(JSON.stringify(parts))}`;
+  return { model, declarations, savedName, key: JSON.stringify([savedName, query]), initialJson, erased };
+}
+
+export const NO_SAMPLE: Sample = { first: [], later: [], types: [], isFull: false, result: "" };
+
+/** Adds the next events of a fold as far as they fit. */
+export function extendSample(identity: Identity, sample: Sample, next: readonly StoredEvent[]): Sample {
+  const [first, later, types] = [[...sample.first], [...sample.later], new Set(sample.types)];
+  let { isFull } = sample;
+  for (const event of next) {
+    // The type is `null` for a record without one.
+    const type = `${event.type} ${event.metadata?.[VERSION_KEY] ?? 1}`;
+    const isNewType = !types.has(type) && types.size < TYPES_MAX;
+    if (isFull && !isNewType) continue;
+    if (isNewType) types.add(type);
+    const json = JSON.stringify(event);
+    isFull ||= charactersOf(first) + json.length > FIRST_CHARACTERS_MAX;
+    if (!isFull) first.push(json);
+    else if (isNewType && charactersOf(later) + json.length <= LATER_CHARACTERS_MAX) later.push(json);
+  }
+  const hasGrown = first.length > sample.first.length || later.length > sample.later.length;
+  const result = hasGrown ? resultOf(identity, first, later) : sample.result;
+  return { first, later, types: [...types], isFull, result };
+}
+
+/** Whether the model gets the same states from these events as the code that has folded them. */
+export function reproduces(identity: Identity, { first, later, result }: Sample): boolean {
+  return result === NO_SAMPLE.result || resultOf(identity, first, later) === result;
+}
+
+export function charactersOf(texts: readonly string[]): number {
+  return texts.reduce((sum, text) => sum + text.length, 0);
+}
+
+function resultOf(identity: Identity, first: readonly string[], later: readonly string[]): string {
+  const { model, declarations, initialJson } = identity;
+  let state = decodeState(model, initialJson);
+  const results = [first, ...later.map((event) => [event])].map((events) => {
+    try {
+      for (const event of events) state = model.apply(state, declarations.decode(JSON.parse(event)));
+      return encodeState(model, state);
+    } catch {
+      // A later event lacks those before it, and only the last state of a fold must be JSON.
+      return "error";
+    }
+  });
+  return hash(results.join());
+}
+
+/** A capacity needs no data, so an erased event is no error for it. */
+function defaultForErased(model: AnyModel, { erased = "error" }: Options<"deliver">): Identity["erased"] {
+  return erased === "error" && isCapacity(model) ? "deliver" : erased;
+}

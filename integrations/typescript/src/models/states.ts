@@ -1,0 +1,288 @@
+// Brings the states of models up to date, and caches and saves them.
+
+import type { Cursor } from "../common/types.js";
+import { hasCode, isUnknownField, LeatError } from "../errors.js";
+import type { Client } from "../events/client.js";
+import { START } from "../events/pages.js";
+import type { Found, Page } from "../events/pages.js";
+import type { Limits } from "../http/connection.js";
+import { Cache } from "./cache.js";
+import { Fold } from "./fold.js";
+import type { Folded, Snapshot } from "./fold.js";
+import { identify, NO_SAMPLE, reproduces } from "./identity.js";
+import type { Identity, Sample } from "./identity.js";
+import { checkModel, isCapacity, withStoredNames } from "./model.js";
+import type { AnyModel } from "./model.js";
+import { encodeState, initialSurvives } from "./state-json.js";
+
+/** Events after which a state is saved again. */
+const SAVE_AFTER_EVENTS = 10;
+/** A long fold saves its progress after this many pages, or this time. */
+const SAVE_AFTER_PAGES = 5;
+const SAVE_AFTER_MS = 5_000;
+export const STATE_BYTES_MAX = 1 << 20;
+/** Attempts that end when the edition changes. Erasures and expiring events can change it all the time. */
+const STRICT_ATTEMPTS = 2;
+/** The errors of a read whose cursor does not fit the stream any more. */
+const CURSOR_CODES = ["other_history", "beyond_end", "events_gone"];
+
+/** Where an attempt begins, unless the client has a state. */
+type Origin = "saved state" | "first event";
+
+/** The `data` of a saved state. */
+type Saved = { state: unknown; sample: Sample; timestamp: number };
+
+export type FoldOptions = Limits & {
+  /** The state may miss what other processes have appended within this time. */
+  maxAgeMs?: number;
+  /** Only the events below this position are folded. */
+  before?: number;
+  /** Whether the fold is for the user's `asOf`, and must not begin with a state. */
+  isPast?: boolean;
+};
+
+/** The states of the models of one client. */
+export class States {
+  readonly #client: Client;
+  #cache = new Cache();
+
+  constructor(client: Client) {
+    this.#client = client;
+  }
+
+  /** Checks a model of the user, and returns it with the stored names in its queries. */
+  check(model: unknown, what?: string): AnyModel {
+    return withStoredNames(checkModel(model, what), this.#client.declarations);
+  }
+
+  /** Folds the events that follow a cached state, a saved state, or the start of the stream. */
+  read(model: AnyModel, options: FoldOptions): Promise<Folded> {
+    const identity = identify(model, this.#client.options, this.#client.declarations);
+    const cached = this.#cache.get(identity.key);
+    const isEarlyEnough = cached && (cached.cursor.position ?? -1) < (options.before ?? Infinity);
+    const isUsable = isEarlyEnough && this.#reproduces(identity, cached.sample);
+    return this.#read(identity, isUsable ? cached : "saved state", options);
+  }
+
+  /** Folds the events from the first one up to a cursor. It neither uses nor keeps a state. */
+  async readPast(model: AnyModel, { position, history }: Cursor, limits: Limits): Promise<Folded> {
+    const { options, declarations, reader } = this.#client;
+    const past = { ...limits, before: (position ?? -1) + 1, isPast: true };
+    const folded = await this.#read(identify(model, options, declarations), "first event", past);
+    if (position !== null && folded.cursor.history !== history) throw reader.otherHistory();
+    return folded;
+  }
+
+  /** Folds the events that follow a state of the same call. */
+  advance(folded: Folded, options: FoldOptions): Promise<Folded> {
+    const isUsable = folded.edition !== undefined && !folded.flaw;
+    return this.#read(folded.identity, isUsable ? folded : "saved state", options);
+  }
+
+  /** Caches a state at once, and saves it if that spares other clients enough events. It does not fail. */
+  async keep(folded: Folded, signal: AbortSignal | undefined): Promise<void> {
+    const { connection, options, path } = this.#client;
+    const { identity, json, sample, timestamp, cursor, edition, unsaved } = folded;
+    if (!this.#cacheIfSound(folded) || unsaved < SAVE_AFTER_EVENTS) return;
+    const data: Saved = { state: JSON.parse(json), sample, timestamp };
+    if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return;
+    this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
+    // A link can only read.
+    if (options.link) return;
+    const { savedName: name, model } = identity;
+    const body = JSON.stringify({ name, query: model.query, position: cursor.position, edition, data });
+    const parameters = { basin: options.basin };
+    await connection.sendOptional({ method: "PUT", path: `${path}/state`, parameters, body, signal });
+  }
+
+  /** Drops the saved states of the stream. That changes its edition, so other clients drop their cached ones. */
+  async drop(signal: AbortSignal | undefined): Promise<void> {
+    const { connection, options, path } = this.#client;
+    this.#cache = new Cache();
+    try {
+      await connection.call({ method: "DELETE", path: `${path}/state`, parameters: { basin: options.basin }, signal });
+    } catch (cause) {
+      if (!(cause instanceof LeatError && cause.status === 405)) throw cause;
+      const message = "This release of Leat cannot drop states. Upgrade it to 0.1.5 or later, or change codeVersion.";
+      throw new LeatError("not_supported", message, { status: cause.status, cause });
+    }
+  }
+
+  async #read(identity: Identity, first: Snapshot | Origin, options: FoldOptions): Promise<Folded> {
+    let start = first;
+    for (let attempts = 0; attempts < STRICT_ATTEMPTS; attempts++) {
+      const outcome = await this.#attempt(identity, start, "restart", options);
+      if (outcome instanceof Fold) return outcome.result();
+      start = options.isPast ? "first event" : outcome;
+    }
+    return this.#readAcrossEditions(identity, options);
+  }
+
+  /**
+   * Folds from the first event, whatever the editions are, until a fold finds the events of the one before unchanged.
+   *
+   * An erasure is final, so these events were the same at the moment between the two folds.
+   */
+  #readAcrossEditions(identity: Identity, options: FoldOptions): Promise<Folded> {
+    const { connection, reader } = this.#client;
+    let earlier: Fold | undefined;
+    const attempt = async () => {
+      const fold = await this.#attempt(identity, "first event", "go on", options);
+      if (!(fold instanceof Fold)) throw reader.otherEdition();
+      if (!fold.hasSeveralEditions) return fold.result();
+      if (earlier && fold.confirms(earlier)) return earlier.result();
+      earlier = fold;
+      throw reader.otherEdition();
+    };
+    const isUnconfirmed = (error: unknown) => hasCode(error, "other_edition");
+    return connection.retry(attempt, isUnconfirmed, options.signal, () => options.waitedMs ?? 0);
+  }
+
+  /** Returns the finished fold, or the origin of the next attempt. `onChange` says what another edition causes. */
+  async #attempt(
+    identity: Identity,
+    start: Snapshot | Origin,
+    onChange: "restart" | "go on",
+    options: FoldOptions,
+  ): Promise<Fold | Origin> {
+    const isCached = typeof start === "object";
+    const state = start === "saved state" ? identity.savedName : undefined;
+    let page = await this.#page(identity, isCached ? start.cursor : START, state, options);
+    if (typeof page === "string") return page;
+    const fold = this.#begin(identity, isCached ? start : undefined, page, options);
+    if (!fold) return "first event";
+    let lastSave = { pages: 0, atMs: performance.now() };
+    for (let pages = 1; ; pages++) {
+      if (!fold.hasEditionOf(page)) {
+        this.#cache.delete(identity.key);
+        if (onChange === "restart") return "saved state";
+      }
+      fold.apply(page, this.#accepted(identity, page.events));
+      if (!page.has_more) return fold;
+      if (pages - lastSave.pages >= SAVE_AFTER_PAGES || performance.now() - lastSave.atMs > SAVE_AFTER_MS) {
+        const progress = progressOf(fold, options);
+        if (progress) await this.keep(progress, options.signal);
+        lastSave = { pages, atMs: performance.now() };
+      }
+      page = await this.#nextPage(identity, fold, options);
+      if (typeof page === "string") return page;
+    }
+  }
+
+  async #nextPage(identity: Identity, fold: Fold, options: FoldOptions): Promise<Page | Origin> {
+    try {
+      return await this.#page(identity, fold.cursor, undefined, options);
+    } catch (error) {
+      // A call that fails or is aborted leaves its progress to the next one.
+      const progress = progressOf(fold, options);
+      if (progress) this.#cacheIfSound(progress);
+      throw error;
+    }
+  }
+
+  /** Returns the page after a cursor, or the origin of the next attempt. `state` is the name of a saved state. */
+  async #page(
+    { model, key }: Identity,
+    cursor: Snapshot["cursor"],
+    state: string | undefined,
+    options: FoldOptions,
+  ): Promise<Page | Origin> {
+    // Leat returns a saved state only to a read without bounds.
+    const range = state === undefined ? {} : { state, before: undefined };
+    try {
+      const page = await this.#client.reader.page(model.query, cursor, { ...options, ...range, mayBeginLate: true });
+      if (page.oldest > 0 && model.from !== "oldest") throw this.#eventsGone(model, page.oldest);
+      return cutBefore(page, options.before ?? Infinity);
+    } catch (error) {
+      if (state !== undefined && isUnknownField(error, "state")) return "first event";
+      if (cursor.position === null && cursor.history === null) throw error;
+      if (!CURSOR_CODES.some((code) => hasCode(error, code))) throw error;
+      this.#cache.delete(key);
+      return "saved state";
+    }
+  }
+
+  /** Begins a fold for its first page, unless the cached or saved state is of no use. */
+  #begin(identity: Identity, cached: Snapshot | undefined, page: Page, { before }: FoldOptions): Fold | undefined {
+    const start = { cursor: START, edition: page.edition, unsaved: 0 };
+    if (!cached && !page.state) {
+      this.#checkInitial(identity);
+      return new Fold(identity, { ...start, json: identity.initialJson, sample: NO_SAMPLE, timestamp: 0 });
+    }
+    try {
+      if (cached) return new Fold(identity, cached);
+      const { position, data } = page.state as { position: number; data: Saved };
+      const { state, sample, timestamp } = data;
+      if (position >= (before ?? Infinity) || !this.#reproduces(identity, sample)) return undefined;
+      return new Fold(identity, { ...start, json: JSON.stringify(state), sample, timestamp });
+    } catch {
+      // A fold from the first event shows whether the model is at fault.
+      return undefined;
+    }
+  }
+
+  /** Returns whether the state was cached. */
+  #cacheIfSound({ identity, json, sample, timestamp, cursor, edition, unsaved, flaw }: Folded): boolean {
+    if (flaw === "lossy codec") {
+      const fact = "has a codec that does not bring its state back, so its events are folded again in each call.";
+      this.#warn("lossy codec", identity, `${fact} decode(encode(state)) must equal the state.`);
+    }
+    if (flaw || edition === undefined || cursor.position === null) return false;
+    this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved });
+    return true;
+  }
+
+  #accepted(identity: Identity, events: Found[]): Found[] {
+    const { model, erased } = identity;
+    if (erased === "skip" && !model.erased && isCapacity(model) && events.some((event) => event.erased)) {
+      const fact = 'frees the unit of an erased event, because the client has the option erased: "skip".';
+      const remedy = 'To count it, use { ...capacity(…), erased: "deliver" }. With "skip" there, this warning ends.';
+      this.#warn("skipped unit", identity, `${fact} ${remedy}`);
+    }
+    return this.#client.reader.accepted(events, erased);
+  }
+
+  #reproduces(identity: Identity, sample: Sample): boolean {
+    if (reproduces(identity, sample)) return true;
+    const fact = "gets another state from the same events than before, so they are folded again.";
+    const remedy = "Put the values that apply captures into the name, and change codeVersion with code that it calls.";
+    this.#warn("other results", identity, `${fact} ${remedy}`);
+    return false;
+  }
+
+  #checkInitial(identity: Identity): void {
+    if (!initialSurvives(identity.model)) {
+      const fact = "begins with another state than initial, which has a getter or something that its codec loses.";
+      this.#warn("lossy initial", identity, `${fact} Use plain values, or a codec that keeps all of it.`);
+    }
+    if (encodeState(identity.model, identity.model.initial) === identity.initialJson) return;
+    const fact = "has one object in several places of initial. Each place begins with a copy of its own.";
+    this.#warn("shared initial", identity, fact);
+  }
+
+  #warn(kind: string, { model }: Identity, text: string): void {
+    this.#client.warnings.once(kind, `The model ${JSON.stringify(model.name)} ${text}`);
+  }
+
+  #eventsGone({ name }: AnyModel, oldest: number): LeatError {
+    const remedy = `If the model ${JSON.stringify(name)} is right without them, give it the field from: "oldest".`;
+    return this.#client.reader.eventsGone(oldest, remedy);
+  }
+}
+
+/** The state so far, unless the fold is for the past. Only the last state of a fold must be JSON. */
+function progressOf(fold: Fold, { before }: FoldOptions): Folded | undefined {
+  if (before !== undefined) return undefined;
+  try {
+    return fold.result();
+  } catch {
+    return undefined;
+  }
+}
+
+/** The part of a page below a position. */
+function cutBefore(page: Page, before: number): Page {
+  if ((page.head ?? -1) + 1 < before) return page;
+  const events = page.events.filter(({ position }) => position < before);
+  return { ...page, events, head: before > 0 ? before - 1 : null, has_more: false };
+}

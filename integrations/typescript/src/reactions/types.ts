@@ -1,0 +1,151 @@
+// The types of subscriptions, reactions and handlers.
+
+import type { AnyEvent, Cursor, Query, ReadEvent } from "../common/types.js";
+
+/**
+ * Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with
+ * `groupByTag`.
+ */
+export type Target =
+  { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
+
+export type SubscribeOptions<Type extends string = string> = Target & {
+  /** Default: all events. */
+  query?: Query<Type>;
+  /**
+   * Gives an existing subscription this query for the events after its position. It keeps its parked events. By
+   * default, another query fails the call.
+   */
+  changeQuery?: boolean;
+  /** An event is sent no earlier than this long after its append. */
+  delayMs?: number;
+  /** Where a new subscription begins: after the cursor of a read, or at a position. Default: `end`. */
+  from?: "start" | "end" | Cursor | number;
+  /** Leat sets an event aside after it has failed alone this many times. By default, it blocks all later ones. */
+  parkAfter?: number;
+  /** The most events in one call. */
+  batchEvents?: number;
+  /** The largest body of a call. The receiver reads a larger event from the stream. */
+  batchBytes?: number;
+  /** The time for an answer. */
+  timeoutMs?: number;
+  /** Further headers of each call. */
+  headers?: Record<string, string>;
+  signal?: AbortSignal;
+};
+
+/**
+ * A `Request` of fetch, Node's `IncomingMessage`, the Lambda event of a function URL, gateway or load balancer, or
+ * `{ headers, body }`.
+ */
+export type WebhookRequest = {
+  headers?: object | null;
+  multiValueHeaders?: object | null;
+  body?: unknown;
+  isBase64Encoded?: boolean;
+};
+
+/** One of the `Records` of a Lambda event, a message of the AWS SDK, or the body of either. */
+export type SqsMessage = SqsRecord | { Body?: string } | string;
+
+/** What a receiver does with events that have no content. By default it fails, so that Leat sends them again. */
+export type HandlerOptions = {
+  /** Default: the option of the client. */
+  erased?: "error" | "skip";
+  /** Default: the option of the client. */
+  lost?: "error" | "skip";
+  /** Is told that `count` events up to `position` were gone before their delivery. The receiver then goes on. */
+  onExpired?: (gap: { subscription: string; position: number; count: number }) => unknown;
+};
+
+/** `subscription` has the names that the receiver accepts. */
+export type ReceiveOptions = HandlerOptions & { subscription: string | readonly string[] };
+
+export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
+  subscription: string;
+  events: ReadEvent<E, OnErased>[];
+  /** Whether the event was parked, and now comes after later ones. */
+  isResent: boolean;
+  /** The `history` of the stream, to which the positions belong. Leat 0.1.4 sends none. It is not enumerable. */
+  readonly history?: string;
+};
+
+/** What a reaction gets beside its event. */
+export type ReactionContext = Omit<Delivery, "events"> & {
+  /** Aborts when the call has ended, so that its events will come again. It is not enumerable. */
+  readonly signal: AbortSignal;
+};
+
+/**
+ * A function for the name of each subscription. It can get an event more than once.
+ *
+ * A handler always passes a `signal`. By default, a test that calls the function itself need not.
+ */
+export type Reactions<
+  E extends AnyEvent = AnyEvent,
+  OnErased extends "deliver" = never,
+  Context = Omit<Delivery, "events"> & Partial<ReactionContext>,
+> = Record<string, (event: ReadEvent<E, OnErased>, delivery: Context) => unknown>;
+
+/** What a handler takes. */
+export type HandlerReactions<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Reactions<
+  E,
+  OnErased,
+  ReactionContext
+>;
+
+export type FetchHandler = (request: Request) => Promise<Response>;
+
+/** The part of Node's `ServerResponse` that a handler uses. */
+export type NodeResponse = {
+  writeHead(status: number, headers: Record<string, string>): unknown;
+  end(body: string): unknown;
+  on?(event: "close", listener: () => void): unknown;
+  off?(event: "close", listener: () => void): unknown;
+  readonly destroyed?: boolean;
+  readonly headersSent?: boolean;
+};
+
+export type NodeHandler = (request: WebhookRequest, response: NodeResponse) => Promise<void>;
+
+/** The event of a function URL, gateway or load balancer. */
+export type LambdaEvent = WebhookRequest & ({ requestContext: object } | { httpMethod: string } | { raw_path: string });
+
+export type LambdaContext = object & { getRemainingTimeInMillis?: () => number };
+
+export type LambdaAnswer = {
+  statusCode: number;
+  headers: Record<string, string>;
+  /** Only if the request had its headers in no other form. */
+  multiValueHeaders?: Record<string, string[]>;
+  body: string;
+  isBase64Encoded?: boolean;
+};
+
+export type LambdaHandler = (event: LambdaEvent, context?: LambdaContext) => Promise<LambdaAnswer>;
+
+/** A call takes the first signature that fits. Next.js and generic wrappers see only the last, so it must fit all. */
+export type WebhookHandler = {
+  (request: Request): Promise<Response>;
+  (request: WebhookRequest, response: NodeResponse): Promise<void>;
+  (event: WebhookRequest, context?: object): Promise<LambdaAnswer>;
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- No other type fits both kinds of answers.
+  (request: any, second?: any): Promise<any>;
+};
+
+/** One of the `Records` of a Lambda event. Those of a FIFO queue have a group. */
+export type SqsRecord = { body: string; messageId?: string; attributes?: { MessageGroupId?: string } };
+
+export type SqsEvent = { Records: readonly SqsRecord[] };
+
+export type SqsAnswer = { batchItemFailures: { itemIdentifier: string }[] };
+
+export type SqsOptions<Reports extends boolean = boolean> = HandlerOptions & {
+  /** Returns the failed messages instead of throwing. **A trigger without `ReportBatchItemFailures` deletes them.** */
+  reportBatchItemFailures?: Reports;
+};
+
+export type SqsHandler<Reports extends boolean = false> = (
+  event: SqsEvent,
+  context?: LambdaContext,
+) => Promise<Reports extends true ? SqsAnswer : void>;

@@ -1,0 +1,123 @@
+// What a stream knows of views. Unlike the other files in this folder, it does not need Node.
+
+import type { AnyEvent, ErasedEvent, Query, StoredEvent } from "../common/types.js";
+import type { Client } from "../events/client.js";
+
+/** SQL tables, and how the events of the type `E` change them. `Db` is the handle of the database. */
+export type ViewDefinition<E extends AnyEvent, Db> = {
+  name: string;
+  /** Another version builds new tables. Change it with whatever `apply` and `erase` call or capture. */
+  version: number | string;
+  query: Query<E["type"]>;
+  /** The statements that create the tables. */
+  schema: string;
+  /** Changes the tables for an event, and must have no other effect. If it returns a promise, that is awaited. */
+  apply(db: Db, event: StoredEvent<E>): unknown;
+  /**
+   * Leaves the tables as a new build would, which calls this function in place of `apply`. It can run long after later
+   * events. It returns `"rebuild"` if it cannot undo the event. Without it, each erasure builds the view again.
+   */
+  erase?(db: Db, event: ErasedEvent<E>): unknown;
+  /** With `oldest`, the view goes on when events expire or are trimmed. Default: `start`, which fails. */
+  from?: "start" | "oldest";
+  /**
+   * With `set-aside`, the view goes on without an event at which `apply` fails, and `viewStatus` lists it. A
+   * `BadEventError` sets its event aside in any view. Default: `stop`, which fails all reads.
+   */
+  badEvents?: "stop" | "set-aside";
+  /** With `false`, other code of `apply`, `erase` or upcasters builds no new tables, unless `version` changes, too. */
+  hashCode?: boolean;
+  /** Limits each wait for the database. Default: 30,000, or `timeoutMs` of the client if that is longer. */
+  timeoutMs?: number;
+  /** Is called after each page that advances the tables. `head` is the last position of the stream. */
+  onProgress?(progress: { position: number; head: number }): void;
+};
+
+/** The result of `view` from `leat-events/sqlite` or `leat-events/postgres`. */
+export type View<E extends AnyEvent, Db> = {
+  readonly name: string;
+  readonly version: number | string;
+  readonly query: Query<E["type"]>;
+  /** Only the client calls this. */
+  readonly open: (client: Client) => OpenView<Db>;
+};
+
+export type SelectOptions = {
+  /** The tables may miss the appends and erasures of this time, also your own. That spares the request to Leat. */
+  maxAgeMs?: number;
+  signal?: AbortSignal;
+};
+
+/** How far the tables of a view are. */
+export type ViewStatus = {
+  /** The tables have the events up to here. */
+  position: number | null;
+  /** The last position of the stream. */
+  head: number | null;
+  /** Whether the stream has events, and the tables have never reached its end. */
+  isBuilding: boolean;
+  /** The events that the view has gone on without: their number, and the first 100. */
+  setAside: { count: number; events: { position: number; type: string }[] };
+  place: { file: string } | { schema: string };
+};
+
+/** A view of one stream. */
+export type OpenView<Db> = {
+  select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result>;
+  follow(waitSecs: number, signal: AbortSignal | undefined): Promise<void>;
+  rebuild(signal: AbortSignal | undefined): Promise<void>;
+  check(signal: AbortSignal | undefined): Promise<void>;
+  status(options: { signal?: AbortSignal }): Promise<ViewStatus>;
+  close(): Promise<void>;
+};
+
+/** The code of a view has done what it may do for no event. */
+export class BrokenRule extends TypeError {}
+
+/** A function of the user that has the tables. `apply` also stands for `erase`. */
+export type Callback = "apply" | "select";
+
+/** The engine replaces `current`, because only Node can tell from which callback a call comes. */
+export const callbacks = { current: (): Callback | undefined => undefined };
+
+export function checkNotNested(method: string, forbidden: readonly Callback[]): void {
+  const callback = callbacks.current();
+  if (!callback || !forbidden.includes(callback)) return;
+  const place = callback === "apply" ? "apply or erase of a view, which may only change its tables" : "select";
+  throw new BrokenRule(`${method} cannot be called inside ${place}. Call it before or afterwards.`);
+}
+
+/** The views that one client has used. */
+export class OpenViews {
+  readonly #client: Client;
+  readonly #views = new Map<string, { view: object; opened: OpenView<unknown> }>();
+
+  constructor(client: Client) {
+    this.#client = client;
+  }
+
+  open<E extends AnyEvent, Db>(method: string, view: View<E, Db>): OpenView<Db> {
+    checkNotNested(method, ["apply", "select"]);
+    if (typeof view?.open !== "function") {
+      throw new TypeError(`${method} needs the result of view() from leat-events/sqlite or leat-events/postgres.`);
+    }
+    const key = `${JSON.stringify(view.name)} and the version ${view.version}`;
+    const known = this.#views.get(key) ?? { view, opened: view.open(this.#client) };
+    // Functions with the same text can have captured other values, and would share their tables.
+    if (known.view !== view) {
+      const remedy = "Give each its own name, such as one with its tenant, and call view() only once for it.";
+      const reload = "With hot reload, create the client in the module of its views, so that both are replaced.";
+      throw new TypeError(`Two views have the name ${key}. ${remedy} ${reload}`);
+    }
+    this.#views.set(key, known);
+    return known.opened as OpenView<Db>;
+  }
+
+  /** Ends the followers, waits for the other calls, and closes the files. A later call opens its view again. */
+  async close(): Promise<void> {
+    checkNotNested("close", ["apply", "select"]);
+    const views = [...this.#views.values()];
+    this.#views.clear();
+    await Promise.all(views.map(({ opened }) => opened.close()));
+  }
+}
