@@ -1,10 +1,7 @@
 """A client for the events of Leat, with and without asyncio."""
 
 from .async_stream import AsyncEventStream
-from .deliveries import Delivery, Gap
-from .errors import ErrorCode, LeatError, UnknownOutcomeError, unknown_outcome
-from .event_types import DeclaredQuery, EventTypes, event_type
-from .events import (
+from .common.types import (
     Appended,
     Batch,
     Condition,
@@ -17,9 +14,12 @@ from .events import (
     StoredEvent,
     TypedQuery,
 )
+from .errors import ErrorCode, LeatError, UnknownOutcomeError, unknown_outcome
+from .events.define import DeclaredQuery, EventTypes, event_type
 from .memory import MemoryStore
-from .models import Model, capacity
-from .reactions import BadEventError, ReactionContext, Reactions, UnavailableError
+from .models.model import Model, capacity
+from .reactions.deliveries import Delivery, Gap
+from .reactions.reactor import BadEventError, ReactionContext, Reactions, UnavailableError
 from .stream import EventStream
 
 __all__ = [

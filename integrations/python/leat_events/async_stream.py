@@ -8,15 +8,11 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
-from .api import NAME_BYTES_MAX, URL, Api, Json
-from .checks import check_choice, check_whole_number, milliseconds
-from .commands import HOLD_SHARE, AsyncDecision, Command, Decided
-from .connections import Connections, Sender
-from .declarations import UNDECLARED
-from .deliveries import Body, Delivery, Headers, OnExpired, Reception, incoming_of, message_body
-from .errors import UnknownOutcomeError
-from .event_types import EventTypes
-from .events import (
+from .commands.command import HOLD_SHARE, AsyncDecision, Command, Decided
+from .common.checks import check_choice, check_whole_number, milliseconds
+from .common.runtime import Runtime
+from .common.turns import Turns
+from .common.types import (
     AnyQuery,
     Appended,
     Batch,
@@ -30,21 +26,25 @@ from .events import (
     StoredEvent,
     TypedQuery,
 )
-from .folding import Bounds, States
-from .handlers import Handlers
+from .errors import UnknownOutcomeError
+from .events.append import MetadataOption, check_events, common_metadata, prepared, with_first_id
+from .events.define import EventTypes
+from .events.past import AsOf, cursor_at
+from .events.queries import check_cursor, without_copied_tag
+from .events.read import Batches, Following, Reader, check_tags
+from .events.routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of, count_up_to, explaining_denial
+from .events.stored_form import UNDECLARED
+from .http.api import NAME_BYTES_MAX, URL, Api, Json
+from .http.connections import Connections, Sender
 from .memory import MemorySender, MemoryStore
-from .models import Model
-from .past import AsOf, cursor_at
-from .queries import check_cursor, without_copied_tag
-from .reactions import Receiver
-from .reads import Batches, Following, Reader, check_tags
-from .routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of, count_up_to, explaining_denial
-from .runtime import Runtime
-from .signatures import Signatures
-from .subscriptions import Settings, Subscription, first_position
-from .turns import Turns
+from .models.model import Model
+from .models.states import Bounds, States
+from .reactions.deliveries import Body, Delivery, Headers, OnExpired, Reception, incoming_of, message_body
+from .reactions.handlers import Handlers
+from .reactions.reactor import Receiver
+from .reactions.signatures import Signatures
+from .reactions.subscriptions import Settings, Subscription, first_position
 from .views.nesting import check_outside_apply
-from .writing import MetadataOption, check_events, common_metadata, prepared, with_first_id
 
 if TYPE_CHECKING:
     import httpx2
@@ -115,7 +115,7 @@ class AsyncEventStream(Handlers):
         self._views_by_process: dict[int, Views] = {}
 
     def _new_runtime(self) -> Runtime:
-        from .async_runtime import Asyncio
+        from .common.async_runtime import Asyncio
 
         return Asyncio()
 

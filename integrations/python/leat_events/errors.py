@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Literal, NamedTuple
 
-from .events import Appended
+from .common.types import Appended
 
 # The attribute of an exception that has interrupted an append.
 ATTACHED = "leat_unknown_outcome"

@@ -8,8 +8,8 @@ from typing import Any, TypeVar, overload
 from psycopg import AsyncConnection, Connection
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-from .events import AnyQuery, D, Query, StoredEvent, TypedQuery
-from .models import From
+from .common.types import AnyQuery, D, Query, StoredEvent, TypedQuery
+from .models.model import From
 from .views.definition import BadEvents, Progress, SetAside, SetAsideEvent, View, ViewStatus
 from .views.postgres_connections import Pool
 from .views.postgres_driver import PostgresPlace

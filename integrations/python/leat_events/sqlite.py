@@ -6,8 +6,8 @@ from collections.abc import Callable
 from datetime import timedelta
 from inspect import iscoroutinefunction
 
-from .events import D, Query, StoredEvent, TypedQuery
-from .models import From
+from .common.types import D, Query, StoredEvent, TypedQuery
+from .models.model import From
 from .views.definition import BadEvents, Progress, SetAside, SetAsideEvent, View, ViewStatus
 from .views.sqlite_driver import NamedFolder, SqlitePlace
 

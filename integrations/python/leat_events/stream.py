@@ -5,11 +5,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 
 from .async_stream import AsyncEventStream
-from .commands import Decision
-from .deliveries import Body, Delivery, Headers, OnExpired
-from .errors import UnknownOutcomeError
-from .event_types import EventTypes
-from .events import (
+from .commands.command import Decision
+from .common.runtime import Blocking, Runtime, finish
+from .common.types import (
     AnyQuery,
     Appended,
     Batch,
@@ -23,12 +21,14 @@ from .events import (
     StoredEvent,
     TypedQuery,
 )
-from .handlers import Handlers
+from .errors import UnknownOutcomeError
+from .events.append import MetadataOption
+from .events.define import EventTypes
+from .events.past import AsOf
 from .memory import MemoryStore
-from .models import Model
-from .past import AsOf
-from .runtime import Blocking, Runtime, finish
-from .writing import MetadataOption
+from .models.model import Model
+from .reactions.deliveries import Body, Delivery, Headers, OnExpired
+from .reactions.handlers import Handlers
 
 if TYPE_CHECKING:
     import httpx2

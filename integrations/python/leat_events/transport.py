@@ -8,8 +8,11 @@ from collections.abc import Callable, Iterator
 from threading import Event
 from typing import Self, TypeVar
 
-from . import api
-from .api import (
+from .common.runtime import Blocking, finish
+from .events.read import Span
+from .events.routes import Routes, condition_of, count_up_to
+from .http import api
+from .http.api import (
     FOREVER,
     NAME_BYTES_MAX,
     RECORDS_MAX,
@@ -26,10 +29,7 @@ from .api import (
     read_request,
     route_of,
 )
-from .connections import Connections, Response
-from .reads import Span
-from .routes import Routes, condition_of, count_up_to
-from .runtime import Blocking, finish
+from .http.connections import Connections, Response
 
 __all__ = [
     "FOREVER",

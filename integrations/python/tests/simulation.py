@@ -28,8 +28,8 @@ def simulate(main, seed):
     clock = Clock()
     with (
         patch("time.monotonic", lambda: clock.now),
-        patch("leat_events.api.random", random.Random(seed)),
-        patch("leat_events.runtime.ThreadSignal", LockstepSignal),
+        patch("leat_events.http.api.random", random.Random(seed)),
+        patch("leat_events.common.runtime.ThreadSignal", LockstepSignal),
         asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(clock)) as runner,
     ):
         runner.run(main)

@@ -22,8 +22,8 @@ from urllib.request import Request, urlopen
 from uuid import uuid4
 
 from leat_events import AsyncEventStream, EventStream, LeatError, MemoryStore
-from leat_events.api import Api
-from leat_events.connections import Connections
+from leat_events.http.api import Api
+from leat_events.http.connections import Connections
 from leat_events.memory import MemorySender
 
 URL = os.environ["LEAT_URL"]

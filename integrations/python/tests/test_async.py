@@ -21,7 +21,7 @@ from leat_events import (
     capacity,
     unknown_outcome,
 )
-from leat_events.api import Api
+from leat_events.http.api import Api
 
 COUNT = Model("count", [{"types": ["counted"]}], 0, lambda count, _: count + 1)
 GONE = {"position": 41, "type": None, "tags": [], "expired": 30}

@@ -12,8 +12,8 @@ from unittest.mock import patch
 from support import TOKEN, URL, WAIT_SECONDS, ClientCase, InMemory, on_both_clients, recorded_requests
 
 from leat_events import Appended, Condition, Event, LeatError, Model, capacity
-from leat_events.api import Api
-from leat_events.fold import Identity
+from leat_events.http.api import Api
+from leat_events.models.fold import Identity
 
 A = [{"tags": ["a"]}]
 TOTAL = Model("total", A, 0, lambda total, event: total + event.data)

@@ -10,8 +10,8 @@ from urllib.request import urlopen
 from support import ClientCase, attempts, call, everywhere, needs_leat
 
 from leat_events import Erasure, Event, LeatError
-from leat_events.api import Api
 from leat_events.errors import NotSentError
+from leat_events.http.api import Api
 
 BOB = [{"tags": ["account:7"]}]
 

@@ -27,7 +27,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import TOKEN, URL, WAIT_SECONDS, ClientCase, attempts, in_loop, on_both_clients, positions
 
 from leat_events import Appended, AsyncEventStream, Event, EventStream, UnknownOutcomeError, unknown_outcome
-from leat_events.pools import proxy_for
+from leat_events.http.pools import proxy_for
 
 
 def self_signed_certificate():
@@ -122,7 +122,7 @@ class Connections(GatewayCase):
     def test_a_large_page_travels_compressed_only_between_machines(self):
         self.stream.append([Event("t", data="x" * 100)] * 1_000)
         stream = self.new_stream(self.url)
-        with patch("leat_events.api.is_loopback", return_value=False):
+        with patch("leat_events.http.api.is_loopback", return_value=False):
             stream.read(limit=2_000)
         self.assertLess(sum(self.gateway.sizes), 20_000)
         self.assertEqual(len(stream.read(limit=2_000).events), 1_000)
@@ -173,7 +173,7 @@ class Connections(GatewayCase):
     def test_a_connection_is_used_again_until_it_has_been_idle_for_too_long(self):
         for seconds, count in [(WAIT_SECONDS, 1), (-1, 3)]:
             self.gateway.requests.clear()
-            with patch("leat_events.pools.IDLE_SECONDS_MAX", seconds):
+            with patch("leat_events.http.pools.IDLE_SECONDS_MAX", seconds):
                 stream = self.new_stream(self.url)
                 for _ in range(3):
                     stream.read()
@@ -199,7 +199,7 @@ class Connections(GatewayCase):
         stream = self.new_stream(self.url)
         for seconds, count in [(0, 1), (1, 1), (3_600, 2), (3_601, 2)]:
             clock = SimpleNamespace(time=lambda seconds=seconds: seconds)
-            with patch("leat_events.connections.time", clock):
+            with patch("leat_events.http.connections.time", clock):
                 stream.read()
             self.assertEqual(self.count_connections(), count)
 

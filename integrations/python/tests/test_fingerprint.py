@@ -13,7 +13,7 @@ from unittest.mock import patch
 from uuid import uuid4
 
 import leat_events
-from leat_events.fingerprint import fingerprint
+from leat_events.common.code_hash import fingerprint
 
 FOLDS_AGAIN, DOES_NOT = "folds again", "does not"
 
@@ -150,7 +150,7 @@ class Base:
 }
 MAIN = f"""
 import importlib
-from leat_events.fingerprint import fingerprint
+from leat_events.common.code_hash import fingerprint
 for row in range({len(EDITS)}):
     program = importlib.import_module(f"program_{{row}}")
     print(fingerprint([program.apply, program.Data]))

@@ -138,7 +138,7 @@ class Handlers(TestCase):
     def stop_clock(self):
         """Replaces the clock of time limits. The returned function moves it."""
         clock = SimpleNamespace(now=0, time=time.time, monotonic=lambda: clock.now)
-        self.enterContext(patch("leat_events.calls.time", clock))
+        self.enterContext(patch("leat_events.reactions.calls.time", clock))
         return lambda seconds: setattr(clock, "now", clock.now + seconds)
 
     def test_each_platform_answers_each_outcome(self):

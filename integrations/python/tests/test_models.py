@@ -12,7 +12,7 @@ from unittest.mock import patch
 from support import WAIT_SECONDS, ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests, slow
 
 from leat_events import Appended, Event, Model, capacity
-from leat_events.turns import Turns
+from leat_events.common.turns import Turns
 
 A = [{"tags": ["a"]}]
 BOOKED = {"types": ["booked"], "tags": ["show"]}
@@ -237,7 +237,7 @@ class Models(ClientCase):
 
     def test_the_cache_is_bounded(self):
         self.stream.append(add(1) + add(1, tag="b"))
-        with patch("leat_events.folding.CACHE_BYTES_MAX", 1_000):
+        with patch("leat_events.models.states.CACHE_BYTES_MAX", 1_000):
             for tag in "aabba":
                 self.stream.state(self.total_of(tag))
         self.assertEqual(self.applied, [0, 1, 0])

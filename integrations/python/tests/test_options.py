@@ -11,9 +11,9 @@ from unittest.mock import patch
 from support import ClientCase, InMemory, everywhere, methods, positions, recorded_requests
 
 from leat_events import AsyncEventStream, BadEventError, Event, EventStream, LeatError, MemoryStore, Model
-from leat_events.api import Api
-from leat_events.connections import Connections
-from leat_events.runtime import Blocking
+from leat_events.common.runtime import Blocking
+from leat_events.http.api import Api
+from leat_events.http.connections import Connections
 
 A = [{"tags": ["a"]}]
 TOTAL = Model("total", A, 0, lambda total, event: total + event.data)

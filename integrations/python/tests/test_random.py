@@ -19,9 +19,9 @@ from unittest.mock import patch
 from simulation import in_lockstep, simulate, wait_for
 
 from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, event_type, unknown_outcome
-from leat_events.connections import Response
+from leat_events.common.runtime import finish
+from leat_events.http.connections import Response
 from leat_events.memory import MemorySender
-from leat_events.runtime import finish
 
 TIMEOUT = 30
 # A call can wait, meet an outage, and then send a request that is never answered.
@@ -311,7 +311,7 @@ class RandomCommands(TestCase):
                 with (
                     patch.object(MemorySender, "send", lambda _, message, world=world: wait_for(world.send(message))),
                     # Erasures would remove most states before they have ten events.
-                    patch("leat_events.folding.SAVE_AFTER_EVENTS", 1),
+                    patch("leat_events.models.states.SAVE_AFTER_EVENTS", 1),
                 ):
                     simulate(world.run(), seed)
                 self.assertEqual(world.findings, [])

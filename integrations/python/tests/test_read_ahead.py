@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 from support import TIMEOUT_SECONDS, WAIT_SECONDS, ClientCase, everywhere, positions, wait_until
 
 from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore
-from leat_events.connections import Connections, Response
+from leat_events.http.connections import Connections, Response
 from leat_events.memory import MemorySender
 
 

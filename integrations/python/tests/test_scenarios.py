@@ -11,7 +11,7 @@ from unittest.mock import patch
 from support import WAIT_SECONDS, ClientCase, everywhere, needs_leat
 
 from leat_events import Event, LeatError, Model, capacity
-from leat_events.api import Api
+from leat_events.http.api import Api
 
 SCENARIOS = json.loads(Path(__file__).parents[2].joinpath("scenarios/models.json").read_text("utf-8"))
 EXPECTATIONS = {"is", "outcome", "saw", "error", "requests", "received", "data", "tags"}

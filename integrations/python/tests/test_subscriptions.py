@@ -29,7 +29,7 @@ from support import (
 )
 
 from leat_events import Delivery, Event, Gap, LeatError
-from leat_events.api import Api
+from leat_events.http.api import Api
 
 PAID = [{"types": ["paid"]}]
 PAYMENT = Event("paid", ["order:1"], {"by": "Zoë"}, metadata={"trace": "7"})
@@ -105,7 +105,7 @@ def signed_at(headers):
 
 
 def clock_at(seconds):
-    return patch("leat_events.signatures.time", SimpleNamespace(time=lambda: seconds))
+    return patch("leat_events.reactions.signatures.time", SimpleNamespace(time=lambda: seconds))
 
 
 @on_both_clients

@@ -3,9 +3,9 @@
 from base64 import b64decode
 from collections.abc import Sequence
 
-from ..api import NAME_BYTES_MAX, Json, compact
-from ..event_json import DEPTH_MAX, data_of, depth_of
-from ..events import Event, QueryItem
+from ..common.types import Event, QueryItem
+from ..events.event_json import DEPTH_MAX, data_of, depth_of
+from ..http.api import NAME_BYTES_MAX, Json, compact
 
 BATCH_BYTES_MAX = 1 << 20
 TAGS_MAX = 100

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from ..api import Json
-from ..bridges import run_awaiting, run_blocking
-from ..calls import Call
-from ..deliveries import complete, header_in, incoming_of
-from ..handlers import SqsHandler, Webhook
-from ..reactions import Answer, Reactor
-from ..runtime import Runtime
+from ..common.bridges import run_awaiting, run_blocking
+from ..common.runtime import Runtime
+from ..http.api import Json
+from ..reactions.calls import Call
+from ..reactions.deliveries import complete, header_in, incoming_of
+from ..reactions.handlers import SqsHandler, Webhook
+from ..reactions.reactor import Answer, Reactor
 
 
 class Recipient(NamedTuple):

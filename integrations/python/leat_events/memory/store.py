@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from ..api import Json
-from ..checks import milliseconds
-from ..connections import Message, Response
-from ..runtime import GUARD, Blocking, Runtime, Signal, finish
+from ..common.checks import milliseconds
+from ..common.runtime import GUARD, Blocking, Runtime, Signal, finish
+from ..http.api import Json
+from ..http.connections import Message, Response
 from .limits import RefusalError, check_count, check_query
 from .receivers import Recipient, parked_by
 from .stream import MemoryStream
@@ -60,7 +60,7 @@ class MemoryStore:
 
     async def deliver_async(self, subscription: str, handler: Callable[..., object]) -> int:
         """Does what `deliver` does, with a handler that may be a coroutine function. Raises the same errors."""
-        from ..async_runtime import Asyncio
+        from ..common.async_runtime import Asyncio
 
         return await self._deliver_all(subscription, handler, Asyncio())
 

@@ -7,12 +7,12 @@ from dataclasses import replace
 from os import urandom
 from typing import NamedTuple
 
-from ..api import RECORDS_MAX, Json, compact
-from ..event_json import encode_event, is_same_event
-from ..events import Event, Query, StoredEvent
-from ..queries import matches
-from ..reads import LARGE_PAGE_EVENTS
-from ..routes import count_up_to
+from ..common.types import Event, Query, StoredEvent
+from ..events.event_json import encode_event, is_same_event
+from ..events.queries import matches
+from ..events.read import LARGE_PAGE_EVENTS
+from ..events.routes import count_up_to
+from ..http.api import RECORDS_MAX, Json, compact
 from .erasures import Erasures
 from .limits import (
     BATCH_BYTES_MAX,

@@ -8,8 +8,8 @@ from itertools import takewhile
 from os import urandom
 from typing import NamedTuple
 
-from ..api import RECORDS_MAX, Json, compact
-from ..signatures import needing_cryptography
+from ..http.api import RECORDS_MAX, Json, compact
+from ..reactions.signatures import needing_cryptography
 from .limits import check_count, check_query, invalid
 from .stream import MemoryStream, json_of
 

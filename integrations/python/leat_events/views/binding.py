@@ -3,11 +3,11 @@
 from dataclasses import replace
 from typing import Any
 
-from ..annotations import check_annotation
-from ..api import Json
-from ..event_json import decode_event
-from ..events import StoredEvent, TypedQuery
-from ..routes import Routes
+from ..common.types import StoredEvent, TypedQuery
+from ..events.annotations import check_annotation
+from ..events.event_json import decode_event
+from ..events.routes import Routes
+from ..http.api import Json
 from .definition import View, identify, sent_query
 
 TIMEOUT_SECONDS = 30

@@ -3,10 +3,10 @@
 import time
 from base64 import b64decode, b64encode
 
-from ..api import Json, compact
-from ..events import START
-from ..folding import SAVE_AFTER_EVENTS, SAVE_AFTER_SECONDS, STATE_BYTES_MAX
-from ..routes import Routes
+from ..common.types import START
+from ..events.routes import Routes
+from ..http.api import Json, compact
+from ..models.states import SAVE_AFTER_EVENTS, SAVE_AFTER_SECONDS, STATE_BYTES_MAX
 from .binding import BoundView
 from .database import Copier
 from .tables import SELECT_STATUS, Checkpoint, new_checkpoint, now, status_of

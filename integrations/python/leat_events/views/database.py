@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 from ..errors import LeatError
-from ..reactions import UnavailableError
+from ..reactions.reactor import UnavailableError
 
 T = TypeVar("T")
 # A glance is a read and a cleanup a write that nobody needs, so they hardly wait for locks.

@@ -8,13 +8,13 @@ from functools import cached_property
 from hashlib import blake2b
 from typing import Any, Generic, Literal, NamedTuple, Protocol, TypeVar, get_args
 
-from ..api import compact
-from ..checks import check_choice, milliseconds
-from ..events import AnyQuery, Query, QueryItem, StoredEvent
-from ..fingerprint import fingerprint
-from ..models import NAME_BYTES_MAX
-from ..queries import checked_query, normal_query, without_copied_tag
-from ..routes import Routes
+from ..common.checks import check_choice, milliseconds
+from ..common.code_hash import fingerprint
+from ..common.types import AnyQuery, Query, QueryItem, StoredEvent
+from ..events.queries import checked_query, normal_query, without_copied_tag
+from ..events.routes import Routes
+from ..http.api import compact
+from ..models.model import NAME_BYTES_MAX
 from .database import Client, Database
 
 DB = TypeVar("DB")

@@ -3,11 +3,11 @@
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ..api import Json
 from ..errors import LeatError
-from ..folding import OUTDATED_CURSOR
-from ..reactions import BadEventError
-from ..routes import Routes, count_up_to
+from ..events.routes import Routes, count_up_to
+from ..http.api import Json
+from ..models.states import OUTDATED_CURSOR
+from ..reactions.reactor import BadEventError
 from .copies import Copies
 from .database import OutdatedError, RuleError, causes_of
 from .definition import Progress, View

@@ -2,11 +2,11 @@
 
 from typing import Any, NamedTuple
 
-from ..api import Json
+from ..common.types import START, Cursor
 from ..errors import LeatError
-from ..events import START, Cursor
-from ..reads import LARGE_PAGE_EVENTS
-from ..routes import Routes, cursor_of
+from ..events.read import LARGE_PAGE_EVENTS
+from ..events.routes import Routes, cursor_of
+from ..http.api import Json
 from .binding import BoundView
 from .definition import ALL_EVENTS
 from .tables import Checkpoint

@@ -9,9 +9,9 @@ from copy import copy
 from itertools import count
 from typing import Any, NamedTuple
 
+from ..common.turns import Turns
 from ..errors import LeatError
-from ..routes import Routes, log
-from ..turns import Turns
+from ..events.routes import Routes, log
 from .binding import BoundView
 from .copies import Copies
 from .database import Client, Database, OutdatedError, is_passing

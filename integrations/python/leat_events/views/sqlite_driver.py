@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from ..runtime import finish
+from ..common.runtime import finish
 from .copies import COPY_BYTES_MAX
 from .database import NEEDLESS, READS, Client, Copier, Database, Folder, Mode, OutdatedError, Row, Transaction
 from .scratch import Scratch

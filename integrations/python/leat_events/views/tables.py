@@ -9,9 +9,9 @@ from copy import deepcopy
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from ..api import Json, compact
+from ..common.types import START, Cursor
 from ..errors import LeatError
-from ..events import START, Cursor
+from ..http.api import Json, compact
 from .binding import BoundView
 from .database import Database, Mode, OutdatedError, Row, Transaction, is_passing
 from .definition import SetAside, SetAsideEvent

@@ -4,7 +4,7 @@ import random
 from collections.abc import Sequence
 from contextlib import suppress
 
-from ..routes import Routes
+from ..events.routes import Routes
 from .binding import BoundView
 from .database import Database, OutdatedError
 from .definition import Identity

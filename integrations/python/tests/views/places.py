@@ -19,9 +19,9 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from support import WAIT_SECONDS, ClientCase, InMemory, OnLoop, add_variant, in_loop
 
 from leat_events import Event, postgres, sqlite
-from leat_events.events import START
-from leat_events.routes import Routes
-from leat_events.runtime import finish
+from leat_events.common.runtime import finish
+from leat_events.common.types import START
+from leat_events.events.routes import Routes
 from leat_events.views.definition import identify
 
 SCHEMA = """

@@ -50,7 +50,7 @@ from support import (
 )
 
 from leat_events import Event, EventStream, LeatError, postgres
-from leat_events.routes import Routes
+from leat_events.events.routes import Routes
 from leat_events.views.scratch import PREFIX
 
 NAMES = [f"secret{number:02}x" for number in range(20)]

@@ -27,8 +27,8 @@ from places import QUERY, bytes_in
 from support import TIMEOUT_SECONDS, TOKEN, WAIT_SECONDS
 
 from leat_events import Event, EventStream
-from leat_events.events import START
-from leat_events.runtime import finish
+from leat_events.common.runtime import finish
+from leat_events.common.types import START
 
 ROUNDS = 8
 # The second code needs a blocking process, whose transactions have several events.

@@ -16,7 +16,7 @@ from places import as_coroutine, new_pool, rows
 from support import TIMEOUT_SECONDS, TOKEN, OnLoop
 
 from leat_events import BadEventError, Event, EventStream, LeatError, postgres, sqlite
-from leat_events.connections import Connections
+from leat_events.http.connections import Connections
 from leat_events.views import pages, tables
 from leat_events.views.tables import Tables
 

@@ -1,0 +1,1 @@
+"""Decides on the states of models, and appends on a condition."""

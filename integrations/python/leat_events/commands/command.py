@@ -1,0 +1,291 @@
+"""Runs one command on models: reads their states, lets the program decide, and appends on a condition."""
+
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack
+from contextvars import ContextVar
+from typing import Any, NamedTuple
+
+from ..common.turns import Turns
+from ..common.types import Appended, Cursor, Event
+from ..errors import LeatError
+from ..events.append import check_events, prepared, with_first_id
+from ..events.queries import matches
+from ..events.routes import Routes, condition_of, count_up_to
+from ..models.fold import Folded
+from ..models.model import Model
+from ..models.states import Bounds, States
+from .repeats import CommandId, Search
+from .trial import Conflict, try_events
+
+Decision = Callable[..., Sequence[Event]]
+Decided = Sequence[Event] | Awaitable[Sequence[Event]]
+AsyncDecision = Callable[..., Decided]
+
+# A command loses its turn after this part of the time limit, and has as much left when it stops waiting.
+HOLD_SHARE = 1 / 6
+# Age of the stream that a command accepts after it has waited for another one, which has just read or committed.
+AGE_AFTER_WAIT_MS = 1_000
+
+# The commands whose decisions have led to the code that runs.
+DECIDING: ContextVar[tuple["Command", ...]] = ContextVar("leat_deciding", default=())
+
+
+class ConflictError(Exception):
+    """The stream has changed during an attempt. A `LeatError` of the decision itself is no such conflict."""
+
+    def __init__(self, error: LeatError) -> None:
+        self.error = error
+
+
+class Approval(NamedTuple):
+    """Events that have passed their trial."""
+
+    events: Sequence[Event]
+    has_own_id: bool
+    conflicts: list[Conflict]
+
+
+class Refusal(NamedTuple):
+    error: Exception | None
+    """It is `None` if the decision has no events."""
+
+
+class Command:
+    def __init__(
+        self,
+        routes: Routes,
+        states: States,
+        turns: Turns,
+        models: Sequence[Model[Any]],
+        decision: AsyncDecision,
+        command_id: str | None,
+        metadata: Mapping[str, str],
+    ) -> None:
+        self._routes = routes
+        self._states = states
+        self._turns = turns
+        self._identities = [states.identify(model) for model in models]
+        self._turn_names = {one.query_json + one.model.name for one in self._identities}
+        # Whether the condition can miss events that change a state.
+        self._is_narrowed = any(model.is_narrowed for model in models)
+        self._decision = decision
+        self._metadata = metadata
+        self._id = None if command_id is None else CommandId(routes, command_id)
+        self._waits_until = time.monotonic() + (1 - HOLD_SHARE) * routes.api.timeout
+        self._waited = 0.0
+        self._unsaved: list[Folded] = []
+        self._is_first_attempt = True
+        self._is_deciding = False
+
+    async def run(self) -> Appended | None:
+        """Decides until the events are stored, or the decision has none."""
+        for outer in DECIDING.get():
+            if outer._is_deciding and outer._turns is self._turns and outer._turn_names & self._turn_names:
+                raise RuntimeError("A decision must not call decide on one of its own models")
+        for seconds in self._routes.api.pauses_after_first(lambda: self._waited):
+            await self._routes.api.pause(seconds)
+            try:
+                return await self._attempt()
+            except ConflictError as conflict:
+                last = conflict.error
+        raise last
+
+    async def _attempt(self) -> Appended | None:
+        with ExitStack() as turn:
+            arrived_at = time.monotonic()
+            has_waited = await self._turns.take(self._turn_names, turn, self._waits_until - arrived_at)
+            if has_waited:
+                self._waited += time.monotonic() - arrived_at
+            if self._waited > self._routes.api.timeout:
+                raise timed_out(self._routes.api.timeout)
+            # The condition catches an old state, unless it is narrower than the queries.
+            may_be_old = has_waited and self._is_first_attempt and not self._is_narrowed
+            self._is_first_attempt = False
+            return await self._decide(turn, AGE_AFTER_WAIT_MS if may_be_old else None)
+
+    async def _decide(self, turn: ExitStack, max_age_ms: int | None) -> Appended | None:
+        states, search = await self._read(max_age_ms)
+        if search and search.earlier:
+            turn.close()
+            return await self._repeat(search)
+        searched = [search.cursor] if search else []
+        self._check_one_history(states, searched)
+        self._unsaved += filter(self._states.cache, states)
+
+        # A condition catches appends between the reads, unless it is narrower. It misses erasures.
+        aligns_first = self._is_narrowed or not have_one_edition(states)
+        if aligns_first:
+            states = await self._align(states)
+        verdict = await self._judge(states)
+        if isinstance(verdict, Refusal):
+            # This command will hardly fail the next one, which therefore need not wait for further reads.
+            turn.close()
+        # No condition checks a refusal, so it must rest on current states of one moment.
+        if isinstance(verdict, Refusal) and max_age_ms is not None:
+            return await self._decide(turn, None)
+        if isinstance(verdict, Refusal) and not aligns_first:
+            aligned = await self._align(states)
+            if not are_equal(aligned, states):
+                verdict = await self._judge(aligned)
+            states = aligned
+        if isinstance(verdict, Approval):
+            return await self._append(turn, verdict, states, lowest([*cursors_of(states), *searched]))
+        await self._save()
+        return await self._refuse(verdict, states, search)
+
+    async def _read(self, max_age_ms: int | None) -> tuple[list[Folded], Search | None]:
+        """The search for the id comes last, so that it does not lower the head of the condition."""
+        try:
+            states = await self._fold(Bounds(self._waited, max_age_ms))
+        except Exception as error:
+            # A repeat does not need the current states, which can fail at a later event that was erased.
+            is_outage = isinstance(error, LeatError) and error.is_temporary()
+            search = None if is_outage else await self._search(max_age_ms)
+            if search and search.earlier:
+                return [], search
+            raise
+        return states, await self._search(max_age_ms)
+
+    async def _search(self, max_age_ms: int | None) -> Search | None:
+        return await self._id.search(waited=self._waited, max_age_ms=max_age_ms) if self._id else None
+
+    async def _fold(self, bounds: Bounds) -> list[Folded]:
+        return [await self._states.read(identity, bounds) for identity in self._identities]
+
+    async def _align(self, states: list[Folded]) -> list[Folded]:
+        """Brings states to the highest of their heads, so that they have existed at the same moment."""
+        end = max(folded.end for folded in states)
+        has_one_edition = have_one_edition(states)
+        bounds = Bounds(self._waited, before=end)
+        aligned = [
+            folded if folded.end == end and has_one_edition else await self._states.advance(folded, bounds)
+            for folded in states
+        ]
+        self._check_one_history([*states, *aligned])
+        # An erasure that has changed none of the states does not matter.
+        if have_one_edition([*states, *aligned]) or are_equal(aligned, states):
+            return aligned
+        raise ConflictError(self._routes.other_edition())
+
+    async def _judge(self, states: list[Folded]) -> Approval | Refusal:
+        """Calls the decision, and tries its events."""
+        try:
+            decided = await self._call_decision(states)
+            if not decided:
+                return Refusal(None)
+            events = with_first_id(decided)
+            return Approval(events, decided[0].id is not None, try_events(states, events))
+        except Exception as error:  # noqa: BLE001 (it is raised if the states prove to be current)
+            return Refusal(error)
+
+    async def _call_decision(self, states: list[Folded]) -> list[Event]:
+        outer = DECIDING.set((*DECIDING.get(), self))
+        self._is_deciding = True
+        try:
+            returned = self._decision(*[folded.state() for folded in states])
+            decided: Sequence[Event] = await self._routes.api.runtime.result(returned, "The decision")
+        finally:
+            self._is_deciding = False
+            DECIDING.reset(outer)
+        query = [item for identity in self._identities for item in identity.model.query]
+        events = prepared(
+            check_events(decided, "The result of a decision"), query, self._routes.declarations, self._metadata
+        )
+        return [self._id.tagged(event) for event in events] if self._id else events
+
+    async def _refuse(self, refusal: Refusal, states: list[Folded], search: Search | None) -> Appended | None:
+        # The states must not have the events of a command with the same id.
+        if self._id and search and any(folded.end > count_up_to(search.cursor.position) for folded in states):
+            later = await self._id.search(search.cursor, waited=self._waited)
+            if later.earlier:
+                return await self._repeat(later)
+        if refusal.error:
+            raise refusal.error
+        return None
+
+    async def _repeat(self, search: Search) -> Appended:
+        """Decides on the states from before the earlier command, and compares the events."""
+        assert self._id, "only a command with an id searches"
+        states = await self._fold(Bounds(self._waited, before=search.earlier[0].position))
+        self._check_one_history(states, [search.cursor])
+        try:
+            decided = await self._call_decision(states)
+        except Exception as refusal:
+            raise self._id.in_use(search.earlier) from refusal
+        return self._id.confirm(decided, search.earlier)
+
+    async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Appended:
+        events, has_own_id, conflicts = approval
+        strict = approval._replace(conflicts=[Conflict(conflict.item) for conflict in conflicts])
+        # Releases up to 0.1.3 have no editions, and refuse a tolerance.
+        if approval != strict and not all(folded.snapshot.edition for folded in states):
+            return await self._append(turn, strict, states, after)
+        # The next command waits only if these events would fail it.
+        if not any(matches(item, event) for item, tolerated in conflicts if tolerated == 0 for event in events):
+            turn.close()
+        await self._save()
+        items: list[object] = [{**item, "tolerate": tolerated} if tolerated else item for item, tolerated in conflicts]
+        if self._id:
+            items.append(self._id.item)
+        try:
+            if has_own_id and (earlier := await self._find_by_id(events, states, after)):
+                return earlier
+            condition = condition_of(items, after)
+            return await self._routes.append(events, condition, has_own_id=has_own_id, waited=self._waited)
+        except LeatError as error:
+            if error.code in ("condition_failed", "other_history"):
+                raise ConflictError(error) from None
+            # During an upgrade, the append can reach an earlier release than the read.
+            if approval == strict or error.status != 400 or "`tolerate`" not in str(error):
+                raise
+        return await self._append(turn, strict, states, after)
+
+    async def _save(self) -> None:
+        """It comes after the end of the turn if it can, and before the append, whose result must not get lost."""
+        while self._unsaved:
+            await self._states.save(self._unsaved.pop())
+
+    async def _find_by_id(self, events: Sequence[Event], states: list[Folded], after: Cursor) -> Appended | None:
+        """Leat looks for an id only after the cursor of a condition, and a later command has a later cursor.
+
+        So the events first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
+        """
+        oldest = max(folded.oldest for folded in states)
+        while count_up_to(after.position) > oldest:
+            any_event = condition_of([{}], Cursor(oldest - 1 if oldest else None, after.history))
+            try:
+                return await self._routes.append(events, any_event, has_own_id=True, waited=self._waited)
+            except LeatError as error:
+                if error.code == "condition_failed":
+                    break
+                if error.code != "events_gone" or error.oldest is None or error.oldest <= oldest:
+                    raise
+                oldest = error.oldest
+        return None
+
+    def _check_one_history(self, states: list[Folded], searched: Iterable[Cursor] = ()) -> None:
+        if len({cursor.history for cursor in [*cursors_of(states), *searched]}) > 1:
+            message = f"The history of {self._routes.name!r} has changed between two reads"
+            raise ConflictError(LeatError(message, code="other_history"))
+
+
+def timed_out(seconds: float) -> LeatError:
+    fact = f"The command has waited for others on its model for more than {seconds} seconds, and has stored nothing"
+    return LeatError(f"{fact}. Repeat it, or raise the timeout", code="timed_out")
+
+
+def have_one_edition(states: list[Folded]) -> bool:
+    return len({folded.snapshot.edition for folded in states}) == 1
+
+
+def are_equal(states: list[Folded], earlier: list[Folded]) -> bool:
+    return all(map(Folded.has_state_of, states, earlier))
+
+
+def cursors_of(states: list[Folded]) -> list[Cursor]:
+    return [folded.snapshot.cursor for folded in states]
+
+
+def lowest(cursors: list[Cursor]) -> Cursor:
+    return min(cursors, key=lambda cursor: count_up_to(cursor.position))

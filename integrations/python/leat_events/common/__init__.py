@@ -1,0 +1,1 @@
+"""The public types, and tools that know nothing about Leat."""

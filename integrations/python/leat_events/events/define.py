@@ -1,0 +1,118 @@
+"""Declares events whose data are dataclasses or Pydantic models."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+from ..common.types import Event, QueryItem, StoredEvent, TypedQuery
+from .declared_type import Casts, Declared, has_data, refusal
+from .stored_form import Declarations, read_as
+
+E = TypeVar("E")
+F = TypeVar("F")
+
+
+@dataclass(frozen=True)
+class DeclaredQuery(TypedQuery[E]):
+    """A query for declared types. `|` joins two into one that has the items of both."""
+
+    types: "EventTypes[Any]" = field(kw_only=True)
+
+    def __or__(self, other: "DeclaredQuery[F]") -> "DeclaredQuery[E | F]":
+        if not isinstance(other, DeclaredQuery):
+            return NotImplemented
+        types = self.types | other.types
+        return DeclaredQuery([*self.items, *other.items], types.decode, [*self.classes, *other.classes], types=types)
+
+
+class EventTypes(Generic[E]):
+    """Types of events, each with the class of its data. `event_type` makes one, and `|` joins them."""
+
+    def __init__(self, declared: Sequence[Declared]) -> None:
+        self.declarations = Declarations(declared)
+        self._by_class = {one.kind: one for one in declared}
+        for one in declared:
+            if self._by_class[one.kind] is not one:
+                raise ValueError(f"The class {one.kind.__name__} is declared twice")
+
+    @property
+    def hashed_code(self) -> list[object]:
+        """What the hash of a function covers if that function names these types."""
+        return [part for one in self.declarations.all for part in (repr(one.signature), *one.code)]
+
+    def __or__(self, other: "EventTypes[F]") -> "EventTypes[E | F]":
+        if not isinstance(other, EventTypes):
+            return NotImplemented
+        return EventTypes([*self.declarations.all, *other.declarations.all])
+
+    def event(
+        self, data: E, tags: Sequence[str] = (), *, id: str | None = None, metadata: Mapping[str, str] | None = None
+    ) -> Event:
+        """Makes the event for an append or a decision, in its stored form. It has the tags of its type, then `tags`.
+
+        Raises `TypeError` for data of another class, or data that would not come back from JSON unchanged.
+        """
+        declared = self._by_class.get(type(data))
+        if declared is None:
+            known = ", ".join(kind.__name__ for kind in self._by_class)
+            raise TypeError(f"The data must be an instance of {known}, but is a {type(data).__name__}")
+        return declared.write(Event(declared.name, tags, data, id=id, metadata=metadata or {}))
+
+    def item(self, *tags: str) -> QueryItem:
+        """The item of a plain query for the events of these types that have all these tags, as `uses` takes it.
+
+        A plain query gives instances only in a client with the option `events`.
+        """
+        return {"types": [name for one in self.declarations.all for name in one.stored_names], "tags": tags}
+
+    def query(self, *tags: str) -> DeclaredQuery[E]:
+        """A query with that one item. Reads, models and views with it get instances as the data of their events.
+
+        Example:
+            ENROLLED.query("course:art") | ENROLLED.query("student:ann")
+        """
+        return DeclaredQuery([self.item(*tags)], self.decode, list(self._by_class), types=self)
+
+    def decode(self, event: StoredEvent) -> StoredEvent[E]:
+        """Gives an event in its stored form an instance as its data. An erased one keeps `None`.
+
+        Raises `LeatError` with `unknown_version`, or with `bad_event` if it has another type or does not fit.
+        """
+        declared = self.declarations.named(event.type)
+        if declared is None:
+            names = [one.name for one in self.declarations.all]
+            raise refusal("bad_event", event, f"has the type {event.type!r}, and not one of {names}")
+        is_decoded = type(event.data) is declared.kind or (event.type == declared.name and not has_data(event))
+        return event if is_decoded else read_as(declared, event)
+
+
+def event_type(
+    name: str,
+    kind: type[E],
+    tags: Callable[[E], Sequence[str]] = lambda _: (),
+    *,
+    version: int = 1,
+    upcast: Casts | None = None,
+    downcast: Casts | None = None,
+    stored_as: Sequence[str] | None = None,
+) -> EventTypes[E]:
+    """Declares that events of the type `name` have a dataclass or Pydantic model as data, and which tags they get.
+
+    New events have the `version`. `upcast[n]` turns the stored JSON of version n into that of n + 1, and `downcast[n]`
+    into that of n - 1. `stored_as` are the names in the stream, of which the first is written.
+
+    Raises `TypeError` for a class that JSON cannot hold, and `ValueError` for a gap between the versions.
+
+    Example:
+        PAID = event_type("paid", Paid, tags_of, version=2, upcast={1: lambda old: {"cents": old["euros"] * 100}})
+    """
+    declared = Declared(
+        name,
+        kind,
+        tags,
+        version=version,
+        upcast={} if upcast is None else upcast,
+        downcast={} if downcast is None else downcast,
+        stored_as=[name] if stored_as is None else stored_as,
+    )
+    return EventTypes([declared])

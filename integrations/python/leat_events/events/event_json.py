@@ -1,0 +1,99 @@
+"""The form of events in JSON."""
+
+import json
+from base64 import b64decode, b64encode
+from contextlib import suppress
+from typing import Any
+
+from ..common.surrogates import mended
+from ..common.types import Event, StoredEvent
+from .command_tag import unmarked
+
+# Leat takes no data that is nested more deeply.
+DEPTH_MAX = 100
+
+
+def check_keys(data: Any) -> None:
+    """JSON has only strings as keys, so it would keep only one value of `{1: "a", "1": "b"}`."""
+    if isinstance(data, dict):
+        has_other_keys = not all(isinstance(key, str) for key in data)
+        if has_other_keys and len(json.loads(json.dumps(dict.fromkeys(data)))) < len(data):
+            raise TypeError("The data of an event has two keys that become the same string in JSON")
+        data = data.values()
+    elif not isinstance(data, list | tuple):
+        return
+    for part in data:
+        check_keys(part)
+
+
+def encode_event(event: Event) -> dict[str, Any]:
+    encoded: dict[str, Any] = {"type": event.type, "tags": list(event.tags)}
+    if isinstance(event.data, bytes):
+        encoded["data_base64"] = b64encode(event.data).decode()
+    elif event.data is not None:
+        encoded["data"] = event.data
+    if event.id is not None:
+        encoded["id"] = event.id
+    if event.metadata:
+        encoded["metadata"] = dict(event.metadata)
+    return encoded
+
+
+def decode_event(found: dict[str, Any]) -> StoredEvent:
+    # A long read would spend most of its time in the `__init__` of the frozen class.
+    event: StoredEvent = object.__new__(StoredEvent)
+    fields = {
+        "type": found["type"] or "",
+        "tags": found["tags"],
+        "data": b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
+        "id": found.get("id"),
+        "metadata": unmarked(found["metadata"], found["tags"]) if "metadata" in found else {},
+        "position": found["position"],
+        "timestamp": found["timestamp"],
+        "erased": found.get("erased", False),
+        "stream": found.get("stream"),
+    }
+    object.__setattr__(event, "__dict__", fields)
+    return event
+
+
+def data_of(body: bytes) -> Any:
+    """Leat returns a body as JSON if it is JSON without white space around it."""
+    if body == body.strip():
+        with suppress(ValueError, RecursionError):
+            # `int` refuses the constants that JSON lacks, such as NaN.
+            data = json.loads(mended(body.decode()) or "null", parse_constant=int)
+            if depth_of(data) <= DEPTH_MAX:
+                return data
+    return body
+
+
+def depth_of(data: Any) -> int:
+    depth = 0
+    level = [data]
+    while containers := [value for value in level if isinstance(value, list | dict)]:
+        depth += 1
+        level = [
+            value
+            for container in containers
+            for value in (container.values() if isinstance(container, dict) else container)
+        ]
+    return depth
+
+
+def comparable(data: Any) -> str | bytes:
+    """A value that is equal for equal data. Leat returns bytes that are JSON as JSON, and no data for empty bytes."""
+    if isinstance(data, bytes):
+        try:
+            data = json.loads(mended(data.decode()) or "null")
+        except ValueError:
+            return bytes(data)
+    # Keys can be sorted only after they have become strings.
+    return json.dumps(json.loads(json.dumps(data)), sort_keys=True)
+
+
+def is_same_event(sent: Event, stored: StoredEvent) -> bool:
+    """Ids and metadata can differ between attempts, and an erased event has no data to compare."""
+    if sent.type != stored.type or set(sent.tags) != set(stored.tags):
+        return False
+    return stored.erased or comparable(sent.data) == comparable(stored.data)

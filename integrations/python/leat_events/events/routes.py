@@ -1,0 +1,345 @@
+"""The requests for one stream of events, and checks of their answers."""
+
+import logging
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from urllib.parse import quote
+
+from ..common.runtime import finish
+from ..common.types import Appended, Cursor, D, Erasure, Event, Link, Query, StoredEvent, TypedQuery
+from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, needing_field
+from ..http.api import (
+    FOREVER,
+    REQUEST_BYTES_MAX,
+    Api,
+    Append,
+    Json,
+    Request,
+    Transmit,
+    compact,
+    fits_url,
+    read_request,
+    route_of,
+)
+from .declared_type import StoredName
+from .event_json import check_keys, decode_event, encode_event
+from .queries import BoundQuery
+from .stored_form import UNDECLARED, Declarations, renaming_hint
+
+log = logging.getLogger("leat_events")
+
+ERASED_CHOICES = ("error", "deliver", "skip")
+LOST_CHOICES = ("error", "skip")
+
+
+class Routes:
+    def __init__(
+        self,
+        api: Api,
+        basin: str,
+        name: str,
+        *,
+        erased: str,
+        lost: str,
+        warnings: logging.Logger | None = log,
+        declarations: Declarations = UNDECLARED,
+    ) -> None:
+        self.api = api
+        self.name = name
+        self.erased = erased
+        self.lost = lost
+        self.basin = basin
+        self.declarations = declarations
+        self._path = f"streams/{quote(name, safe='')}"
+        self._warnings = warnings
+        self._warned: set[str] = set()
+
+    def bind(self, query: Query | TypedQuery[D]) -> BoundQuery[D]:
+        return BoundQuery(query, self.declarations)
+
+    async def set_up(self) -> None:
+        """For a token that may not create the stream, it is enough that the stream can be read."""
+        basin = Request("POST", "basins", body={"basin": self.basin, "config": {"default_stream_config": FOREVER}})
+        stream = Request("POST", "streams", {"basin": self.basin}, {"stream": self.name, "config": FOREVER})
+        # The token may be for the streams of a basin that exists.
+        await self._refusal(basin, "resource_already_exists", "permission_denied")
+        refusal = await self._refusal(stream, "resource_already_exists", "permission_denied")
+        if refusal and refusal.code == "permission_denied":
+            read = Request("GET", f"{self._path}/events", {"basin": self.basin, "limit": 1}, expects="events")
+            if await self._refusal(read, "basin_not_found", "stream_not_found", "permission_denied"):
+                raise refusal
+
+    async def _refusal(self, request: Request, *codes: str) -> LeatError | None:
+        """Sends a request, and returns its error if that has one of these codes."""
+        try:
+            await self.api.call(request)
+        except LeatError as error:
+            if error.code not in codes:
+                raise
+            return error
+        return None
+
+    async def page(
+        self,
+        query: Query,
+        after: Cursor,
+        *,
+        waited: float = 0,
+        stop: threading.Event | None = None,
+        transmit: Transmit | None = None,
+        **options: object,
+    ) -> Json:
+        """Reads one page. `stop` ends a wait, the options are parameters, and the rest is that of a `Request`."""
+        parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
+        request = read_request(f"{self._path}/events", parameters, query, waited)
+        try:
+            page = await self.api.call(replace(request, transmit=transmit) if transmit else request, stop)
+        except LeatError as error:
+            # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
+            if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
+                fact = f"{self.name!r} was deleted, restored or recovered, or the cursor is from another stream"
+                raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
+            explain_denial(error, types_in(query))
+            raise
+        # Earlier releases of Leat accept any position.
+        if options.get("before") is None and count_up_to(after.position) > count_up_to(page["head"]):
+            raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")
+        return page
+
+    async def kept_page(self, query: Query, after: Cursor, **options: object) -> Json:
+        """Reads one page forwards, and fails if events before it are gone."""
+        page = await self.page(query, after, waited=0, stop=None, transmit=None, **options)
+        self.check_kept(page, after)
+        return page
+
+    def check_kept(self, page: Json, after: Cursor) -> None:
+        """Leat accepts a read from the start although events are gone."""
+        oldest = page["oldest"]
+        if oldest > count_up_to(after.position):
+            remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
+            raise self.events_gone(oldest, remedy)
+
+    def events_gone(self, oldest: int, remedy: str) -> LeatError:
+        fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
+        return LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
+
+    def event_lost(self, found: Json) -> LeatError:
+        return self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
+
+    def other_edition(self) -> LeatError:
+        fact = f"Events of {self.name!r} have been erased or have expired during each attempt to read them"
+        return LeatError(f"{fact}. Repeat the call when that has ended, or raise the timeout", code="other_edition")
+
+    def warn_once(self, kind: str, message: str) -> None:
+        if self._warnings and kind not in self._warned:
+            self._warned.add(kind)
+            self._warnings.warning("%s", message)
+
+    def accepted(
+        self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None
+    ) -> Iterator[StoredEvent]:
+        """Raises an error at an event without its content, unless the user wants it delivered or skipped."""
+        erased = erased or self.erased
+        lost = lost or self.lost
+        for found in events:
+            if found.get("lost"):
+                if lost == "error":
+                    raise self.event_lost(found)
+            elif not found.get("erased") or erased == "deliver":
+                yield decode_event(found)
+            elif erased == "error":
+                remedy = (
+                    'To get its type and tags, pass erased="deliver", and test event.erased. '
+                    'To go on without it, pass erased="skip"'
+                )
+                raise self._without_content(found, "erased", f"Your state may depend on it. {remedy}")
+
+    async def append(
+        self, events: Sequence[Event], condition: Json | None, *, has_own_id: bool, waited: float = 0
+    ) -> Appended:
+        """The first event must have an id. `has_own_id` says whether the user has chosen it."""
+        batch = [encode_event(event) for event in events]
+        # A later repeat sends the same bytes, also if the caller has changed its objects.
+        try:
+            body = compact({"events": batch, "condition": condition}).encode()
+        except UnicodeEncodeError:
+            # That error holds the whole request.
+            raise ValueError("A text of an event has half of a character, which is a lone surrogate") from None
+        for event in events:
+            check_keys(event.data)
+        # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
+        if len(body) > REQUEST_BYTES_MAX:
+            raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
+        pending = PendingAppend(self.basin, self.name, body, has_own_id)
+        try:
+            return await self._send(pending, may_be_stored=False, waited=waited)
+        except LeatError as error:
+            if error.code == "id_in_use" and any(isinstance(event.type, StoredName) for event in events):
+                raise self._id_in_use(error) from None
+            items = condition["fail_if_events_match"] if condition else []
+            explain_denial(error, [*(event.type for event in events), *types_in(items)])
+            raise
+
+    def _id_in_use(self, error: LeatError) -> LeatError:
+        """Leat advises another id, because it compares the stored form of events."""
+        message = (
+            f"The event at position {error.position} of {self.name!r} has the id of the first event, but its append "
+            "has another stored form. If another deployment has written it with another version, name or tag, this "
+            "call is a repeat, and must keep its id. A command_id recognises such repeats"
+        )
+        return LeatError(message, error.status, error.answer)
+
+    async def repeat(self, pending: PendingAppend) -> Appended:
+        if (pending.basin, pending.stream) != (self.basin, self.name):
+            fact = f"The append was for {pending.stream!r} of {pending.basin!r}"
+            raise ValueError(f"{fact}, and this is a client of {self.name!r} of {self.basin!r}")
+        return await self._send(pending, may_be_stored=True)
+
+    async def _send(self, pending: PendingAppend, *, may_be_stored: bool, waited: float = 0) -> Appended:
+        request = Request("POST", f"{self._path}/events", {"basin": self.basin}, pending.body, expects="last")
+        append = Append(self.api, lambda: self.api.exchange(request), may_be_stored=may_be_stored)
+        try:
+            receipt, headers = await append.send(waited)
+        except LeatError as error:
+            if append.may_be_stored:
+                raise self._unknown_outcome(pending, str(error)) from error
+            raise
+        except BaseException as interruption:
+            if append.may_be_stored:
+                cause = f"The call was ended by {type(interruption).__name__}"
+                self._unknown_outcome(pending, cause).attach_to(interruption)
+            raise
+        if warning := receipt.get("warning"):
+            self.warn_once("retention", f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}")
+        return Appended(receipt["first"], receipt["last"], pending.has_own_id and headers.get("leat-repeat") == "true")
+
+    def _unknown_outcome(self, pending: PendingAppend, cause: str) -> UnknownOutcomeError:
+        message = f"The append to {self.name!r} may or may not be stored. {cause}"
+        if self.api.runtime.is_async:
+            return UnknownOutcomeError(message, None, pending)
+        return UnknownOutcomeError(message, lambda: finish(self.repeat(pending)), pending)
+
+    async def save_state(self, body: Json) -> Exception | None:
+        """Tries once, and returns the failure. Without the state, reads only take longer."""
+        try:
+            await self.api.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
+        except (LeatError, UnicodeEncodeError) as error:
+            log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
+            return error
+        return None
+
+    async def drop_states(self) -> None:
+        try:
+            await self.api.call(Request("DELETE", f"{self._path}/state", {"basin": self.basin}))
+        except LeatError as error:
+            if error.status != 405:
+                raise
+            message = "This release of Leat cannot drop states. Upgrade it to 0.1.5 or later, or change code_version"
+            raise LeatError(message, error.status, code="not_supported") from error
+
+    async def erase(self, body: Json) -> Erasure:
+        """Sends the request until the erasure is complete. A dry run is sent once, because another would begin anew."""
+        request = Request("POST", f"{self._path}/erase", {"basin": self.basin}, body, expects="is_complete")
+        if body["dry_run"]:
+            return erasure_of(await self.api.call(request))
+        erasing = Erasing(self.api, request)
+        try:
+            return erasure_of(await erasing.finish())
+        except LeatError as error:
+            if not erasing.may_have_begun:
+                raise
+            fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
+            raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
+
+    async def link(self, query: Query, expires_in: int) -> Link:
+        body = {"basin": self.basin, "stream": self.name, "query": query, "expires_in": expires_in}
+        with needing_field("query", "limit a link to a query"):
+            answer = await self.api.call(Request("POST", "links", body=body, expects="link"))
+        # A server without a token ignores links, and would show all events if the address lacked the query.
+        parameters = {"basin": self.basin, "query": compact(query) if fits_url(query) else None, "link": answer["link"]}
+        url = self.api.url
+        events_url = url + route_of(Request("GET", f"{self._path}/events", parameters))
+        return Link(url, self.basin, self.name, answer["link"], answer["expires_at"], events_url)
+
+    def _without_content(self, found: Json, kind: str, remedy: str) -> LeatError:
+        fact = f"The event at position {found['position']} of {self.name!r} was {kind}"
+        return LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code=f"event_{kind}")
+
+
+class Erasing:
+    """The requests of one erasure."""
+
+    def __init__(self, api: Api, request: Request) -> None:
+        self._api = api
+        self._request = request
+        self.may_have_begun = False
+
+    async def finish(self) -> Json:
+        """The timeout begins again whenever the erasure has advanced."""
+        progress = await self._api.retry(self._attempt)
+        while not progress["is_complete"]:
+            progress = await self._advance_from(progress["searched"])
+        return progress
+
+    async def _advance_from(self, searched: int) -> Json:
+        for seconds in self._api.pauses():
+            await self._api.pause(seconds)
+            progress = await self._api.retry(self._attempt)
+            # The number can also fall, because a repair makes Leat begin again.
+            if progress["is_complete"] or progress["searched"] != searched:
+                return progress
+        raise LeatError(f"It stays at {searched} searched positions")
+
+    async def _attempt(self) -> Json:
+        try:
+            progress = await self._api.send(self._request)
+        except LeatError as error:
+            self.may_have_begun |= is_indefinite(error)
+            raise
+        self.may_have_begun = True
+        return progress
+
+
+def types_in(query: Query) -> list[str]:
+    return [name for item in query for name in item.get("types", ())]
+
+
+def explain_denial(error: LeatError, types: Iterable[str]) -> None:
+    """A token can lack a stored name that a declaration has added."""
+    if error.code == "permission_denied":
+        error.args = (f"{error}{renaming_hint(types)}",)
+
+
+@contextmanager
+def explaining_denial(query: Query) -> Iterator[None]:
+    try:
+        yield
+    except LeatError as error:
+        explain_denial(error, types_in(query))
+        raise
+
+
+def cursor_of(page: Json) -> Cursor:
+    return Cursor(page["head"], page["history"])
+
+
+def erasure_of(answer: Json) -> Erasure:
+    is_cut = answer.get("has_more_types") or answer.get("has_more_tags")
+    return Erasure(
+        events=answer["records"],
+        copies=answer["copies"],
+        is_complete=answer["is_complete"] and not is_cut,
+        types=answer.get("types", {}),
+        other_tags=answer.get("other_tags", {}),
+    )
+
+
+def condition_of(items: Sequence[object], after: Cursor) -> Json:
+    return {"fail_if_events_match": items, "after": after.position, "history": after.history}
+
+
+def count_up_to(position: int | None) -> int:
+    """The number of positions up to and including this one."""
+    return 0 if position is None else position + 1

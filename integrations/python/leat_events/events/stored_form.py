@@ -1,0 +1,106 @@
+"""The declared types of a client or a query, through which its events pass."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from ..common.types import Event, Query, QueryItem, StoredEvent
+from .command_tag import COMMAND_PREFIX, is_from_event
+from .declared_type import Declared, StoredName, refusal
+
+
+class Declarations:
+    """Events of other types pass in their stored form, in both directions."""
+
+    def __init__(self, declared: Iterable[Declared] = ()) -> None:
+        self.all = list(dict.fromkeys(declared))
+        # It has the names in the code, and the stored ones.
+        self._by_name: dict[str, Declared] = {}
+        for one in self.all:
+            for name in [one.name, *one.stored_names]:
+                if self._by_name.setdefault(name, one) is not one:
+                    raise ValueError(f"The type {name!r} is declared twice")
+
+    def named(self, name: str) -> Declared | None:
+        return self._by_name.get(name)
+
+    def name_of(self, stored_name: str) -> str:
+        """The name in the code."""
+        declared = self.named(stored_name)
+        return declared.name if declared else stored_name
+
+    def joined(self, other: "Declarations") -> "Declarations":
+        """These declarations of a client, and those of a query that it lacks."""
+        if not self.all:
+            return other
+        further = [declared for declared in other.all if not self._has(declared)]
+        return Declarations([*self.all, *further]) if further else self
+
+    def expand(self, item: QueryItem) -> QueryItem:
+        """Each name of a type stands for all its stored names. They stay in one item, or tolerances would multiply."""
+        if not self.all or "types" not in item:
+            return item
+        names: set[str] = set()
+        for name in item["types"]:
+            declared = self.named(name)
+            names.update(declared.stored_names if declared else [name])
+        return {**item, "types": sorted(names)}
+
+    def matching(self, query: Query) -> list[Declared]:
+        """The types whose events a query can match, by their names."""
+        if not self.all:
+            return []
+        is_by_tags = not all(item.get("types") for item in query)
+        names = self._by_name if is_by_tags else [name for item in query for name in item["types"]]
+        return sorted({self._by_name[name] for name in names if name in self._by_name}, key=lambda one: one.name)
+
+    def write(self, event: Event) -> Event:
+        """The stored form of a new event. Raises `TypeError` if it does not fit its declaration."""
+        if isinstance(event.type, StoredName) and not self._has(event.type.declared):
+            # `EventTypes.event` has checked it, but the program may have replaced its metadata since.
+            return replace(event, metadata=event.type.declared.with_version(event.metadata))
+        declared = self.named(event.type)
+        if declared is None:
+            return event
+        if event.type != declared.name and not isinstance(event.type, StoredName):
+            raise TypeError(f"{event.type!r} is a stored name. A new event must have the type {declared.name!r}")
+        return declared.write(event)
+
+    def read(self, stored: StoredEvent) -> StoredEvent:
+        """The event as the client returns it: a declared one shows the id of its command as a field."""
+        declared = self._by_name.get(stored.type)
+        if declared is None:
+            return stored
+        event = read_as(declared, stored)
+        if not event.tags or not is_from_event(event.tags[-1]):
+            return event
+        return replace(event, tags=event.tags[:-1], command_id=event.tags[-1].removeprefix(COMMAND_PREFIX))
+
+    def _has(self, declared: Declared) -> bool:
+        """Raises `TypeError` if one of its names is declared in another way here."""
+        for name in [declared.name, *declared.stored_names]:
+            if own := self.named(name):
+                if (own.signature, own.kind) != (declared.signature, declared.kind):
+                    remedy = "Use the declaration in its option events for all queries and new events"
+                    raise TypeError(f"The client declares the type {name!r} in another way. {remedy}")
+                return True
+        return False
+
+
+UNDECLARED = Declarations()
+
+
+def read_as(declared: Declared, stored: StoredEvent) -> StoredEvent:
+    """An event that has only the name in the code would pass for one of the declared type."""
+    if stored.type not in declared.stored_names:
+        fact = f"has the stored type {stored.type!r}, which the declaration of that name lacks in stored_as"
+        raise refusal("bad_event", stored, fact)
+    return declared.read(stored)
+
+
+def renaming_hint(names: Iterable[str]) -> str:
+    """Explains a refusal whose cause can be a stored name that a token or a subscription lacks."""
+    for name in names:
+        if isinstance(name, StoredName) and name.declared.is_renamed:
+            fact = f"The type {name.declared.name!r} is stored as {name.declared.stored_names}"
+            return f". {fact}, so a token or a subscription for it needs all these names"
+    return ""

@@ -1,0 +1,302 @@
+"""Sends any request to Leat, repeats it, and turns its failures into errors."""
+
+import json
+import random
+import threading
+import time
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote, urlsplit
+from weakref import WeakSet
+
+from ..common.runtime import GUARD, Background, Runtime, Signal
+from ..common.surrogates import mended
+from ..errors import LeatError, is_indefinite
+from .connections import Message, Response, Sender
+from .pools import is_loopback
+
+T = TypeVar("T")
+Json = dict[str, Any]
+
+URL = r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?(/[a-zA-Z0-9_.~$%/-]*)?(?<!/v1)(?<!/v1/)"
+FOREVER: Json = {"retention_policy": {"infinite": {}}}
+RECORDS_MAX = 1_000
+NAME_BYTES_MAX = 512
+REQUEST_BYTES_MAX = 2 << 20
+# Gateways take URLs of about 8 KiB, which also have the name of the stream.
+URL_QUERY_BYTES_MAX = 6_000
+
+ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+
+
+def parse_object(text: str) -> Json | None:
+    try:
+        parsed = json.loads(mended(text))
+    except ValueError:
+        return None
+    return parsed if isinstance(parsed, dict) else None
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    """The part after `/v1/`."""
+    query: Mapping[str, object] = field(default_factory=dict)
+    """Parameters that are `None` are left out."""
+    body: Json | bytes | None = None
+    """Bytes are JSON that is encoded already."""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    expects: str | None = None
+    """A field without which an answer is not from Leat."""
+    waited: float = 0
+    """The seconds of the timeout that the call has spent before this request."""
+    transmit: "Transmit | None" = None
+    """Takes the place of `Api.transmit` in each attempt."""
+
+
+Transmit = Callable[[Request], Awaitable[Response]]
+
+
+class Answer(NamedTuple):
+    body: Json
+    headers: Mapping[str, str]
+
+
+class Api:
+    """Any number of threads or tasks may share it, also across a fork."""
+
+    def __init__(
+        self,
+        sender: Sender,
+        runtime: Runtime,
+        *,
+        token: str | None,
+        timeout: float,
+        parse: Callable[[str], Json | None] = parse_object,
+    ) -> None:
+        self.url = sender.url
+        self.runtime = runtime
+        self.timeout = timeout
+        # A read that waits for records must end before its connection counts as silent.
+        self.wait_seconds = min(max(1, int(timeout / 4)), 60)
+        self._sender = sender
+        self._headers = {} if token is None else {"authorization": f"Bearer {token}"}
+        self._parse = parse
+        self.namespace: str | None = None
+        """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
+        self._was_closed = False
+        self._closed_in: Hashable = None
+        # The calls that wait, each with the event that stops it.
+        self._waiting: dict[Signal, threading.Event | None] = {}
+        self._started = WeakSet[Background[Response]]()
+
+    @property
+    def is_closed(self) -> bool:
+        """A test client runs the lifespan of an application once in each of several event loops."""
+        return self._was_closed and not self.runtime.has_ended(self._closed_in)
+
+    def open(self) -> None:
+        self._was_closed = False
+
+    async def close(self) -> None:
+        """Ends the calls that wait. A request that does not wait still gets its answer."""
+        self._closed_in = self.runtime.scope()
+        self._was_closed = True
+        self._wake()
+        with GUARD:
+            started = list(self._started)
+        for background in started:
+            background.cancel()
+            await background.wait(None)
+        await self._sender.close()
+
+    def interrupt(self, stop: threading.Event) -> None:
+        """Sets the event, and ends the reads that wait with it."""
+        stop.set()
+        self._wake()
+
+    async def exchange(self, request: Request, stop: threading.Event | None = None) -> Answer:
+        """Sends a request once."""
+        self.check_open(stop)
+        response = await (request.transmit(request) if request.transmit else self.transmit(request, stop))
+        try:
+            return self._answer_of(request, response)
+        except LeatError as error:
+            error.follows_unseen_attempt = response.was_repeated
+            raise
+
+    async def transmit(self, request: Request, stop: threading.Event | None = None) -> Response:
+        """Sends a request once, and does not look at its response."""
+        message = self._message_of(request)
+        if request.query.get("wait") is None:
+            return await self._sender.send(message)
+        return await self._send_until_ended(message, stop)
+
+    def start(self, request: Request) -> Background[Response]:
+        """Sends a request once, while the caller goes on. `close` cancels it."""
+        background = self.runtime.start(self._sender.send(self._message_of(request)))
+        with GUARD:
+            self._started.add(background)
+        return background
+
+    async def send(self, request: Request, stop: threading.Event | None = None) -> Json:
+        """Sends a request once, and returns the body of its answer."""
+        answer = await self.exchange(request, stop)
+        return answer.body
+
+    async def call(self, request: Request, stop: threading.Event | None = None) -> Json:
+        """Sends a request that may be repeated."""
+        return await self.retry(lambda: self.send(request, stop), request.waited)
+
+    async def retry(self, operation: Callable[[], Awaitable[T]], waited: float = 0) -> T:
+        """Repeats an operation while it fails with a temporary error."""
+        for seconds in self.pauses(waited):
+            await self.pause(seconds)
+            try:
+                return await operation()
+            except LeatError as error:
+                if not error.is_temporary():
+                    raise
+                last = error
+        raise last
+
+    def pauses(self, waited: float = 0) -> Iterator[float]:
+        """The seconds to wait before each attempt: none at first, and then more and more until the timeout."""
+        deadline = time.monotonic() + self.timeout - waited
+        seconds = 0.02
+        yield 0
+        while time.monotonic() < deadline:
+            yield seconds * random.uniform(0.5, 1.5)
+            seconds = min(2 * seconds, 1)
+
+    def pauses_after_first(self, waited: Callable[[], float]) -> Iterator[float]:
+        """For attempts that can take long, such as folds. The timeout begins when the first of them has failed."""
+        yield 0
+        yield from self.pauses(waited())
+
+    async def pause(self, seconds: float) -> None:
+        """Ends early when the client is closed, which the next request then notices."""
+        if seconds > 0:
+            with self._wakeable(None) as signal:
+                await signal.wait(seconds)
+
+    async def _send_until_ended(self, message: Message, stop: threading.Event | None) -> Response:
+        with self._wakeable(stop) as signal:
+            response = await self.runtime.race(self._sender.send(message), signal)
+        if response is None:
+            raise closed()
+        return response
+
+    @contextmanager
+    def _wakeable(self, stop: threading.Event | None) -> Iterator[Signal]:
+        signal = self.runtime.signal()
+        self._waiting[signal] = stop
+        try:
+            if self._has_ended(stop):
+                signal.set()
+            yield signal
+        finally:
+            del self._waiting[signal]
+
+    def _wake(self) -> None:
+        for signal, stop in self._waiting.copy().items():
+            if self._has_ended(stop):
+                signal.set()
+
+    def _has_ended(self, stop: threading.Event | None) -> bool:
+        return self.is_closed or (stop is not None and stop.is_set())
+
+    def check_open(self, stop: threading.Event | None) -> None:
+        if self._has_ended(stop):
+            raise closed()
+
+    def _message_of(self, request: Request) -> Message:
+        headers = {**self._headers, **request.headers}
+        limit = request.query.get("limit")
+        # Within one machine, compression would double the work for a large page.
+        if isinstance(limit, int) and limit > RECORDS_MAX and is_loopback(urlsplit(self.url).hostname or ""):
+            headers["accept-encoding"] = "identity"
+        if request.body is None:
+            return Message(request.method, route_of(request), headers, None)
+        body = request.body if isinstance(request.body, bytes) else compact(request.body).encode()
+        return Message(request.method, route_of(request), {"content-type": "application/json", **headers}, body)
+
+    def _answer_of(self, request: Request, response: Response) -> Answer:
+        status, text, headers, _ = response
+        if 300 <= status < 400 and "location" in headers:
+            fact = f"{self.url} has answered {status} with a redirect to {headers['location']}"
+            raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")
+        answer = {} if status == 204 else self._parse(text)
+        if "leat-namespace" in headers:
+            self.namespace = headers["leat-namespace"]
+        elif self.namespace is None and (status < 300 or (status in (403, 404, 409) and "code" in (answer or {}))):
+            self.namespace = ""
+        if status >= 300:
+            reason = (answer or {}).get("message", text[:200])
+            raise LeatError(f"Leat at {self.url} has answered {status}: {reason}", status, answer)
+        if answer is None or (request.expects and request.expects not in answer):
+            # A function that ends early can leave a part of its response, or an error of its platform with a 200.
+            raise LeatError(f"The answer of {self.url} is incomplete, or not from Leat: {text[:200]!r}")
+        return Answer(answer, headers)
+
+
+class Append:
+    """An append to `/events` whose first event has an id, so that it can be sent any number of times."""
+
+    def __init__(self, api: Api, exchange: Callable[[], Awaitable[Answer]], *, may_be_stored: bool = False) -> None:
+        """`exchange` sends it once."""
+        self._api = api
+        self._exchange = exchange
+        self.may_be_stored = may_be_stored
+        """Whether an attempt that has failed, or is under way, may have an effect."""
+
+    async def send(self, waited: float = 0) -> Answer:
+        return await self._api.retry(self._attempt, waited)
+
+    async def _attempt(self) -> Answer:
+        earlier_may_be_stored = self.may_be_stored
+        # Outside of its event loop, a call fails before it can send anything.
+        self._api.runtime.scope()
+        # This stays if the call is cancelled. A client that is closed sends nothing.
+        self.may_be_stored |= not self._api.is_closed
+        try:
+            return await self._exchange()
+        except LeatError as error:
+            # Leat looks for the id before the condition, and an attempt that is under way will meet the same event.
+            is_settled = error.code in ("condition_failed", "id_in_use")
+            self.may_be_stored = not is_settled and (earlier_may_be_stored or is_indefinite(error))
+            raise
+
+
+def closed() -> LeatError:
+    return LeatError("The connection to Leat is closed. `with` or `set_up` opens the client again", code="closed")
+
+
+def route_of(request: Request) -> str:
+    """The path from `/v1/` on, with the parameters."""
+    pairs = [f"{name}={quote(str(value), safe='')}" for name, value in request.query.items() if value is not None]
+    return f"/v1/{request.path}?{'&'.join(pairs)}".removesuffix("?")
+
+
+def read_request(path: str, parameters: Json, query: Sequence[object], waited: float = 0) -> Request:
+    """A read of `/events`. Only a long query goes into the body, because earlier releases of Leat lack that route."""
+    text = compact(query)
+    if text_fits_url(text):
+        return Request("GET", path, parameters | {"query": text if query else None}, expects="events", waited=waited)
+    return Request("POST", f"{path}/query", parameters, {"query": query}, expects="events", waited=waited)
+
+
+def fits_url(query: Sequence[object]) -> bool:
+    return text_fits_url(compact(query))
+
+
+def text_fits_url(text: str) -> bool:
+    # A byte takes at most three characters.
+    return 3 * len(text.encode()) <= URL_QUERY_BYTES_MAX or len(quote(text, safe="")) <= URL_QUERY_BYTES_MAX
+
+
+def compact(value: object) -> str:
+    return ENCODER.encode(value)

@@ -1,0 +1,121 @@
+"""Applies the pages of one read to a state."""
+
+from collections.abc import Iterable
+from copy import deepcopy
+from typing import Any, NamedTuple
+
+from ..common.code_hash import fingerprint
+from ..common.types import Cursor, StoredEvent
+from ..events.routes import count_up_to, cursor_of
+from ..http.api import Json, compact
+from .model import Model
+
+
+class Identity:
+    """A model, as one client folds it."""
+
+    def __init__(self, model: Model[Any], *, erased: str, lost: str, code_version: str) -> None:
+        self.model = model
+        # A capacity needs no data, so an erased event is no error for it.
+        self.erased = model.erased or ("deliver" if erased == "error" and model.is_capacity else erased)
+        settings = model.initial_json, code_version, self.erased, lost, model.from_
+        self.saved_name = f"{model.name};{fingerprint([settings, *model.code])}"
+        self.query_json = compact(model.query)
+        self.key = self.saved_name + self.query_json
+        """Identifies the state among those of the stream."""
+
+
+class Snapshot(NamedTuple):
+    """A state as JSON, so that no caller can change it."""
+
+    json: str
+    timestamp: int
+    """That of the newest event of the model."""
+    cursor: Cursor
+    edition: str | None
+    """Releases of Leat up to 0.1.3 send none."""
+    unsaved: int
+    """Events since the state was last saved."""
+
+
+class Original(NamedTuple):
+    """A state of which the functions `encode` and `decode` of its model lose something."""
+
+    state: Any
+
+
+class Folded(NamedTuple):
+    """The state of a model up to a cursor."""
+
+    identity: Identity
+    snapshot: Snapshot
+    oldest: int
+    """The first position that the stream had."""
+    has_several_editions: bool
+    original: Original | None
+
+    @property
+    def end(self) -> int:
+        """The first position that the state does not cover."""
+        return count_up_to(self.snapshot.cursor.position)
+
+    @property
+    def can_continue(self) -> bool:
+        """Whether another fold may begin with the snapshot."""
+        return self.snapshot.edition is not None and not self.has_several_editions and self.original is None
+
+    def state(self) -> Any:
+        """Returns a copy, which the caller may change."""
+        return deepcopy(self.original.state) if self.original else self.identity.model.from_json(self.snapshot.json)
+
+    def has_state_of(self, other: "Folded") -> bool:
+        return self is other or (self.snapshot.json == other.snapshot.json and not (self.original or other.original))
+
+
+class Fold:
+    def __init__(self, identity: Identity, start: Snapshot) -> None:
+        """Raises any error of a model that cannot decode the start."""
+        self._identity = identity
+        self._state = identity.model.from_json(start.json)
+        # The JSON of the state, as long as no event has changed it.
+        self._json: str | None = start.json
+        self._timestamp = start.timestamp
+        self._edition = start.edition
+        self._unsaved = start.unsaved
+        self._oldest = 0
+        # The positions of the events without content, each with whether it is lost rather than erased.
+        self._gaps: list[tuple[int, bool]] = []
+        self.cursor = start.cursor
+        self.has_several_editions = False
+
+    def has_edition_of(self, page: Json) -> bool:
+        return page.get("edition") == self._edition
+
+    def apply(self, page: Json, accepted: Iterable[StoredEvent]) -> None:
+        """`accepted` are the events of the page that the model gets."""
+        self.has_several_editions |= not self.has_edition_of(page)
+        self.cursor = cursor_of(page)
+        self._edition = page.get("edition")
+        self._oldest = page["oldest"]
+        if events := page["events"]:
+            gaps = [found for found in events if found.get("erased") or found.get("lost")]
+            self._gaps += [(found["position"], bool(found.get("lost"))) for found in gaps]
+            self._timestamp = events[-1]["timestamp"]
+            self._unsaved += len(events)
+            self._json = None
+            self._state = self._identity.model.fold(self._state, accepted)
+
+    def confirms(self, earlier: "Fold") -> bool:
+        """Whether this fold has found the events of an earlier one unchanged. Both must begin with the first event."""
+        common = range(self._oldest, count_up_to(earlier.cursor.position))
+        gaps, earlier_gaps = ([gap for gap in fold._gaps if gap[0] in common] for fold in (self, earlier))
+        return self.cursor.history == earlier.cursor.history and gaps == earlier_gaps
+
+    def result(self) -> Folded:
+        """Raises `TypeError` if the state cannot be encoded."""
+        model = self._identity.model
+        text = self._json or model.to_json(self._state)
+        is_whole = self._json is not None or model.keeps_shared_objects(self._state, text)
+        snapshot = Snapshot(text, self._timestamp, self.cursor, self._edition, self._unsaved)
+        original = None if is_whole else Original(self._state)
+        return Folded(self._identity, snapshot, self._oldest, self.has_several_editions, original)

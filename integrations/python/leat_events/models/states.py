@@ -1,0 +1,311 @@
+"""Brings the states of models up to date, and caches and saves them."""
+
+import json
+import time
+from collections import OrderedDict
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from ..common.runtime import GUARD
+from ..common.types import START, Cursor
+from ..errors import LeatError
+from ..events.annotations import check_annotation
+from ..events.routes import Routes, count_up_to
+from ..http.api import Json
+from .fold import Fold, Folded, Identity, Snapshot
+from .model import Model
+
+SAVE_AFTER_EVENTS = 10
+# A long fold saves its progress after this many pages, or this time.
+SAVE_AFTER_PAGES = 5
+SAVE_AFTER_SECONDS = 5
+STATE_BYTES_MAX = (1 << 20) - 100
+CACHE_BYTES_MAX = 32 << 20
+# Memory of an entry of the cache, without its key and state.
+ENTRY_BYTES = 600
+# Attempts that end when the edition changes. Erasures and expiring events can change it all the time.
+STRICT_ATTEMPTS = 2
+# The errors of a read whose cursor does not fit the stream any more.
+OUTDATED_CURSOR = ("other_history", "beyond_end", "events_gone")
+
+
+class Origin(Enum):
+    """Where an attempt begins, unless the client has a state."""
+
+    SAVED_STATE = auto()
+    FIRST_EVENT = auto()
+
+
+class OnOtherEdition(Enum):
+    RESTART = auto()
+    GO_ON = auto()
+
+
+class Bounds(NamedTuple):
+    waited: float = 0
+    """The seconds that the call has spent waiting for its turn."""
+    max_age_ms: int | None = None
+    """The state may miss what other processes have appended within this time."""
+    before: int | None = None
+    """Only the events below this position are folded."""
+    uses_states: bool = True
+    """Otherwise, each attempt begins with the first event."""
+
+
+class StateCache:
+    """The states that were used most recently."""
+
+    def __init__(self) -> None:
+        self._states = OrderedDict[str, Snapshot]()
+        self._bytes = 0
+
+    def get(self, key: str) -> Snapshot | None:
+        with GUARD:
+            return self._states.get(key)
+
+    def put(self, key: str, snapshot: Snapshot) -> None:
+        with GUARD:
+            self._remove(key)
+            self._states[key] = snapshot
+            self._bytes += size_of(key, snapshot)
+            while self._bytes > CACHE_BYTES_MAX:
+                self._remove(next(iter(self._states)))
+
+    def remove(self, key: str) -> None:
+        with GUARD:
+            self._remove(key)
+
+    def _remove(self, key: str) -> None:
+        if snapshot := self._states.pop(key, None):
+            self._bytes -= size_of(key, snapshot)
+
+
+class States:
+    """The states of the models of one stream."""
+
+    def __init__(self, routes: Routes, code_version: str) -> None:
+        self._routes = routes
+        self._code_version = code_version
+        self._cache = StateCache()
+        self._server_has_states = True
+        # The code of the functions whose annotations were checked.
+        self._checked: set[object] = set()
+
+    def identify(self, model: Model[Any]) -> Identity:
+        code = getattr(model.apply, "__code__", type(model.apply))
+        if not model.is_typed and code not in self._checked:
+            check_annotation(self._routes, model.apply, 1, f"apply of the model {model.name!r}")
+            self._checked.add(code)
+        bound = model.bound_to(self._routes.declarations)
+        return Identity(bound, erased=self._routes.erased, lost=self._routes.lost, code_version=self._code_version)
+
+    async def read(self, identity: Identity, bounds: Bounds) -> Folded:
+        """Folds the events that follow a cached state, a saved state, or the start of the stream."""
+        cached = self._cache.get(identity.key)
+        if cached and is_below(cached.cursor.position, bounds.before):
+            return await self._read(identity, cached, bounds)
+        return await self._read(identity, Origin.SAVED_STATE, bounds)
+
+    async def read_past(self, identity: Identity, end: Cursor) -> Folded:
+        """Folds from the first event up to a cursor. It neither uses nor keeps a state."""
+        bounds = Bounds(before=count_up_to(end.position), uses_states=False)
+        folded = await self._read(identity, Origin.FIRST_EVENT, bounds)
+        if folded.snapshot.cursor.history != end.history:
+            raise LeatError(f"The history of {self._routes.name!r} has changed during the call", code="other_history")
+        return folded
+
+    async def advance(self, folded: Folded, bounds: Bounds) -> Folded:
+        """Folds the events that follow a state of the same call."""
+        return await self._read(folded.identity, folded.snapshot if folded.can_continue else Origin.SAVED_STATE, bounds)
+
+    async def keep(self, folded: Folded) -> None:
+        """Caches a state, and saves it if that spares other processes enough events."""
+        if self.cache(folded):
+            await self.save(folded)
+
+    def cache(self, folded: Folded) -> bool:
+        """Returns whether the caller must also save the state. Other calls then count it as saved."""
+        snapshot = folded.snapshot
+        if not self._cache_if_sound(folded):
+            return False
+        if snapshot.unsaved < SAVE_AFTER_EVENTS or len(snapshot.json) > STATE_BYTES_MAX:
+            return False
+        self._cache.put(folded.identity.key, snapshot._replace(unsaved=0))
+        return True
+
+    async def save(self, folded: Folded) -> None:
+        identity, snapshot = folded.identity, folded.snapshot
+        question = {"name": identity.saved_name, "query": identity.model.query}
+        data = {"state": json.loads(snapshot.json), "timestamp": snapshot.timestamp}
+        answer = {"position": snapshot.cursor.position, "edition": snapshot.edition, "data": data}
+        await self._routes.save_state(question | answer)
+
+    async def drop(self) -> None:
+        """Drops the saved states. That changes the edition of the stream, so other clients drop their cached ones."""
+        self._cache = StateCache()
+        await self._routes.drop_states()
+
+    async def _read(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Folded:
+        for _ in range(STRICT_ATTEMPTS):
+            outcome = await self._attempt(identity, start, OnOtherEdition.RESTART, bounds)
+            if isinstance(outcome, Fold):
+                return outcome.result()
+            start = outcome
+        return await self._read_across_editions(identity, bounds)
+
+    async def _read_across_editions(self, identity: Identity, bounds: Bounds) -> Folded:
+        """Folds from the first event, whatever the editions are, until a fold confirms the one before it.
+
+        An erasure is final, so the events were the same at the moment between the two folds.
+        """
+        earlier = None
+        for seconds in self._routes.api.pauses_after_first(lambda: bounds.waited):
+            await self._routes.api.pause(seconds)
+            fold = await self._attempt(identity, Origin.FIRST_EVENT, OnOtherEdition.GO_ON, bounds)
+            if not isinstance(fold, Fold):
+                continue
+            if not fold.has_several_editions:
+                return fold.result()
+            if earlier and fold.confirms(earlier):
+                return earlier.result()
+            earlier = fold
+        raise self._routes.other_edition()
+
+    async def _attempt(
+        self, identity: Identity, start: Snapshot | Origin, on_other_edition: OnOtherEdition, bounds: Bounds
+    ) -> Fold | Origin:
+        """Returns the finished fold, or the origin of the next attempt."""
+        page = await self._first_page(identity, start, bounds)
+        if page is None:
+            return Origin.SAVED_STATE
+        fold = self._begin(identity, start, page, bounds)
+        if fold is None:
+            return Origin.FIRST_EVENT
+        unsaved_pages = 0
+        saved_at = time.monotonic()
+        while page is not None:
+            if not fold.has_edition_of(page):
+                self._cache.remove(identity.key)
+                if on_other_edition is OnOtherEdition.RESTART:
+                    break
+            self._warn_about_skipped_units(identity, page)
+            fold.apply(page, self._routes.accepted(page["events"], erased=identity.erased))
+            if not page["has_more"]:
+                return fold
+            unsaved_pages += 1
+            if unsaved_pages >= SAVE_AFTER_PAGES or time.monotonic() - saved_at > SAVE_AFTER_SECONDS:
+                if progress := progress_of(fold, bounds):
+                    await self.keep(progress)
+                unsaved_pages = 0
+                saved_at = time.monotonic()
+            page = await self._next_page(identity, fold, bounds)
+        return Origin.SAVED_STATE
+
+    async def _first_page(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Json | None:
+        if isinstance(start, Snapshot):
+            return await self._page(identity, start.cursor, bounds)
+        if start is Origin.SAVED_STATE and bounds.uses_states and self._server_has_states:
+            try:
+                return await self._page(identity, START, bounds, identity.saved_name)
+            except LeatError as error:
+                # Releases up to 0.1.3 refuse the parameter.
+                if error.status != 400 or "`state`" not in str(error):
+                    raise
+                self._server_has_states = False
+        page = await self._page(identity, START, bounds)
+        if page and page.get("edition"):
+            self._server_has_states = True
+        return page
+
+    async def _next_page(self, identity: Identity, fold: Fold, bounds: Bounds) -> Json | None:
+        try:
+            return await self._page(identity, fold.cursor, bounds)
+        except BaseException:
+            # A call that fails or is cancelled leaves its progress to the next one.
+            if progress := progress_of(fold, bounds):
+                self._cache_if_sound(progress)
+            raise
+
+    async def _page(self, identity: Identity, after: Cursor, bounds: Bounds, state: str | None = None) -> Json | None:
+        """Returns `None` if the cursor is outdated. `state` is the name of a saved state."""
+        model = identity.model
+        # Leat returns a saved state only to a read without bounds.
+        before = bounds.before if state is None else None
+        try:
+            page = await self._routes.page(
+                model.query, after, waited=bounds.waited, max_age_ms=bounds.max_age_ms, state=state, before=before
+            )
+            if after.position is not None:
+                self._routes.check_kept(page, after)
+        except LeatError as error:
+            if after == START or error.code not in OUTDATED_CURSOR:
+                raise
+            self._cache.remove(identity.key)
+            return None
+        if page["oldest"] > 0 and model.from_ != "oldest":
+            remedy = f'If the model {model.name!r} is right without them, give it from_="oldest"'
+            raise self._routes.events_gone(page["oldest"], remedy)
+        return cut_before(page, bounds.before)
+
+    def _begin(self, identity: Identity, start: Snapshot | Origin, page: Json, bounds: Bounds) -> Fold | None:
+        """Begins a fold for its first page, unless the cached or saved state is of no use."""
+        saved = page.get("state")
+        if not saved and not isinstance(start, Snapshot):
+            if identity.model.has_shared_initial:
+                fact = "has one object in several places of its initial state. Each place begins with its own copy"
+                self._warn("shared initial", identity, fact)
+            return Fold(identity, Snapshot(identity.model.initial_json, 0, START, page.get("edition"), 0))
+        # `decode` can raise anything. A fold from the first event shows whether the model is at fault.
+        with suppress(Exception):
+            if isinstance(start, Snapshot):
+                return Fold(identity, start)
+            if saved and is_below(saved["position"], bounds.before):
+                text = json.dumps(saved["data"]["state"], separators=(",", ":"))
+                return Fold(identity, Snapshot(text, int(saved["data"]["timestamp"]), START, page.get("edition"), 0))
+        return None
+
+    def _cache_if_sound(self, folded: Folded) -> bool:
+        """Returns whether the state was cached."""
+        if folded.original:
+            fact = "has one object in two places of its state, of which encode and decode make two"
+            self._warn("lossy encoding", folded.identity, f"{fact}. So its events are folded again in each call")
+        if not folded.can_continue or folded.end == 0:
+            return False
+        self._cache.put(folded.identity.key, folded.snapshot)
+        return True
+
+    def _warn_about_skipped_units(self, identity: Identity, page: Json) -> None:
+        model = identity.model
+        is_skipping = identity.erased == "skip" and model.is_capacity and model.erased is None
+        if is_skipping and any(found.get("erased") for found in page["events"]):
+            fact = 'frees the unit of an erased event, because the client has erased="skip"'
+            remedy = 'To count it, give the capacity erased="deliver". With "skip" there, this warning ends'
+            self._warn("skipped unit", identity, f"{fact}. {remedy}")
+
+    def _warn(self, kind: str, identity: Identity, text: str) -> None:
+        self._routes.warn_once(kind, f"The model {identity.model.name!r} {text}")
+
+
+def progress_of(fold: Fold, bounds: Bounds) -> Folded | None:
+    """The state so far, unless the fold is for the past. Only the last state of a fold must be fit for JSON."""
+    if bounds.before is None:
+        with suppress(Exception):
+            return fold.result()
+    return None
+
+
+def is_below(position: int | None, before: int | None) -> bool:
+    return before is None or count_up_to(position) <= before
+
+
+def cut_before(page: Json, before: int | None) -> Json:
+    """The part of a page below a position."""
+    if before is None or count_up_to(page["head"]) < before:
+        return page
+    events = [found for found in page["events"] if found["position"] < before]
+    return page | {"events": events, "head": before - 1 if before else None, "has_more": False}
+
+
+def size_of(key: str, snapshot: Snapshot) -> int:
+    return ENTRY_BYTES + len(key) + len(snapshot.json)
