@@ -7,7 +7,7 @@ import type { LeatError } from "../errors.js";
 import { withFirstId } from "../events/append.js";
 import { withoutCopiedTag } from "../events/command-tag.js";
 import { START } from "../events/pages.js";
-import type { Found } from "../events/pages.js";
+import type { Found } from "../events/found.js";
 import { isModel } from "../models/model.js";
 import { Command } from "./command.js";
 import type { Call, CommandClient } from "./command.js";

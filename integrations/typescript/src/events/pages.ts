@@ -1,11 +1,12 @@
 // Reads pages of events, and checks that they leave no gap.
 
-import type { AnyEvent, Cursor, Options, Query, RangeOptions, StoredEvent } from "../common/types.js";
+import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
 import { LeatError } from "../errors.js";
 import { isAbort, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
 import { withWholeCharacters } from "./data.js";
+import type { Found } from "./found.js";
 import { queryOfLink } from "./queries.js";
 import type { Declarations } from "./stored-form.js";
 
@@ -15,7 +16,6 @@ export const LARGE_PAGE_EVENTS = 10_000;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
 
-export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true; reference?: true };
 /** A batch with its erased and lost events. */
 type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
 

@@ -6,7 +6,7 @@ import { PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { hasCopiedTag, itemForRead } from "./command-tag.js";
 import { checkCursor, START } from "./pages.js";
-import type { Found } from "./pages.js";
+import type { Found } from "./found.js";
 
 type Result = { events: Found[]; cursor: Cursor };
 

@@ -7,7 +7,7 @@ import { hasCode, LeatError, withAdvice } from "../errors.js";
 import { COMMAND_PREFIX, MARK, markedTag, unmark } from "./command-tag.js";
 import { canonicalData, checkData, checkFields, checkResult, isPlainData, pathText } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
-import type { Found } from "./pages.js";
+import type { Found } from "./found.js";
 import { itemsOf } from "./queries.js";
 
 /** The key of the metadata that has the version of an event, unless that is 1. */

@@ -1,7 +1,8 @@
 // Applies the pages of one read to a state.
 
 import type { Cursor } from "../common/types.js";
-import type { Found, Page } from "../events/pages.js";
+import type { Found } from "../events/found.js";
+import type { Page } from "../events/pages.js";
 import { extendSample } from "./identity.js";
 import type { Identity, Sample } from "./identity.js";
 import { decodeState, encodeState, survives } from "./state-json.js";

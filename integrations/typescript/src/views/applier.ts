@@ -3,7 +3,7 @@
 import { setImmediate } from "node:timers/promises";
 import type { ErasedEvent } from "../common/types.js";
 import { hasCode, LeatError, messageOf } from "../errors.js";
-import type { Found } from "../events/pages.js";
+import type { Found } from "../events/found.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Session } from "./driver.js";

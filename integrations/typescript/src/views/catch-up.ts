@@ -3,7 +3,8 @@
 import { setImmediate } from "node:timers/promises";
 import type { Warnings } from "../common/warnings.js";
 import { hasCode, LeatError } from "../errors.js";
-import type { Found, Page } from "../events/pages.js";
+import type { Found } from "../events/found.js";
+import type { Page } from "../events/pages.js";
 import type { Limits } from "../http/connection.js";
 import { NotErasable } from "./applier.js";
 import { Committer } from "./committer.js";

@@ -1,7 +1,7 @@
 // Commits the pages of one catch-up, and finds the events that the tables cannot take.
 
 import { hasCode, messageOf } from "../errors.js";
-import type { Found } from "../events/pages.js";
+import type { Found } from "../events/found.js";
 import { Rejection } from "./applier.js";
 import type { Parts } from "./catch-up.js";
 import { titleOf } from "./definition.js";

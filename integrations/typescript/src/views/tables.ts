@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import type { Cursor } from "../common/types.js";
 import { messageOf } from "../errors.js";
-import type { Found } from "../events/pages.js";
+import type { Found } from "../events/found.js";
 import { Applier, maySetAside, NotErasable, Rejection, stopped } from "./applier.js";
 import type { Decode } from "./applier.js";
 import { titleOf } from "./definition.js";

@@ -1,0 +1,5 @@
+// An event as Leat returns it, which may lack its content.
+
+import type { AnyEvent, StoredEvent } from "../common/types.js";
+
+export type Found<E extends AnyEvent = AnyEvent> = StoredEvent<E> & { erased?: true; lost?: true; reference?: true };
