@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TypeAlias
 
 from ..common.types import Event, Query
-from .command_tag import MARK, is_of_command
+from .command_tag import COMMAND_KEYS, is_of_command
 from .declared_type import VERSION_KEY
 from .stored_form import Declarations
 
@@ -24,7 +24,7 @@ def common_metadata(option: MetadataOption) -> Mapping[str, str]:
     for name, value in metadata.items():
         if not isinstance(name, str) or not isinstance(value, str):
             raise TypeError(f"The option metadata must have only strings, but {name!r} is a {type(value).__name__}")
-    return {name: value for name, value in metadata.items() if name not in (VERSION_KEY, MARK)}
+    return {name: value for name, value in metadata.items() if name not in (VERSION_KEY, *COMMAND_KEYS)}
 
 
 def prepared(

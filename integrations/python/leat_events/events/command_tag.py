@@ -5,16 +5,26 @@ event names the client's tag in its metadata. Reads remove that mark, and rememb
 """
 
 from collections import OrderedDict
+from dataclasses import replace
 
 from ..common.runtime import GUARD
+from ..common.types import Event
 
 COMMAND_PREFIX = "command:"
 MARK = "client-tag"
+INPUT_HASH = "client-input-hash"
+# The metadata of a command, which reads hide.
+COMMAND_KEYS = (MARK, INPUT_HASH)
 REMEMBERED_TAGS_MAX = 10_000
 
 # All clients share these, because a program can copy tags from one stream to another. The oldest comes first.
 # Each value is the very string that the events of that command have.
 remembered = OrderedDict[str, str]()
+
+
+def with_command_tag(event: Event, tag: str) -> Event:
+    """Adds the tag of a command after those of the user."""
+    return replace(event, tags=[*event.tags, tag], metadata={**event.metadata, MARK: tag})
 
 
 def unmarked(metadata: dict[str, str], tags: list[str]) -> dict[str, str]:
@@ -30,7 +40,7 @@ def unmarked(metadata: dict[str, str], tags: list[str]) -> dict[str, str]:
         remembered.move_to_end(tag)
         if len(remembered) > REMEMBERED_TAGS_MAX:
             remembered.popitem(last=False)
-    return {name: value for name, value in metadata.items() if name != MARK}
+    return {name: value for name, value in metadata.items() if name not in COMMAND_KEYS}
 
 
 def is_of_command(tag: str) -> bool:

@@ -140,6 +140,18 @@ export type DecideOptions = {
    * must decide the same events.
    */
   commandId?: string;
+  /**
+   * What the caller has asked for, as JSON. A repeat with the same `commandId`, `commandName` and `input` needs no fold
+   * and no decision.
+   */
+  input?: unknown;
+  /** The kind of command, such as "order". `input` needs it. */
+  commandName?: string;
+  /**
+   * A secret for the stored hash of `input`. Without it, readers can test guesses of personal data, also after an
+   * erasure.
+   */
+  inputKey?: string;
   /** If it aborts after the append was sent, the call fails with an `UnknownOutcomeError`. */
   signal?: AbortSignal;
 };

@@ -7,7 +7,7 @@ import { hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
-import { MARK, withoutCopiedTags } from "./command-tag.js";
+import { COMMAND_KEYS, withoutCopiedTags } from "./command-tag.js";
 import { checkMetadata } from "./options.js";
 import { checkCursor } from "./pages.js";
 import { VERSION_KEY } from "./stored-form.js";
@@ -45,7 +45,8 @@ export class Writer {
     const given = typeof metadata === "function" ? metadata() : metadata;
     if (given === undefined) return undefined;
     // A function can pass on the metadata of another event, whose version and command are not those of these.
-    return Object.fromEntries(checkMetadata(given).filter(([name]) => name !== VERSION_KEY && name !== MARK));
+    const ownKeys = [VERSION_KEY, ...COMMAND_KEYS];
+    return Object.fromEntries(checkMetadata(given).filter(([name]) => !ownKeys.includes(name)));
   }
 
   /** Checks the new events of a call, and returns their stored form. `query` is that of its condition. */

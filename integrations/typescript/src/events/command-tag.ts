@@ -7,6 +7,9 @@ import type { AnyEvent, NewEvent, Query, QueryItem } from "../common/types.js";
 
 export const COMMAND_PREFIX = "command:";
 export const MARK = "client-tag";
+export const INPUT_HASH = "client-input-hash";
+/** The metadata of a command, which reads hide. */
+export const COMMAND_KEYS = [MARK, INPUT_HASH];
 const REMEMBERED_TAGS_MAX = 10_000;
 
 /** All clients share these, because a program can copy tags from one stream to another. The oldest comes first. */
@@ -30,7 +33,7 @@ export function unmark(event: NewEvent): void {
   const tag = markedTag(event);
   if (tag === undefined) return;
   const metadata = { ...event.metadata };
-  delete metadata[MARK];
+  for (const key of COMMAND_KEYS) delete metadata[key];
   if (Object.keys(metadata).length > 0) event.metadata = metadata;
   else delete event.metadata;
   markedLists.add(event.tags!);

@@ -22,6 +22,14 @@ export function checkData({ type, data }: AnyEvent): void {
   throw new TypeError(`${fact}, which does not survive JSON, so nothing was stored.`);
 }
 
+/** Throws if JSON would lose a part of the input of a command. */
+export function checkInput(input: unknown): void {
+  const loss = findLoss(input, 0);
+  if (!loss) return;
+  const fact = `The command has ${loss.what} in ${pathText(loss.path, "input")}`;
+  throw new TypeError(`${fact}, which does not survive JSON, so nothing was stored.`);
+}
+
 /** Throws if JSON would lose a part of what an upcaster or downcaster has returned. */
 export function checkResult(data: unknown): void {
   const loss = data === undefined ? undefined : findLoss(data, 0);
@@ -38,12 +46,12 @@ export function checkFields(event: AnyEvent): void {
 }
 
 /** Names a place in the data. It hides keys that do not look like fields, because those can be personal. */
-export function pathText(path: readonly PropertyKey[]): string {
+export function pathText(path: readonly PropertyKey[], root = "data"): string {
   const steps = path.slice(0, PATH_STEPS_MAX).map((key) => {
     if (typeof key === "number") return `[${key}]`;
     return /^[a-z_]\w*$/i.test(String(key)) ? `.${String(key)}` : "[…]";
   });
-  return `data${steps.join("")}`;
+  return `${root}${steps.join("")}`;
 }
 
 /** Replaces each half of a character in a JSON text with U+FFFD. Other writers can store such halves. */

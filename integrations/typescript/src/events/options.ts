@@ -25,7 +25,7 @@ const KNOWN = {
   state: ["asOf", "signal"],
   dropStates: ["signal"],
   append: ["failIfEventsMatch", "after", "signal"],
-  decide: ["commandId", "signal"],
+  decide: ["commandId", "commandName", "input", "inputKey", "signal"],
   unsubscribe: ["signal"],
   close: [],
 } satisfies Record<string, string[]>;

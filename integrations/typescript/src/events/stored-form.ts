@@ -4,7 +4,7 @@ import { hashCode } from "../common/code-hash.js";
 import type { NewEvent, Query, QueryItem } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
 import { hasCode, LeatError, withAdvice } from "../errors.js";
-import { COMMAND_PREFIX, MARK, markedTag, unmark } from "./command-tag.js";
+import { COMMAND_KEYS, COMMAND_PREFIX, markedTag, unmark } from "./command-tag.js";
 import { canonicalData, checkData, checkFields, checkResult, isPlainData, pathText } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
 import type { Found } from "./found.js";
@@ -102,7 +102,7 @@ export class Declarations {
       event.commandId = commandTag.slice(COMMAND_PREFIX.length);
       event.tags = stored.tags.filter((tag) => tag !== commandTag);
     }
-    const metadata = without(stored.metadata, VERSION_KEY, ...(commandTag === undefined ? [] : [MARK]));
+    const metadata = without(stored.metadata, VERSION_KEY, ...(commandTag === undefined ? [] : COMMAND_KEYS));
     if (Object.keys(metadata).length > 0) event.metadata = metadata;
     const isReference = stored.reference || stored.metadata?.["leat-type"] === "reference";
     if (stored.erased || stored.lost || isReference) return event;
@@ -225,7 +225,7 @@ function parse({ schema }: EventType, data: unknown): Parsed {
   if (!result.issues) return { value: result.value };
   // The messages of a schema can quote the data.
   const paths = result.issues.map(({ path = [] }) => path.map((part) => (typeof part === "object" ? part.key : part)));
-  const places = [...new Set(paths.map(pathText))].slice(0, 3);
+  const places = [...new Set(paths.map((path) => pathText(path)))].slice(0, 3);
   return { fault: `does not fit its schema in ${places.join(", ")}`, issues: result.issues };
 }
 
