@@ -22,11 +22,12 @@ const DELAY_MS_MAX: u64 = 3_660 * 24 * 60 * 60 * 1_000;
 /// Size of the names and values of all headers of a subscription.
 const HEADERS_BYTES_MAX: usize = 8 * 1_024;
 /// Headers that Leat or the connection sets, and the beginnings of such names.
-const OWN_HEADERS: [&str; 9] = [
+const OWN_HEADERS: [&str; 10] = [
     "connection",
     "expect",
     "host",
     "keep-alive",
+    "leat-attempt",
     "leat-timeout-ms",
     "te",
     "trailer",

@@ -8,12 +8,12 @@ use crate::runtime::reserve::Loan;
 use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
-use crate::service::subscriptions::payload::{self, Batch, Event};
+use crate::service::subscriptions::outcome::{Refusal, Sent, Span, named_event};
+use crate::service::subscriptions::payload::{self, Batch, Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::signing::sign_standard;
 use crate::service::subscriptions::source::Source;
-use crate::service::subscriptions::webhooks::Call;
+use crate::service::subscriptions::webhooks::{Answer, Call};
 use crate::service::subscriptions::{Shared, queues, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription};
 use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
@@ -40,8 +40,7 @@ pub(super) struct Attempt<'a> {
     halfway: Deadline,
     /// The events that are being sent.
     span: Option<Span>,
-    /// Their positions, if they go to a URL.
-    positions: Vec<u64>,
+    labels: Vec<Label>,
     /// What it means if the time ends now.
     timeout_cause: Cause,
 }
@@ -50,7 +49,7 @@ pub(super) struct Attempt<'a> {
 struct Body {
     json: Bytes,
     span: Span,
-    positions: Vec<u64>,
+    labels: Vec<Label>,
 }
 
 impl<'a> Attempt<'a> {
@@ -62,7 +61,8 @@ impl<'a> Attempt<'a> {
         process_end: Option<Deadline>,
     ) -> Sent {
         let available = |time: Duration| process_end.map_or(time, |end| time.min(end.remaining()));
-        let timeout = available(Duration::from_millis(doc.settings.timeout_ms));
+        let limit = Duration::from_millis(doc.settings.timeout_ms);
+        let timeout = available(limit);
         let collection_epoch = source.collection_epoch();
         let mut attempt = Self {
             source,
@@ -71,7 +71,7 @@ impl<'a> Attempt<'a> {
             end: Deadline::after(timeout),
             halfway: Deadline::after(timeout / 2),
             span: None,
-            positions: Vec::new(),
+            labels: Vec::new(),
             timeout_cause: Cause::Outage,
         };
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
@@ -84,16 +84,30 @@ impl<'a> Attempt<'a> {
             Err(refusal) => refusal,
         };
         refusal.collection_epoch = collection_epoch;
-        let may_park = doc.settings.park_after.is_some()
-            && attempt
-                .span
-                .is_some_and(|span| span.events == 1 && !span.is_resent);
-        // If the function had too little time for the receiver, it has none for a probe, and the attempt does not count.
-        let probe_timeout = available(PROBE_TIMEOUT);
-        if refusal.cause == Cause::Unclear && may_park && !probe_timeout.is_zero() {
-            refusal.cause = Box::pin(attempt.probe(probe_timeout)).await;
+        let mut sent = refusal.into_outcome(attempt.span, &attempt.labels);
+        match &mut sent {
+            // A receiver that names an event is up. But only the first event of a call that was not cut short has had all its time.
+            Sent::Stopped {
+                done: None,
+                refusal,
+                ..
+            } if refusal.cause == Cause::Unclear => {
+                if timeout == limit && attempt.timeout_cause == Cause::Unclear {
+                    refusal.cause = Cause::Content;
+                }
+            }
+            Sent::Failed(refusal, Some(span)) if refusal.cause == Cause::Unclear => {
+                let may_park =
+                    doc.settings.park_after.is_some() && span.events == 1 && !span.is_resent;
+                // If the process had too little time for the receiver, it has none for a probe, and the attempt does not count.
+                let probe_timeout = available(PROBE_TIMEOUT);
+                if may_park && !probe_timeout.is_zero() {
+                    refusal.cause = Box::pin(attempt.probe(probe_timeout)).await;
+                }
+            }
+            _ => {}
         }
-        refusal.into_outcome(attempt.span, &attempt.positions)
+        sent
     }
 
     /// Sends an empty batch. A receiver that takes it is up, so the event before it was the cause of its failure.
@@ -133,12 +147,13 @@ impl<'a> Attempt<'a> {
             let (_memory, bytes_max) = self.reserve();
             let batch = self.batch(bytes_max).await?;
             self.span = Some(Span::of(&batch, 1));
+            self.labels.extend(batch.events.first().map(Event::label));
             let count = Box::pin(queues::send(url, doc, &batch, self.halfway)).await?;
             return Ok(Sent::Batch(Span::of(&batch, count)));
         }
         let (body, _memory) = Box::pin(self.fitting_body()).await?;
         self.span = Some(body.span);
-        self.positions = body.positions;
+        self.labels = body.labels;
         self.call(body.json).await?;
         Ok(Sent::Batch(body.span))
     }
@@ -184,12 +199,20 @@ impl<'a> Attempt<'a> {
             body,
             needs_answer: self.span.is_none(),
             timeout: Some(self.end.remaining()),
+            attempt: self.span.map(|_| self.doc.progress.attempt()),
         };
         match subscriptions.webhooks()?.call(call).await {
-            Ok(answer) if (200..300).contains(&answer.status) => Ok(answer.body),
+            Ok(answer) if self.is_success(&answer) => Ok(answer.body),
             Ok(answer) => Err(Refusal::of_answer(answer, &hidden)),
             Err(why) => Err(Refusal::new(Cause::Unclear, why)),
         }
+    }
+
+    /// Whether an answer acknowledges the whole call. No status does that for an event that the receiver calls unfinished.
+    fn is_success(&self, answer: &Answer) -> bool {
+        let next = answer.next.as_deref();
+        let unfinished = next.and_then(|next| named_event(next, &self.labels));
+        (200..300).contains(&answer.status) && unfinished.is_none()
     }
 
     /// The memory for the events of a batch and their JSON, if there is any, and the size of the batch.
@@ -244,7 +267,7 @@ impl<'a> Attempt<'a> {
         Ok(Body {
             json: json.into(),
             span: Span::of(&batch, count),
-            positions: sent.map(Event::position).collect(),
+            labels: sent.map(Event::label).collect(),
         })
     }
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::service::subscriptions::error::Error;
-use crate::service::subscriptions::payload::{Batch, Event};
+use crate::service::subscriptions::payload::{Batch, Event, Label};
 use crate::service::subscriptions::webhooks::Answer;
 use crate::storage::format::subscription::{
-    Cause, FailedBatch, Failure, Phase, Subscription, retry_pause_ms,
+    Cause, FailedBatch, Failure, Phase, Progress, Subscription, retry_pause_ms,
 };
 
 /// Longest pause for which a receiver can ask.
@@ -20,7 +20,7 @@ const UNPROCESSABLE: u16 = 422;
 /// The events of an attempt, without their content.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
-    first: u64,
+    pub(super) first: u64,
     last: u64,
     pub(super) events: u64,
     expired: u64,
@@ -44,6 +44,25 @@ impl Span {
         }
     }
 
+    /// Its events before this one, if there are any.
+    fn before(self, position: u64, labels: &[Label]) -> Option<Self> {
+        let earlier = labels.iter().take_while(|label| label.position < position);
+        Some(Self {
+            last: earlier.clone().last()?.position,
+            events: earlier.count() as u64,
+            next: position,
+            ..self
+        })
+    }
+
+    /// Records that the receiver has these events.
+    fn acknowledge(self, progress: &mut Progress, now_ms: u64) {
+        progress.position = self.next;
+        progress.failures = 0;
+        progress.miss(self.expired, now_ms);
+        progress.batches.succeed(self.events);
+    }
+
     /// Its event with this position alone.
     fn only(self, position: u64) -> Self {
         let is_first = position == self.first;
@@ -58,6 +77,15 @@ impl Span {
     }
 }
 
+/// The event whose position is the value of a header.
+pub(super) fn named_event<'a>(value: &str, labels: &'a [Label]) -> Option<&'a Label> {
+    let position: u64 = value.parse().ok()?;
+    let has_only_digits = value.bytes().all(|byte| byte.is_ascii_digit());
+    labels
+        .iter()
+        .find(|label| has_only_digits && label.position == position)
+}
+
 /// Why an attempt has failed.
 #[derive(Debug)]
 pub(super) struct Refusal {
@@ -69,6 +97,10 @@ pub(super) struct Refusal {
     retry_after: Duration,
     /// What the receiver names as the position of an event that will never work.
     refused: Option<String>,
+    /// What it names as the position of the first event that it has not finished.
+    next: Option<String>,
+    /// The first of the events that have failed.
+    pub(super) event: Option<Label>,
     /// Collection epoch of the feed or stream before the attempt.
     pub(super) collection_epoch: u64,
 }
@@ -82,6 +114,8 @@ impl Refusal {
             answer: String::new(),
             retry_after: Duration::ZERO,
             refused: None,
+            next: None,
+            event: None,
             collection_epoch: 0,
         }
     }
@@ -93,6 +127,7 @@ impl Refusal {
             body,
             retry_after,
             refused,
+            next,
         }: Answer,
         secrets: &[String],
     ) -> Self {
@@ -121,10 +156,10 @@ impl Refusal {
             answer.clear();
         }
         answer.truncate(answer.floor_char_boundary(ANSWER_BYTES_MAX));
-        let note = if (300..400).contains(&status) {
-            "; Leat follows no redirects"
-        } else {
-            ""
+        let note = match status {
+            200..300 => "; an answer with `leat-next` needs the status of a failure, or 413",
+            300..400 => "; Leat follows no redirects",
+            _ => "",
         };
         let message = format!("the receiver answered with status {status}{note}");
         Self {
@@ -134,32 +169,71 @@ impl Refusal {
             answer,
             retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
             refused: refused.filter(|_| status == UNPROCESSABLE),
+            next,
+            event: None,
             collection_epoch: 0,
         }
     }
 
-    /// The outcome of an attempt that has sent the events with these positions.
-    pub(super) fn into_outcome(mut self, span: Option<Span>, positions: &[u64]) -> Sent {
-        let (Some(refused), Some(span)) = (self.refused.take(), span) else {
-            return Sent::Failed(self, span);
+    /// The event at which the receiver says that it has stopped, or what is wrong with its headers.
+    fn stopped_at<'a>(&self, labels: &'a [Label]) -> Result<Option<&'a Label>, String> {
+        let find = |name: &str, value: Option<&str>| {
+            let foreign =
+                || format!("its header `{name}` is not the position of an event of the batch");
+            value
+                .map(|value| named_event(value, labels).ok_or_else(foreign))
+                .transpose()
         };
-        let position = refused.parse().ok();
-        let Some(position) = position.filter(|position| positions.contains(position)) else {
-            self.message +=
-                ", and its header `leat-refused` is not the position of an event of the batch";
+        let refused = find("leat-refused", self.refused.as_deref())?;
+        let next = find("leat-next", self.next.as_deref())?;
+        match (refused, next) {
+            (Some(refused), Some(next)) if refused.position != next.position => {
+                Err("its headers `leat-refused` and `leat-next` name different events".to_owned())
+            }
+            _ => Ok(refused.or(next)),
+        }
+    }
+
+    /// The outcome of an attempt that has sent these events.
+    pub(super) fn into_outcome(mut self, span: Option<Span>, labels: &[Label]) -> Sent {
+        self.event = labels.first().cloned();
+        let Some(span) = span else {
+            return Sent::Failed(self, None);
+        };
+        let stopped_at = self.stopped_at(labels).unwrap_or_else(|why| {
+            self.message = format!("{}, and {why}", self.message);
+            None
+        });
+        let Some(label @ &Label { position, .. }) = stopped_at else {
             return Sent::Failed(self, Some(span));
         };
-        self.message = format!("the receiver has refused event {position}");
-        self.cause = Cause::Content;
-        self.retry_after = Duration::ZERO;
-        if span.is_resent {
-            return Sent::Failed(self, Some(span));
+        self.event = Some(label.clone());
+        if self.is_final() {
+            self.message = format!("the receiver has refused event {position}");
+            self.cause = Cause::Content;
+            self.retry_after = Duration::ZERO;
         }
-        Sent::Refused {
-            refusal: self,
-            span,
-            position,
+        let is_too_large = self.cause == Cause::Size;
+        match span.before(position, labels) {
+            Some(done) if is_too_large && self.retry_after.is_zero() => Sent::Batch(done),
+            None if is_too_large || span.is_resent => Sent::Failed(self, Some(span)),
+            done => {
+                // The receiver asks for a pause, and has not tried the event.
+                if is_too_large {
+                    self.cause = Cause::Outage;
+                }
+                Sent::Stopped {
+                    done,
+                    event: span.only(position),
+                    refusal: self,
+                }
+            }
         }
+    }
+
+    /// Whether the receiver says that the event will never work.
+    pub(super) fn is_final(&self) -> bool {
+        self.refused.is_some()
     }
 
     fn record(&self, span: Option<Span>, doc: &mut Subscription, now_ms: u64) {
@@ -237,11 +311,11 @@ pub(super) enum Sent {
     Done,
     /// The wake has arrived.
     Woken(Phase),
-    /// The receiver has the events before this position, and will never take the one there.
-    Refused {
+    /// The receiver has named the event that has failed, and has those before it.
+    Stopped {
+        done: Option<Span>,
+        event: Span,
         refusal: Refusal,
-        span: Span,
-        position: u64,
     },
     Failed(Refusal, Option<Span>),
 }
@@ -275,9 +349,7 @@ impl Sent {
                 progress.end_wake();
             }
             Self::Batch(span) => {
-                progress.position = span.next;
-                progress.miss(span.expired, now_ms);
-                progress.batches.succeed(span.events);
+                span.acknowledge(progress, now_ms);
                 progress.end_wake();
             }
             Self::Done => progress.complete_wake(),
@@ -287,20 +359,18 @@ impl Sent {
             Self::Failed(refusal, span) if progress.wake == sent.progress.wake => {
                 refusal.record(*span, &mut current, now_ms);
             }
-            Self::Refused {
+            Self::Stopped {
+                done,
+                event,
                 refusal,
-                span,
-                position,
             } if progress.wake == sent.progress.wake => {
-                if *position > span.first {
-                    progress.position = *position;
-                    progress.miss(span.expired, now_ms);
+                if let Some(done) = done {
+                    done.acknowledge(progress, now_ms);
                 }
-                // Until it is parked, it counts as an event that has failed alone.
-                refusal.record(Some(span.only(*position)), &mut current, now_ms);
+                refusal.record(Some(*event), &mut current, now_ms);
             }
             // A worker or a later attempt has taken over.
-            Self::Woken(_) | Self::Refused { .. } | Self::Failed(..) => {}
+            Self::Woken(_) | Self::Stopped { .. } | Self::Failed(..) => {}
         }
         current
     }

@@ -18,6 +18,16 @@ use crate::types::subscription::stream_path;
 
 /// Headers that the feed puts before those of a record.
 const FEED_HEADERS: usize = 5;
+/// Part of a type that the log shows.
+const LOGGED_TYPE_BYTES_MAX: usize = 128;
+
+/// What identifies an event in an answer and in the log. It has nothing that an erasure removes.
+#[derive(Clone, Debug)]
+pub(super) struct Label {
+    pub(super) position: u64,
+    /// The type of the event, or else the kind of the change.
+    pub(super) event_type: String,
+}
 
 /// An event for a receiver.
 #[derive(Clone, Debug)]
@@ -33,6 +43,21 @@ impl Event {
         match self {
             Self::Expired { position, .. } => *position,
             Self::Change(_, record) => record.seq_num,
+        }
+    }
+
+    pub(super) fn label(&self) -> Label {
+        let name = match self {
+            Self::Expired { .. } => "expired".as_bytes(),
+            Self::Change(change, record) => {
+                let header = record.headers.iter().find(|header| header.name == TYPE);
+                header.map_or(change.kind.as_str().as_bytes(), |header| &header.value)
+            }
+        };
+        let shown = name.get(..LOGGED_TYPE_BYTES_MAX).unwrap_or(name);
+        Label {
+            position: self.position(),
+            event_type: String::from_utf8_lossy(shown).into_owned(),
         }
     }
 

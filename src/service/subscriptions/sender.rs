@@ -8,7 +8,8 @@ use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::outcome::Sent;
+use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
+use crate::service::subscriptions::payload::Label;
 use crate::service::subscriptions::scan::{Work, scan};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{Subscriptions, queues};
@@ -129,6 +130,20 @@ impl Sender {
             container, name, ..
         } = &self.entry;
         tracing::warn!(error, %container, subscription = %name, "a delivery failed and will be repeated");
+    }
+
+    /// Logs a failed attempt with the number of its failed events, and the first of them.
+    fn log_refusal(&self, refusal: &Refusal, span: Option<Span>) {
+        let event = refusal.event.as_ref();
+        tracing::warn!(
+            error = refusal.message,
+            container = %self.entry.container,
+            subscription = %self.entry.name,
+            position = event.map(|event| event.position),
+            event_type = event.map(|event| event.event_type.as_str()),
+            events = span.map(|span| span.events),
+            "a delivery failed and will be repeated"
+        );
     }
 
     /// Makes at most one attempt.
@@ -269,11 +284,16 @@ impl Sender {
         self.has_reached_tail = doc.stream.is_some()
             && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
         let outcome = match &sent {
-            Sent::Failed(refusal, _) => {
-                self.log(&refusal.message);
+            Sent::Failed(refusal, span) => {
+                self.log_refusal(refusal, *span);
                 "failed"
             }
-            Sent::Refused { .. } => "failed",
+            Sent::Stopped { refusal, event, .. } => {
+                if !refusal.is_final() {
+                    self.log_refusal(refusal, Some(*event));
+                }
+                "failed"
+            }
             Sent::Batch(_) | Sent::Done | Sent::Woken(_) => "delivered",
         };
         metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => outcome).increment(1);
@@ -283,19 +303,27 @@ impl Sender {
             std::future::ready(Ok(sent.record(doc, current, now_ms)))
         };
         let stored = Documents(subscriptions).change(&self.entry, record).await?;
-        match sent {
-            Sent::Failed(refusal, _) if refusal.cause.may_be_event() => {
-                Box::pin(self.park_if_due(&stored, Verdict::Failed)).await
+        let (verdict, refusal) = match sent {
+            Sent::Stopped { refusal, event, .. } if refusal.is_final() => {
+                (Verdict::Refused(event.first), refusal)
             }
-            Sent::Refused { position, .. } => {
-                Box::pin(self.park_if_due(&stored, Verdict::Refused(position))).await
+            Sent::Stopped { refusal, .. } | Sent::Failed(refusal, _)
+                if refusal.cause.may_be_event() =>
+            {
+                (Verdict::Failed, refusal)
             }
-            _ => Ok(()),
-        }
+            _ => return Ok(()),
+        };
+        Box::pin(self.park_if_due(&stored, verdict, refusal.event)).await
     }
 
     /// Parks the next event if the receiver has refused it, or if it has failed often enough.
-    async fn park_if_due(&self, doc: &Subscription, verdict: Verdict) -> Result<()> {
+    async fn park_if_due(
+        &self,
+        doc: &Subscription,
+        verdict: Verdict,
+        failed: Option<Label>,
+    ) -> Result<()> {
         let due = |current: &Subscription| {
             let position = verdict.position(current)?;
             // Expired events have the position of the last of them, which can lie ahead.
@@ -335,7 +363,9 @@ impl Sender {
         };
         let stored = Documents(subscriptions).change(&self.entry, park).await?;
         if stored.progress.batches.parked.get(&position) == Some(&copied?) {
-            tracing::warn!(position, container = %doc.container, subscription = %doc.name, "an event was parked");
+            let parked = failed.filter(|event| event.position == position);
+            let event_type = parked.map(|event| event.event_type);
+            tracing::warn!(position, event_type, container = %doc.container, subscription = %doc.name, "an event was parked");
             metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => "parked").increment(1);
         }
         Ok(())

@@ -22,6 +22,9 @@ pub struct Call<'a> {
     pub needs_answer: bool,
     /// Time for which the caller waits from now on; the value of the header `leat-timeout-ms`.
     pub timeout: Option<Duration>,
+    /// For a batch, the number of the attempt at its first event; the value of the header `leat-attempt`. That header tells
+    /// the receiver that it may answer with `leat-next`, so send it only if you also set [`Answer::next`].
+    pub attempt: Option<u32>,
 }
 
 /// What a receiver has answered.
@@ -36,6 +39,8 @@ pub struct Answer {
     pub retry_after: Option<Duration>,
     /// Value of the header `leat-refused`.
     pub refused: Option<String>,
+    /// Value of the header `leat-next`.
+    pub next: Option<String>,
 }
 
 impl Answer {
@@ -47,6 +52,7 @@ impl Answer {
             body,
             retry_after: None,
             refused: None,
+            next: None,
         }
     }
 }

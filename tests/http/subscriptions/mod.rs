@@ -10,6 +10,7 @@ mod failures;
 mod format;
 mod histories;
 mod lifecycle;
+mod progress;
 mod queries;
 mod receivers;
 mod refusals;
@@ -77,7 +78,7 @@ impl Webhooks for Receivers {
         let done = self
             .post(call.url, &call.signature, call.body.clone())
             .await?;
-        if let Some(answer) = refusal(&call) {
+        if let Some(answer) = refusal(&call).or_else(|| progress::answer(&call)) {
             return Ok(answer);
         }
         let is_bad = String::from_utf8_lossy(&call.body).contains("poison");

@@ -23,6 +23,10 @@ use crate::types::{error::root_cause, secret::SigningKey};
 
 /// Header of a call: milliseconds for which Leat waits for the answer.
 const TIMEOUT: &str = "leat-timeout-ms";
+/// Header of a call: number of the attempt at the first event.
+const ATTEMPT: &str = "leat-attempt";
+/// Header of an answer: position of the first event that is not finished.
+const NEXT: &str = "leat-next";
 /// Header of an answer: position of an event that will never work.
 const REFUSED: &str = "leat-refused";
 
@@ -124,6 +128,7 @@ impl Webhooks for HttpWebhooks {
             body,
             needs_answer: true,
             timeout: None,
+            attempt: None,
         };
         match self.call(call).await? {
             Answer {
@@ -143,6 +148,7 @@ impl Webhooks for HttpWebhooks {
             body,
             needs_answer,
             timeout,
+            attempt,
         } = call;
         let end = timeout.map(Deadline::after);
         let (url, reach) = self
@@ -159,9 +165,15 @@ impl Webhooks for HttpWebhooks {
             .post(url)
             .header(header::CONTENT_TYPE, "application/json");
         // Building the first client takes time, so the remainder is computed after it.
-        if let Some(end) = end {
-            headers.retain(|(name, _)| name != TIMEOUT);
-            headers.push((TIMEOUT.to_owned(), end.remaining().as_millis().to_string()));
+        let own = [
+            (TIMEOUT, end.map(|end| end.remaining().as_millis())),
+            (ATTEMPT, attempt.map(u128::from)),
+        ];
+        for (name, value) in own {
+            if let Some(value) = value {
+                headers.retain(|(other, _)| other != name);
+                headers.push((name.to_owned(), value.to_string()));
+            }
         }
         let request = headers.into_iter().fold(request, |request, (name, value)| {
             request.header(name, value)
@@ -184,7 +196,8 @@ impl Webhooks for HttpWebhooks {
             status: status.as_u16(),
             body: body.into(),
             retry_after: retry_after(&response),
-            refused: refused(&response),
+            refused: header_text(&response, REFUSED),
+            next: header_text(&response, NEXT),
         })
     }
 }
@@ -198,9 +211,14 @@ async fn read_start(response: &mut Response, body: &mut Vec<u8>) -> reqwest::Res
     Ok(())
 }
 
-fn refused(response: &Response) -> Option<String> {
-    let value = response.headers().get(REFUSED)?;
-    Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
+/// The value of a header. Different values become a list, as they would in a proxy.
+fn header_text(response: &Response, name: &str) -> Option<String> {
+    let values = response.headers().get_all(name).iter();
+    let mut texts: Vec<_> = values
+        .map(|value| String::from_utf8_lossy(value.as_bytes()))
+        .collect();
+    texts.dedup();
+    (!texts.is_empty()).then(|| texts.join(", "))
 }
 
 /// The header has seconds or a date.

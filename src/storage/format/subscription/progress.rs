@@ -235,6 +235,17 @@ impl Progress {
         self.batches.end_search();
     }
 
+    /// Number of the attempt at the first event of the next batch. Attempts without a stored outcome do not count.
+    pub(crate) fn attempt(&self) -> u32 {
+        let failures = match &self.batches.failed {
+            None => self.failures,
+            // A resent event comes before the one that has failed, and its success resets `failures`.
+            Some(_) if self.batches.to_resend().is_some() => 0,
+            Some(failed) => self.failures.max(failed.refusals),
+        };
+        failures.saturating_add(1)
+    }
+
     /// Continues after the next event, which is skipped or parked.
     pub(crate) fn pass(&mut self, position: u64) {
         self.end_wake();
