@@ -177,6 +177,7 @@ async fn change(access: Access, uri: Uri, Json(body): Json<Update>) -> Result<Re
     authorize_wakes(&access, &doc.settings)?;
     let audit =
         audit(&access, "change-subscription", &container, &name).detail(body.for_audit(&name));
+    body.check_keeps_receiver(&doc.settings)?;
     let change = body.check()?;
     let status = audit
         .run(Box::pin(

@@ -111,13 +111,13 @@ impl Create {
         };
         settings.set_query(&query);
         let update = Update {
-            queue: self.queue,
-            batch_events: self.batch_events,
+            queue: self.queue.map_or(Patch::Keep, Patch::Set),
+            batch_events: self.batch_events.map_or(Patch::Keep, Patch::Set),
             batch_bytes: self.batch_bytes.map_or(Patch::Keep, Patch::Set),
-            timeout_ms: self.timeout_ms,
+            timeout_ms: self.timeout_ms.map_or(Patch::Keep, Patch::Set),
             delay_ms: self.delay_ms.map_or(Patch::Keep, Patch::Set),
             park_after: self.park_after.map_or(Patch::Keep, Patch::Set),
-            pause_on_gone: self.pause_on_gone,
+            pause_on_gone: self.pause_on_gone.map_or(Patch::Keep, Patch::Set),
             headers: self.headers.map_or(Patch::Keep, Patch::Set),
             secret: self.secret.map_or(Patch::Keep, Patch::Set),
             ..Update::default()
@@ -132,15 +132,15 @@ pub(super) struct Update {
     paused: Option<bool>,
     position: Option<u64>,
     history: Option<String>,
-    url: Option<String>,
-    queue: Option<String>,
-    query: Option<Query>,
-    batch_events: Option<u64>,
+    url: Patch<String>,
+    queue: Patch<String>,
+    query: Patch<Query>,
+    batch_events: Patch<u64>,
     batch_bytes: Patch<u64>,
-    timeout_ms: Option<u64>,
+    timeout_ms: Patch<u64>,
     delay_ms: Patch<u64>,
     park_after: Patch<u64>,
-    pause_on_gone: Option<bool>,
+    pause_on_gone: Patch<bool>,
     headers: Patch<Texts>,
     secret: Patch<String>,
     skip: Option<u64>,
@@ -159,33 +159,50 @@ impl Update {
             park,
             resend,
             discard,
-            queue,
             ..
         } = self;
         let resend = chosen_for_audit(resend.as_deref());
         let discard = chosen_for_audit(discard.as_deref());
+        let queue = self.queue.clone().apply(None);
+        let new_url = matches!(self.url, Patch::Set(_));
         let new_secrets = self.headers != Patch::Keep || self.secret != Patch::Keep;
         json!({
-            "name": name.as_str(), "paused": paused, "position": position, "new_url": self.url.is_some(), "queue": queue,
-            "new_query": self.query.is_some(), "new_secrets": new_secrets, "skip": skip, "park": park, "resend": resend, "discard": discard,
+            "name": name.as_str(), "paused": paused, "position": position, "new_url": new_url, "queue": queue,
+            "new_query": self.query != Patch::Keep, "new_secrets": new_secrets, "skip": skip, "park": park, "resend": resend, "discard": discard,
         }).to_string()
+    }
+
+    /// Refuses `null` for the URL or queue that a subscription has.
+    pub(super) fn check_keeps_receiver(&self, settings: &Settings) -> Result<()> {
+        for (field, given, current) in [
+            ("url", &self.url, &settings.url),
+            ("queue", &self.queue, &settings.queue),
+        ] {
+            if *given == Patch::Clear && current.is_some() {
+                return Err(Error::invalid(format!(
+                    "`{field}` cannot be null, because a subscription needs its receiver: give another one, or set `paused`"
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check(self) -> Result<Change> {
         let Self {
             paused,
             position,
-            url,
-            queue,
-            batch_events,
             batch_bytes,
-            timeout_ms,
             park_after,
-            pause_on_gone,
             skip,
             park,
             ..
         } = self;
+        let url = self.url.apply(None);
+        let queue = self.queue.apply(None);
+        let query = new_value(self.query, Query::default());
+        let batch_events = new_value(self.batch_events, BATCH_RECORDS_MAX as u64);
+        let timeout_ms = new_value(self.timeout_ms, TIMEOUT_MS_MAX);
+        let pause_on_gone = new_value(self.pause_on_gone, false);
         let numbers = [
             ("batch_events", batch_events, 1..=BATCH_RECORDS_MAX as u64),
             (
@@ -207,13 +224,11 @@ impl Update {
                 "give only one of `position`, `skip` and `park`",
             ));
         }
-        if let Some(query) = &self.query {
+        if let Some(query) = &query {
             query.check().map_err(invalid)?;
         }
-        let headers = match self.headers {
-            Patch::Keep => None,
-            given => Some(check_headers(given.apply(None).unwrap_or_default())?),
-        };
+        let headers = new_value(self.headers, Texts::default());
+        let headers = headers.map(check_headers).transpose()?;
         let secret = match self.secret {
             Patch::Keep => Patch::Keep,
             Patch::Clear => Patch::Clear,
@@ -241,7 +256,7 @@ impl Update {
             position,
             history: parse_history(self.history.as_deref())?,
             url,
-            query: self.query,
+            query,
             tuning,
             skip,
             park,
@@ -249,6 +264,15 @@ impl Update {
             discard,
             ..Change::default()
         })
+    }
+}
+
+/// The value that a change gives to a setting, if any. `null` stands for the default.
+fn new_value<T>(given: Patch<T>, default: T) -> Option<T> {
+    match given {
+        Patch::Keep => None,
+        Patch::Clear => Some(default),
+        Patch::Set(value) => Some(value),
     }
 }
 

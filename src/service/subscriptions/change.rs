@@ -11,7 +11,9 @@ use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
-use crate::service::subscriptions::{Subscriptions, durable_ref, queues};
+use crate::service::subscriptions::{
+    COMMITS_MS, Subscriptions, TIMEOUT_MS_MAX, durable_ref, queues,
+};
 use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};
 use crate::types::{config::Patch, event::History, query::Query};
 
@@ -139,6 +141,12 @@ impl Change {
         source: &Source,
         mut doc: Subscription,
     ) -> Result<Subscription> {
+        if doc.settings.delivery() == Delivery::Events
+            && !doc.progress.is_paused
+            && self.position.is_none()
+        {
+            Box::pin(self.fix_position(source, &mut doc)).await?;
+        }
         if !self.add.is_empty() || self.remove.is_some() {
             scan(source, &mut doc).await?;
             add_streams(&source.subscriptions, &mut doc, &self.add).await?;
@@ -182,7 +190,7 @@ impl Change {
                 Delay::new(source, &doc.settings).check()?;
             }
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
-            Box::pin(self.apply_query(source, &mut doc)).await?;
+            self.apply_query(&mut doc)?;
         } else if self.tuning != Tuning::default()
             || self.query.is_some()
             || self.skip.or(self.park).is_some()
@@ -195,37 +203,77 @@ impl Change {
         }
         let progress = &mut doc.progress;
         progress.is_paused = self.paused.unwrap_or(progress.is_paused);
-        if let Some(wake) = progress.wake.as_mut().filter(|wake| wake.has_failed) {
-            wake.due_ms = source.subscriptions.context.now_ms();
+        let now_ms = source.subscriptions.context.now_ms();
+        match &mut progress.wake {
+            Some(wake) if wake.has_failed => wake.due_ms = now_ms,
+            // An operator must be able to end a lease that a wrong clock has put far into the future.
+            Some(wake) if wake.id.is_empty() => {
+                wake.due_ms = wake.due_ms.min(now_ms + TIMEOUT_MS_MAX + COMMITS_MS)
+            }
+            _ => {}
         }
         Ok(doc)
     }
 
+    fn new_query(&self, doc: &Subscription) -> Option<&Query> {
+        self.query
+            .as_ref()
+            .filter(|query| **query != doc.settings.to_query())
+    }
+
+    /// Lets a new query or a pause begin at the position that the status shows.
+    async fn fix_position(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
+        if self.new_query(doc).is_some() {
+            return catch_up(source, doc).await;
+        }
+        // A subscription whose events cannot be read must still pause.
+        if self.paused == Some(true) && catch_up(source, doc).await.is_err() {
+            doc.progress.scanned_from = None;
+        }
+        Ok(())
+    }
+
     /// Replaces the query. Parked events stay, also if they do not match the new one.
-    async fn apply_query(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
-        let Some(query) = &self.query else {
+    fn apply_query(&self, doc: &mut Subscription) -> Result<()> {
+        let Some(query) = self.new_query(doc) else {
             return Ok(());
         };
-        if *query == doc.settings.to_query() {
-            return Ok(());
-        }
         if doc.settings.stream.is_some() && query.names_stream() {
             return Err(Error::invalid(
                 "a `stream` in the `query` selects in the feed, and this subscription follows one stream: leave it out",
             ));
-        }
-        // The stored position can be behind the one that the status shows, by events that the former query has skipped.
-        if self.position.or(self.skip).or(self.park).is_none() {
-            scan(source, doc).await?;
         }
         doc.settings.set_query(query);
         doc.progress.select_again();
         Ok(())
     }
 
+    /// Refuses to pass events of a new query on the way to the one that is skipped or parked.
+    async fn check_passes_no_other(
+        &self,
+        source: &Source,
+        doc: &Subscription,
+        position: u64,
+    ) -> Result<()> {
+        if self.new_query(doc).is_none() {
+            return Ok(());
+        }
+        let mut changed = doc.clone();
+        self.apply_query(&mut changed)?;
+        scan(source, &mut changed).await?;
+        let first = SourceReader(source).next_event(&changed).await?;
+        match first.map(|event| event.position()) {
+            Some(first) if first < position => Err(Error::invalid(format!(
+                "only the next event can be skipped or parked, and with the new `query` that is event {first}; got {position}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Skips, parks, resends and discards.
     async fn apply_to_events(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
         if let Some(position) = self.skip.or(self.park) {
+            Box::pin(self.check_passes_no_other(source, doc, position)).await?;
             scan(source, doc).await?;
             let next = SourceReader(source).next_event(doc).await?;
             let next = next.map(|event| event.position());
@@ -262,12 +310,27 @@ impl Change {
     }
 }
 
+/// Passes the events that the query skips, which the stored position may lack. Only those that are not due yet stay open to a new query.
+async fn catch_up(source: &Source, doc: &mut Subscription) -> Result<()> {
+    scan(source, doc).await?;
+    let progress = &mut doc.progress;
+    if let Some(from) = progress.scanned_from {
+        let from = from.max(Delay::new(source, &doc.settings).due_end().await?);
+        progress.scanned_from = (from < progress.position).then_some(from);
+    }
+    Ok(())
+}
+
 /// Continues at the position of a client. Everything before it counts as acknowledged.
 async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
     let position = resolve_position(source, position).await?;
     let positions = Positions(source);
     positions.accept_loss(doc).await?;
     doc.set_history(positions.history()?);
+    // A worker learns from its next request that it has lost the lease. Nothing can tell the receiver of a batch.
+    if doc.settings.delivery() != Delivery::Events {
+        doc.progress.end_wake();
+    }
     doc.progress.move_to(position);
     // The stored tails of the named streams lack the events that were skipped. So they begin at their ends again, and the
     // first event from the position on lowers the offset of its stream.

@@ -384,6 +384,7 @@ impl Management<'_> {
             new.set_history(Positions(&source).history()?);
         }
         new.progress.end_wake();
+        new.progress.scanned_from = None;
         // The receiver may have quoted an event that the restore has erased.
         new.progress.batches.forget_answer_before(u64::MAX);
         new.progress.is_paused = true;

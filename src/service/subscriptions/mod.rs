@@ -88,6 +88,8 @@ use crate::types::time::Deadline;
 
 /// Longest time for the answer of a receiver.
 pub(crate) const TIMEOUT_MS_MAX: u64 = 30_000;
+/// Time for the two commits of an attempt, after which other processes may repeat it.
+const COMMITS_MS: u64 = 2_000;
 
 /// Subscriptions for which a process reads their feeds at the same time.
 const SCANS_AT_ONCE: usize = 16;

@@ -58,6 +58,7 @@ impl Span {
     /// Records that the receiver has these events.
     fn acknowledge(self, progress: &mut Progress, now_ms: u64) {
         progress.position = self.next;
+        progress.scanned_from = None;
         progress.failures = 0;
         progress.miss(self.expired, now_ms);
         progress.batches.succeed(self.events);
@@ -328,6 +329,15 @@ impl Sent {
         mut current: Subscription,
         now_ms: u64,
     ) -> Subscription {
+        let has_same_receiver = current.settings.has_receiver_of(&sent.settings);
+        // Otherwise the former receiver could pause the new one, or park its events.
+        let fail = |refusal: &Refusal, span, doc: &mut Subscription| {
+            if has_same_receiver {
+                refusal.record(span, doc, now_ms);
+            } else {
+                doc.progress.retry_at(now_ms);
+            }
+        };
         let progress = &mut current.progress;
         if !sent
             .progress
@@ -335,6 +345,7 @@ impl Sent {
             .as_ref()
             .is_some_and(|wake| progress.is_in_wake(sent.progress.generation, &wake.id))
         {
+            progress.end_void_wake(sent.progress.generation);
             return current;
         }
         match self {
@@ -357,7 +368,7 @@ impl Sent {
                 progress.enter(*phase, now_ms + sent.settings.lease_ms);
             }
             Self::Failed(refusal, span) if progress.wake == sent.progress.wake => {
-                refusal.record(*span, &mut current, now_ms);
+                fail(refusal, *span, &mut current);
             }
             Self::Stopped {
                 done,
@@ -367,7 +378,7 @@ impl Sent {
                 if let Some(done) = done {
                     done.acknowledge(progress, now_ms);
                 }
-                refusal.record(Some(*event), &mut current, now_ms);
+                fail(refusal, Some(*event), &mut current);
             }
             // A worker or a later attempt has taken over.
             Self::Woken(_) | Self::Stopped { .. } | Self::Failed(..) => {}

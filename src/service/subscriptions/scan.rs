@@ -46,6 +46,15 @@ impl Work {
 /// Advances a subscription towards the tail, as far as that needs no delivery.
 pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work> {
     Positions(source).check(doc).await?;
+    let from = doc.progress.scanned_from.unwrap_or(doc.progress.position);
+    let work = scan_pages(source, doc).await?;
+    // All events before a due one are due, too.
+    let may_be_early = doc.settings.delay_ms.is_some() && work.since_ms().is_none();
+    doc.progress.scanned_from = (may_be_early && from < doc.progress.position).then_some(from);
+    Ok(work)
+}
+
+async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
     let tail = source.tail()?;
     // In a stream, the scan needs only the first match.
     let bytes_max = if source.feed.is_none() {

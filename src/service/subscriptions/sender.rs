@@ -12,15 +12,13 @@ use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
 use crate::service::subscriptions::payload::Label;
 use crate::service::subscriptions::scan::{Work, scan};
 use crate::service::subscriptions::source::Source;
-use crate::service::subscriptions::{Subscriptions, queues};
+use crate::service::subscriptions::{COMMITS_MS, Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Entry, Failure, Phase, Settings, Subscription, retry_pause_ms,
 };
 use crate::types::{error::describe, time::Deadline};
 
-/// Time for the two commits of an attempt, after which other processes may repeat it.
-const COMMITS_MS: u64 = 2_000;
 /// Time after which a sender starts no further attempt without asking its scheduler.
 const RUN_MAX: Duration = Duration::from_secs(1);
 /// Events of no interest after which the position is stored. Sweeps store it, too.
@@ -303,6 +301,9 @@ impl Sender {
             std::future::ready(Ok(sent.record(doc, current, now_ms)))
         };
         let stored = Documents(subscriptions).change(&self.entry, record).await?;
+        if !stored.settings.has_receiver_of(&doc.settings) {
+            return Ok(());
+        }
         let (verdict, refusal) = match sent {
             Sent::Stopped { refusal, event, .. } if refusal.is_final() => {
                 (Verdict::Refused(event.first), refusal)

@@ -2,6 +2,7 @@
 
 mod answers;
 mod blocked;
+mod changes;
 mod commits;
 mod delays;
 mod erasure;
@@ -66,7 +67,7 @@ impl Webhooks for Receivers {
             .push((url.to_owned(), serde_json::from_slice(&body).expect("JSON")));
         match url {
             "fails" => return Err("status 500".to_owned()),
-            "slow" => wait(10).await,
+            _ if url.ends_with("slow") => wait(10).await,
             "hangs" => std::future::pending().await,
             _ => {}
         }

@@ -92,7 +92,7 @@ async fn invalid_queries_and_queries_for_buckets_are_refused() {
 }
 
 /// Appends an event of each type to the stream `a`. A receiver takes the type `poison` for a bad event.
-async fn append_types(leat: &Setup, types: &[&str]) {
+pub(super) async fn append_types(leat: &Setup, types: &[&str]) {
     let record = |name: &&str| json!({"headers": [["type", name]], "body": name});
     let records: Vec<_> = types.iter().map(record).collect();
     let input = json!({"records": records});

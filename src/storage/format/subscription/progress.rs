@@ -82,6 +82,7 @@ pub(crate) enum Phase {
 /// A wake, or a batch of events, that is not complete.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Wake {
+    /// Empty if the wake is void: it only holds the lease of a call whose answer will not count.
     #[prost(string, tag = "1")]
     pub(crate) id: String,
     #[prost(enumeration = "Phase", tag = "2")]
@@ -144,6 +145,10 @@ pub(crate) struct Progress {
     /// Tail of the feed or stream when the position was found to lie beyond it.
     #[prost(uint64, optional, tag = "13")]
     pub(crate) lost_from: Option<u64>,
+    /// With a delay, the first of the events just before the position that only a scan has passed. A new query gets those of them that
+    /// are not due yet. Earlier releases drop it.
+    #[prost(uint64, optional, tag = "14")]
+    pub(crate) scanned_from: Option<u64>,
 }
 
 impl Progress {
@@ -215,11 +220,9 @@ impl Progress {
 
     /// Continues at another position. Everything before it counts as acknowledged.
     pub(crate) fn move_to(&mut self, position: u64) {
-        self.end_wake();
-        self.position = position;
+        self.restart_at(position);
         self.moves += 1;
         self.lost_from = None;
-        self.batches.end_search();
         self.links.retain(|_, link| link.is_named);
         self.links.values_mut().for_each(|link| {
             *link = Link {
@@ -229,10 +232,29 @@ impl Progress {
         });
     }
 
-    /// Forgets the batch that is being sent or has failed, because the next one may have other events between its positions.
+    /// Continues with another query, which may select other events between the positions of the last batch.
     pub(crate) fn select_again(&mut self) {
-        self.end_wake();
+        self.restart_at(self.scanned_from.unwrap_or(self.position));
+    }
+
+    /// Forgets the batch that is being sent or has failed. A running call keeps its lease, but under another id, so its answer
+    /// acknowledges nothing in any release.
+    fn restart_at(&mut self, position: u64) {
+        self.position = position;
+        self.scanned_from = None;
+        self.failures = 0;
         self.batches.end_search();
+        self.wake.take_if(|wake| wake.has_failed);
+        if let Some(wake) = &mut self.wake {
+            wake.id.clear();
+        }
+    }
+
+    /// Ends the lease that the call of this generation has kept after its batch was forgotten.
+    pub(crate) fn end_void_wake(&mut self, generation: u64) {
+        if self.is_in_wake(generation, "") {
+            self.end_wake();
+        }
     }
 
     /// Number of the attempt at the first event of the next batch. Attempts without a stored outcome do not count.
@@ -248,9 +270,7 @@ impl Progress {
 
     /// Continues after the next event, which is skipped or parked.
     pub(crate) fn pass(&mut self, position: u64) {
-        self.end_wake();
-        self.batches.end_search();
-        self.position = position + 1;
+        self.restart_at(position + 1);
     }
 
     pub(crate) fn phase(&self) -> Option<Phase> {

@@ -125,6 +125,11 @@ impl Settings {
             }
     }
 
+    /// Whether both send to the same URL or queue.
+    pub(crate) fn has_receiver_of(&self, other: &Self) -> bool {
+        self.url == other.url && self.queue == other.queue
+    }
+
     pub(crate) fn set_query(&mut self, query: &Query) {
         self.query = query.items().iter().cloned().map(Into::into).collect();
     }
