@@ -54,7 +54,7 @@ pub(crate) struct ServeArgs {
     #[arg(help_heading = "Timing", default_value = "600000")]
     pub(crate) sweep_interval_ms: String,
 
-    /// Time in milliseconds that running requests have to finish after SIGTERM or Ctrl-C: 0 to 600000
+    /// Time in milliseconds that running requests and deliveries have to finish after SIGTERM or Ctrl-C: 0 to 600000
     #[arg(long, env = "LEAT_DRAIN_TIMEOUT_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "10000")]
     pub(crate) drain_timeout_ms: String,

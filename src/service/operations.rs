@@ -13,7 +13,9 @@ use crate::service::durable::{
 };
 use crate::service::error::Result;
 use crate::service::s2::{AppendSession, DeletionProgress, ReadSession, StreamRef};
-use crate::service::subscriptions::{Remaining, Webhooks, deliver, run_deliveries};
+use crate::service::subscriptions::{
+    Remaining, Webhooks, deliver, run_deliveries, take_over_deliveries,
+};
 use crate::service::usage::{History, Prices, Scope, sum_up_usage};
 use crate::service::{Selection, Service, View};
 use crate::types::access::{AccessToken, IssuedToken};
@@ -381,6 +383,12 @@ impl Service {
     /// It begins after [`set_webhooks`](Self::set_webhooks).
     pub async fn run_deliveries(self, stop: watch::Receiver<bool>) {
         run_deliveries(&self.parts.subscriptions, stop).await;
+    }
+
+    /// Lets [`run_deliveries`](Self::run_deliveries) continue the work of other servers that have stopped. It sends one GET every
+    /// 30 s, and never ends.
+    pub async fn take_over_deliveries(self) {
+        take_over_deliveries(&self.parts.subscriptions).await;
     }
 
     /// Counts a request of a client: for a basin or bucket that was just used, or for the account.

@@ -53,7 +53,7 @@ struct Body {
 }
 
 impl<'a> Attempt<'a> {
-    /// Makes the attempt. It ends by `process_end`, the deadline of a function.
+    /// Makes the attempt. It ends by `process_end`, the deadline of a function or of a server that stops.
     pub(super) async fn run(
         source: &'a Source,
         doc: &'a Subscription,

@@ -14,7 +14,7 @@
 //! | `sender`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
 //! | `webhooks`, `queues` | the two kinds of receivers |
 //! | `scheduler` | runs the senders of one feed or stream |
-//! | `server` | runs schedulers after the commits of a server |
+//! | `server` | runs schedulers after the commits of a server, and when another one has stopped |
 //! | `sweep` | finds work that is left, and subscriptions without a feed |
 //! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
 
@@ -46,6 +46,7 @@ mod workers;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -59,7 +60,7 @@ pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
 pub(super) use scheduler::deliver;
 pub(crate) use scheduler::deliver_topic;
-pub(super) use server::run_deliveries;
+pub(super) use server::{run_deliveries, take_over_deliveries};
 pub(crate) use signing::{Keys, Ticket};
 pub(crate) use status::Status;
 pub use webhooks::{Answer, Call, Webhooks};
@@ -116,6 +117,8 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
 struct Shared {
     webhooks: SetOnce<Arc<dyn Webhooks>>,
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
+    /// Time by which the calls of a server that stops must end.
+    calls_end: OnceLock<Deadline>,
     signing_seed: OnceCell<Bytes>,
     former_keys: FormerKeys,
     /// URLs of the queues to which subscriptions may send.
@@ -137,6 +140,7 @@ impl Shared {
         Self {
             webhooks: SetOnce::new(),
             queue: OnceLock::new(),
+            calls_end: OnceLock::new(),
             signing_seed: OnceCell::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),
@@ -217,6 +221,14 @@ impl Subscriptions {
     /// Sets the URLs of the queues to which subscriptions may send. Only the first call counts.
     pub(crate) fn allow_queues(&self, urls: Vec<String>) {
         self.shared.allowed_queues.get_or_init(|| urls);
+    }
+
+    /// Shortens the calls that begin from now on, so that their outcomes are stored within this time.
+    pub(crate) fn end_calls_within(&self, time: Duration) {
+        let for_calls = time.saturating_sub(Duration::from_millis(COMMITS_MS / 2));
+        self.shared
+            .calls_end
+            .get_or_init(|| Deadline::after(for_calls));
     }
 
     pub(crate) fn parking(&self) -> Parking<'_> {

@@ -278,7 +278,8 @@ impl Sender {
     /// Sends the committed wake of `doc`, and stores the outcome.
     async fn attempt(&mut self, doc: &Subscription, due_end: u64) -> Result<()> {
         let tail = self.source.tail()?.min(due_end);
-        let sent = Attempt::run(&self.source, doc, due_end, self.process_end).await;
+        let server_end = self.source.subscriptions.shared.calls_end.get().copied();
+        let sent = Attempt::run(&self.source, doc, due_end, self.process_end.or(server_end)).await;
         self.has_reached_tail = doc.stream.is_some()
             && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
         let outcome = match &sent {

@@ -9,12 +9,14 @@ use tokio::task::JoinSet;
 
 use crate::service::subscriptions::scheduler::Scheduler;
 use crate::service::subscriptions::{DeliveryQueue, Subscriptions};
-use crate::storage::format::subscription::{ENTRIES, Entry, Topic};
-use crate::store::list_all;
-use crate::types::error::describe;
+use crate::storage::format::subscription::{ENTRIES, Entry, HANDED_OVER, Topic};
+use crate::store::{self, ETag, list_all};
+use crate::types::{error::describe, id::random_hex};
 
 /// Shortest time between two searches for all subscriptions.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two checks whether another server has stopped.
+const TAKE_OVER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Feeds and streams for which this process was asked to deliver.
 #[derive(Debug, Default)]
@@ -98,27 +100,73 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
         }
     }
     schedulers.signals.clear();
+    // This comes first, because the process may be killed while it waits. The others then wait for the leases of its calls.
+    if !schedulers.tasks.is_empty() {
+        hand_over(subscriptions).await;
+    }
     while schedulers.tasks.join_next().await.is_some() {}
 }
 
-/// Asks for a delivery of all containers with subscriptions: now, and after each notification.
-async fn search_subscriptions(subscriptions: &Subscriptions, again: &Notify) {
+/// Makes the other servers look at all subscriptions.
+async fn hand_over(subscriptions: &Subscriptions) {
+    let store = subscriptions.context.store();
+    if let Err(error) = store.put(HANDED_OVER, random_hex().into()).await {
+        tracing::warn!(
+            error = describe(&error),
+            "cannot hand over the subscriptions; events that wait follow the next append or sweep"
+        );
+    }
+}
+
+/// Continues the backlogs, retries and delays of servers that have stopped. It never ends.
+pub(crate) async fn take_over_deliveries(subscriptions: &Subscriptions) {
+    subscriptions.shared.webhooks.wait().await;
+    let mut known = None;
     loop {
-        match list_all(subscriptions.context.store(), ENTRIES.to_owned()).await {
-            Ok(listed) => {
-                for entry in listed
-                    .into_iter()
-                    .filter_map(|listed| Entry::parse(&listed.key))
-                {
-                    subscriptions.request_delivery(&entry.topic()).await;
-                }
-            }
+        tokio::time::sleep(TAKE_OVER_INTERVAL).await;
+        match take_over(subscriptions, known.as_ref()).await {
+            Ok(current) => known = current,
             Err(error) => tracing::warn!(
                 error = describe(&error),
-                "cannot list subscriptions; the next sweep tries again"
+                "cannot check whether another server has left deliveries"
             ),
+        }
+    }
+}
+
+/// Asks for all deliveries if a server has stopped since this version of [`HANDED_OVER`]. Yields the current one.
+async fn take_over(
+    subscriptions: &Subscriptions,
+    known: Option<&ETag>,
+) -> store::Result<Option<ETag>> {
+    let found = subscriptions.context.store().get(HANDED_OVER).await?;
+    let current = found.map(|object| object.etag);
+    if current.as_ref() != known {
+        request_all(subscriptions).await?;
+    }
+    Ok(current)
+}
+
+/// Asks for all deliveries: now, and after each notification.
+async fn search_subscriptions(subscriptions: &Subscriptions, again: &Notify) {
+    loop {
+        if let Err(error) = request_all(subscriptions).await {
+            tracing::warn!(
+                error = describe(&error),
+                "cannot list subscriptions; the next sweep tries again"
+            );
         }
         tokio::time::sleep(SEARCH_INTERVAL).await;
         again.notified().await;
     }
+}
+
+/// Asks for a delivery of each feed and stream with subscriptions.
+async fn request_all(subscriptions: &Subscriptions) -> store::Result<()> {
+    for listed in list_all(subscriptions.context.store(), ENTRIES.to_owned()).await? {
+        if let Some(entry) = Entry::parse(&listed.key) {
+            subscriptions.request_delivery(&entry.topic()).await;
+        }
+    }
+    Ok(())
 }

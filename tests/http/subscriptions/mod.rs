@@ -15,6 +15,7 @@ mod progress;
 mod queries;
 mod receivers;
 mod refusals;
+mod restarts;
 mod restores;
 mod streams;
 mod wakes;

@@ -8,6 +8,7 @@
 //! | `changed/<kind>-<container>` | random bytes; replaced when a subscription of the container was created, changed or deleted |
 //! | `revised/<kind>-<container>` | the same, but only when processes must load the documents that they know again |
 //! | `wake-streams/<incarnation>` | this stream gets wake events. It has the key of the entry of a subscription that sends them, or is empty |
+//! | `handed-over` | random bytes; replaced by a server that stops, so that others continue its deliveries |
 //! | `keys` | JSON: public signing keys, each with the time until which it stays published, or `null` while it signs |
 //!
 //! ```text
@@ -40,6 +41,8 @@ pub(crate) const ENTRIES: &str = "subscriptions/entries/";
 pub(crate) const SIGNING_SEED: &str = "meta/signing";
 /// Key of the list of the public signing keys.
 pub(crate) const PUBLIC_KEYS: &str = "subscriptions/keys";
+/// Key of the object that a server replaces when it stops.
+pub(crate) const HANDED_OVER: &str = "subscriptions/handed-over";
 
 const KIND: u8 = b'w';
 const WHAT: &str = "subscription";

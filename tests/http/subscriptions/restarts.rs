@@ -1,0 +1,112 @@
+//! A server that stops, and the one that continues its work.
+
+use std::sync::Arc;
+
+use axum::Router;
+use serde_json::json;
+use tokio::sync::Notify;
+
+use super::{Setup, wait};
+use crate::support::client::{Client, WITHIN, eventually};
+use crate::support::server::{Server, ServerOptions};
+
+/// Starts another server, which finds no subscription at its start.
+async fn successor(leat: &Setup) -> Setup {
+    let next = Setup::on(leat.faults.clone());
+    tokio::spawn(next.service.clone().take_over_deliveries());
+    wait(100).await;
+    next
+}
+
+#[apply(simulated_test!)]
+async fn another_server_continues_a_backlog_a_retry_and_a_delay_within_a_minute() {
+    for settings in [
+        json!({"url": "slow", "stream": "a", "batch_events": 1}),
+        json!({"url": "slow", "batch_events": 1}),
+        json!({"url": "503 20", "stream": "a"}),
+        json!({"url": "ok", "stream": "a", "delay_ms": 20_000}),
+    ] {
+        let leat = Setup::new().await;
+        let next = successor(&leat).await;
+        let url = settings["url"].as_str().unwrap();
+        leat.client.stream("a").await;
+        leat.of_basin("PUT", "s", settings.clone()).await.is(201);
+        leat.client.append_bodies("a", &["1", "2"]).await;
+        assert_eq!(next.positions(url).await, json!([]));
+        leat.stop.send_replace(true);
+        wait(59).await;
+        assert_ne!(next.positions(url).await, json!([]), "{settings}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_idle_server_looks_for_stopped_ones_with_two_reads_a_minute() {
+    let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
+    leat.stop.send_replace(true);
+    let next = successor(&leat).await;
+    let before = next.store.counts();
+    wait(3_600).await;
+    assert_eq!(next.store.counts().total() - before.total(), 120);
+    assert_eq!(next.store.counts().writes(), before.writes());
+}
+
+/// Sends SIGTERM to a server during a call, which is answered after a notification.
+async fn stop_during_call(options: &ServerOptions) -> (Server, Arc<Notify>) {
+    let [called, answer] = [(); 2].map(|()| Arc::new(Notify::new()));
+    let (begun, released) = (called.clone(), answer.clone());
+    let receive = async move |_body: String| {
+        begun.notify_one();
+        released.notified().await;
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, Router::new().fallback(receive)).into_future());
+
+    let server = options.start();
+    let client = Client::with_basin_on(&server, "test-basin").await;
+    client.stream("a").await;
+    client.append_bodies("a", &["1"]).await;
+    let settings = json!({"url": url, "stream": "a", "position": 0});
+    client
+        .put("/basins/test-basin/subscriptions/s")
+        .json(&settings)
+        .send()
+        .await
+        .is(201);
+    tokio::time::timeout(WITHIN, called.notified())
+        .await
+        .unwrap();
+    server.sigterm();
+    eventually("the server stops", async || {
+        server.log().contains("shutting down")
+    })
+    .await;
+    (server, answer)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_has_the_time_to_drain_and_its_outcome_is_stored() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = ServerOptions::on_folder(folder.path()).flag("--drain-timeout-ms", "600000");
+    let (mut server, answer) = stop_during_call(&options).await;
+    // Calls have five seconds even without a time to drain.
+    wait(6).await;
+    answer.notify_one();
+    assert!(server.wait(WITHIN).success());
+    let next = options.start();
+    let client = Client::on(&next, "test-basin");
+    let shown = client
+        .get("/basins/test-basin/subscriptions/s")
+        .send()
+        .await;
+    assert_eq!(shown.is(200).json()["position"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_signal_does_not_wait_for_a_call() {
+    let options = ServerOptions::on("memory:").flag("--drain-timeout-ms", "600000");
+    let (mut server, _answer) = stop_during_call(&options).await;
+    server.sigterm();
+    assert_eq!(server.wait(WITHIN).code(), Some(1));
+    assert!(server.log().contains("second signal"), "{}", server.log());
+}
