@@ -5,6 +5,9 @@ use std::{sync::Arc, time::Duration};
 use axum::{Router, response::AppendHeaders};
 use http::{HeaderMap, StatusCode};
 use leat::service::subscriptions::{Answer, Call};
+use leat::service::{Options, Service};
+use leat::store::Operation;
+use leat::types::time::{Clock, Deadline};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -168,6 +171,36 @@ async fn expired_events_count_once_when_the_receiver_has_passed_their_notice() {
     wait(10).await;
     assert_eq!(leat.positions(url).await, json!([[2, 3, 4], [3, 4], [4]]));
     assert_eq!(leat.show("s").await["expired_events"], 3);
+}
+
+#[apply(simulated_test!)]
+async fn functions_get_through_a_backlog_with_two_writes_for_each_call() {
+    for url in [
+        "stops status=413 after=10 slow",
+        "stops status=503 after=10 pause=60",
+    ] {
+        let leat = Setup::following(&["first"], json!({"url": url})).await;
+        leat.stop.send_replace(true);
+        leat.stop.closed().await;
+        assert_eq!(leat.calls(url).await.len(), 1);
+        leat.client.append_bodies("a", &["good"; 100]).await;
+        let commits = || leat.faults.count(Operation::Replace, "subscriptions/");
+        let before = commits();
+        let basin = "test-basin".try_into().unwrap();
+        for _ in 0..20 {
+            // Each invocation may run in a new process.
+            let function = Service::new(leat.store.clone(), Clock::system(), Options::default());
+            function.set_webhooks(leat.receivers.clone());
+            let turn = Deadline::after(Duration::from_secs(20));
+            match function.deliver(&basin, turn).await.unwrap().due {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => break,
+            }
+        }
+        assert_eq!(leat.show("s").await["position"], 101);
+        assert_eq!(leat.calls(url).await.len(), 10);
+        assert_eq!(commits() - before, 20);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
