@@ -3090,7 +3090,7 @@ components:
           tags: { type: [array, 'null'], items: { type: string } }
           stream: { type: 'null' }
     SubscriptionQuery:
-      type: array
+      type: [array, 'null']
       maxItems: 256
       description: Selects by the headers `type` and `tag` of the records. One item must match
       items:
@@ -3112,17 +3112,18 @@ components:
         description: { type: string, maxLength: 1024 }
     SubscriptionChange:
       type: object
+      description: A missing field stays as it is, and `null` gives a setting its default
       properties:
         paused: { type: boolean }
-        batch_events: { type: integer, minimum: 1, maximum: 1000 }
-        timeout_ms: { type: integer, minimum: 1000, maximum: 30000 }
+        batch_events: { type: [integer, 'null'], minimum: 1, maximum: 1000 }
+        timeout_ms: { type: [integer, 'null'], minimum: 1000, maximum: 30000 }
         position: { $ref: '#/components/schemas/Number' }
         query: { $ref: '#/components/schemas/SubscriptionQuery', description: Selects the events from the position on. Parked events stay }
         url: { type: string }
         queue: { type: string, description: 'Name, URL or ARN of an allowed queue of Amazon SQS, instead of `url`' }
         batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }
         park_after: { type: [integer, 'null'], minimum: 1, maximum: 10000, description: Failed attempts with a single event after which it is parked }
-        pause_on_gone: { type: boolean, description: Whether the answer 410 pauses the subscription }
+        pause_on_gone: { type: [boolean, 'null'], description: Whether the answer 410 pauses the subscription }
         headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown. A new `url` needs them again }
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         delay_ms: { $ref: '#/components/schemas/Delay' }

@@ -37,7 +37,8 @@ use crate::tools::inspect::Inspector;
 use crate::tools::progress::Progress;
 use crate::tools::recover;
 use crate::tools::setup::Setup;
-use crate::types::{error::describe, time::Clock};
+use crate::types::error::describe;
+use crate::types::time::{Clock, Deadline};
 
 /// How often the metrics recorder moves its samples into histogram buckets.
 const METRICS_INTERVAL: Duration = Duration::from_secs(5);
@@ -145,6 +146,8 @@ async fn run_server(
     let mut limits = serve::Limits::of_process();
     let metrics = telemetry::start_metrics()?;
     let signals = serve::signals()?;
+    // The same signals, for the work that follows the last request.
+    let mut later_signals = serve::signals()?;
     let token = config.service.auth.in_shell();
     let auth = root_token::load(config.service.auth).await?;
 
@@ -218,11 +221,19 @@ async fn run_server(
         drain_timeout: config.drain_timeout,
     };
     limits.memory = service.memory().clone();
-    let ended = serve::run(listener, app, tls, limits, shutdown).await;
+    let drain_end = async {
+        later_signals.recv().await;
+        Deadline::after(config.drain_timeout)
+    };
+    let (mut ended, drain_end) =
+        tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
     others.iter().for_each(JoinHandle::abort);
     leat.stop(config.drain_timeout).await;
     if !matches!(ended, Ended::Interrupted(_)) {
-        leat.hand_over().await;
+        tokio::select! {
+            () = leat.hand_over(drain_end.remaining()) => {}
+            Some(()) = later_signals.recv() => ended = Ended::Interrupted(0),
+        }
     }
     [metrics_task, token_task]
         .iter()

@@ -42,8 +42,8 @@ use crate::types::{error::Invalid, name::BasinName, time::Clock};
 
 /// Time that deletions of basins have to finish when a store is closed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that calls of receivers have to finish. Otherwise other processes repeat them.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shortest time that calls of receivers have to finish. Otherwise other processes repeat them.
+const DELIVERY_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Time that a process has to end its journal. If that fails, others release its streams.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time that a process has to write its usage when it ends.
@@ -127,6 +127,7 @@ impl Leat {
                 tasks.spawn(async move { sweeper.run(interval).await });
             }
             tokio::spawn(service.clone().run_deliveries(stop_deliveries.subscribe()));
+            tasks.spawn(service.clone().take_over_deliveries());
             let usage = service.clone();
             tasks.spawn(async move { usage.write_usage_regularly().await });
         }
@@ -204,7 +205,7 @@ impl Leat {
     /// and routers. A program that ends without it loses no acknowledged record.
     pub async fn close(&self) {
         self.stop(DELETION_TIMEOUT).await;
-        self.hand_over().await;
+        self.hand_over(DELIVERY_TIMEOUT_MIN).await;
     }
 
     /// First step of closing: stops the background work.
@@ -222,9 +223,18 @@ impl Leat {
     }
 
     /// Second step: completes deliveries, ends the journal and writes the usage.
-    pub(crate) async fn hand_over(&self) {
+    pub(crate) async fn hand_over(&self, delivery_timeout: Duration) {
+        let delivery_timeout = delivery_timeout.max(DELIVERY_TIMEOUT_MIN);
+        self.service()
+            .subscriptions()
+            .end_calls_within(delivery_timeout);
         self.0.stop_deliveries.send_replace(true);
-        let _ = timeout(DELIVERY_TIMEOUT, self.0.stop_deliveries.closed()).await;
+        let delivered = timeout(delivery_timeout, self.0.stop_deliveries.closed()).await;
+        if delivered.is_err() {
+            tracing::warn!(
+                "a delivery did not finish in time, so its events will be sent again; a server waits longer with --drain-timeout-ms"
+            );
+        }
         let _ = timeout(JOURNAL_TIMEOUT, Box::pin(self.service().close_journal())).await;
         let _ = timeout(USAGE_TIMEOUT, Box::pin(self.service().write_usage())).await;
     }

@@ -1340,5 +1340,41 @@
   test: *subscriptions
   edits:
     - file: src/service/subscriptions/outcome.rs
-      old: refusal.record(Some(span.only(*position)), &mut current, now_ms)
-      new: current.progress.position = *position + 1
+      old: fail(refusal, Some(*event), &mut current)
+      new: current.progress.position = event.next
+
+- name: progress-of-a-call-is-lost
+  invariant: none
+  description: The events before the one that an answer names in `leat-next` are sent again.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/outcome.rs
+      old: self.next.as_deref()
+      new: None
+
+- name: unfinished-event-is-acknowledged
+  invariant: none
+  description: The event that an answer names in `leat-next` counts as done.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/outcome.rs
+      old: Sent::Batch(done)
+      new: 'Sent::Batch(Span { next: position + 1, ..done })'
+
+- name: foreign-position-is-progress
+  invariant: none
+  description: A `leat-next` beyond its batch acknowledges events.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/outcome.rs
+      old: value.parse().ok()?
+      new: value.parse::<u64>().ok()?.min(labels.last()?.position)
+
+- name: change-ends-the-lease
+  invariant: none
+  description: After a new query or position, a call begins while the former one still runs.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/subscription/progress.rs
+      old: self.wake.take_if(|wake| wake.has_failed)
+      new: self.wake.take()
