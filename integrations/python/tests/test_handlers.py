@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from queue import SimpleQueue
 from threading import Event as Flag
-from threading import Thread
+from threading import Thread, get_ident
 from types import SimpleNamespace
 from unittest import TestCase
 from unittest.mock import patch
@@ -29,6 +29,7 @@ from leat_events import (
     ReactionContext,
     UnavailableError,
 )
+from leat_events.reactions.calls import Call
 
 PAYMENTS = [Event("paid", data=number) for number in range(3)]
 
@@ -86,12 +87,18 @@ def records(*kinds):
     return {"Records": [record(position, **kind) for position, kind in enumerate(kinds)]}
 
 
+def of_old_leat(headers):
+    """The headers as Leat 0.1.6 sends them, which does not know `leat-next`."""
+    return {name: value for name, value in headers.items() if name != "leat-attempt"}
+
+
 def hide_log(case):
     return case.enterContext(patch.object(logging.getLogger("leat_events"), "handle"))
 
 
 class Handlers(TestCase):
     client = EventStream
+    ways_to_leave_the_request = (("asgi_handler", {}), ("wsgi_handler", {"concurrency": 1}))
 
     def setUp(self):
         self.log = hide_log(self)
@@ -164,6 +171,7 @@ class Handlers(TestCase):
                     status, headers, _ = send(create(self.failing(error)), self.headers, self.body)
                     told = {name: headers[name] for name in ["retry-after", "leat-refused"] if name in headers}
                     self.assertEqual((status, told, self.take_tried()), (expected, fields, [0, 1]))
+                    self.assertEqual(headers["leat-next"], "1")
 
     def test_each_platform_refuses_what_is_not_from_its_subscription(self):
         for method, send in PLATFORMS.items():
@@ -273,7 +281,7 @@ class Handlers(TestCase):
             self.assertRaises(RuntimeError, self.store.deliver, "mails", lambda *_, result=result: result)
         self.assertEqual((self.take_tried(), self.store.parked("mails")), ([0, 1], []))
         asyncio.run(self.store.deliver_async("mails", self.stream.wsgi_handler(self.failing(BadEventError()))))
-        self.assertEqual((self.tried, self.store.parked("mails")), ([0, 1, 2], [1]))
+        self.assertEqual((self.tried, self.store.parked("mails")), ([1, 2], [1]))
 
     def test_no_reaction_begins_after_the_time_limit(self):
         pass_time = self.stop_clock()
@@ -286,11 +294,11 @@ class Handlers(TestCase):
         handler = self.stream.lambda_handler(self.logged(react))
 
         def outcome_of(limit, *context, **request_context):
-            headers = self.headers | {"leat-timeout-ms": limit}
+            headers = of_old_leat(self.headers) | {"leat-timeout-ms": limit}
             return call_lambda(handler, headers, self.body, *context, **request_context)[0], self.take_tried()
 
         self.assertEqual(outcome_of("50000"), (200, [0, 1, 2]))
-        self.assertEqual(seen, [(False, 30), (False, 10), (True, 0)])
+        self.assertEqual(seen, [(False, 29), (False, 9), (True, 0)])
         self.assertEqual(outcome_of("10000"), (504, [0]))
         # Leat 0.1.4 names no limit, and waits for at most 30 seconds.
         self.assertEqual(outcome_of(""), (504, [0, 1]))
@@ -401,9 +409,119 @@ class Handlers(TestCase):
         failures = handler(records({}, {}, {}), remaining(10))["batchItemFailures"]
         self.assertEqual((self.tried, failures), ([0], [{"itemIdentifier": "m1"}, {"itemIdentifier": "m2"}]))
 
+    def last_log(self):
+        return self.log.call_args.args[0].getMessage()
+
+    def test_after_half_of_its_time_each_handler_asks_for_another_call_which_is_no_failure(self):
+        pass_time = self.stop_clock()
+        reactions = self.logged(lambda *_: pass_time(8))
+        for method, send in PLATFORMS.items():
+            status, headers, _ = send(getattr(self.stream, method)(reactions), self.headers, self.body)
+            self.assertEqual((status, headers["leat-next"], self.take_tried()), (413, "2", [0, 1]))
+        self.assertEqual(self.store.deliver("mails", self.stream.wsgi_handler(reactions)), 2)
+        self.assertEqual(self.tried, [0, 1, 2])
+        self.log.assert_not_called()
+
+    def test_a_handler_answers_although_a_reaction_hangs(self):
+        pass_time = self.stop_clock()
+        begun, hang = Flag(), Flag()
+        self.addCleanup(hang.set)
+        wait_for = Call.wait_for
+
+        def react(event, _):
+            if event.position == 1:
+                begun.set()
+                hang.wait(WAIT_SECONDS)
+
+        async def wait_from_shortly_before_the_limit(call, work):
+            while not begun.is_set():
+                await work.wait(0.001)
+            pass_time(29.5)
+            await wait_for(call, work)
+
+        self.enterContext(patch.object(Call, "wait_for", wait_from_shortly_before_the_limit))
+        reactions = self.logged(react)
+        for method, options in self.ways_to_leave_the_request:
+            begun.clear()
+            handler = getattr(self.stream, method)(reactions, **options)
+            status, headers, _ = PLATFORMS[method](handler, self.headers, self.body)
+            self.assertEqual((status, headers["leat-next"]), (504, "1"))
+            self.assertIn("'paid' at position 1", self.last_log())
+            pass_time(31)
+
+    def test_only_a_blocking_reaction_without_concurrency_has_the_thread_of_its_request(self):
+        for options, expected in [({}, self.client is EventStream), ({"concurrency": 1}, False)]:
+            handler = self.stream.wsgi_handler({"mails": lambda *_: self.tried.append(get_ident())}, **options)
+            call_wsgi(handler, self.headers, self.body)
+            self.assertEqual([thread == get_ident() for thread in self.take_tried()], [expected] * 3)
+
+    def test_an_error_that_is_no_exception_leaves_the_handler(self):
+        class Interrupt(BaseException):
+            pass
+
+        for options in [{}, {"concurrency": 1}]:
+            handler = self.stream.lambda_handler(self.failing(Interrupt()), **options)
+            self.assertRaises(Interrupt, call_lambda, handler, self.headers, self.body)
+
+    def test_a_call_that_has_no_time_left_blames_no_event(self):
+        handler = self.stream.lambda_handler(self.logged())
+        status, headers, _ = call_lambda(handler, self.headers, self.body, remaining(0))
+        self.assertEqual((status, headers.get("leat-next")), (504, None))
+
+    def test_leat_0_1_6_is_made_to_halve_a_batch_in_which_an_outage_follows_some_progress(self):
+        handler = self.stream.wsgi_handler(self.failing(UnavailableError(retry_after=9)))
+        status, headers, _ = call_wsgi(handler, of_old_leat(self.headers), self.body)
+        self.assertEqual((status, headers.get("retry-after")), (504, None))
+        self.assertRaises(RuntimeError, self.store.deliver, "mails", handler)
+        sent, body = self.capture()
+        status, headers, _ = call_wsgi(handler, of_old_leat(sent), body)
+        self.assertEqual((status, headers.get("retry-after")), (503, "9"))
+
+    def test_an_event_that_cannot_be_read_fails_at_its_turn_and_the_log_names_it(self):
+        self.writer.append([Event("registered")])
+        self.writer.erase([{"types": ["registered"]}])
+        handler = self.stream.wsgi_handler(self.logged())
+        for attempt in [1, 2]:
+            self.assertRaisesRegex(RuntimeError, "500.*erased", self.store.deliver, "mails", handler)
+            self.assertIn(f"'registered' at position 3, in attempt {attempt}", self.last_log())
+        self.assertEqual(self.tried, [0, 1, 2])
+
+    def test_a_reaction_sees_its_attempt_if_the_sender_names_it(self):
+        attempts = []
+
+        def react(event, context):
+            attempts.append(context.attempt)
+            if (event.position, context.attempt) == (1, 1):
+                raise ValueError("once")
+
+        call_wsgi(self.stream.wsgi_handler(self.logged(react)), of_old_leat(self.headers), self.body)
+        self.writer.subscribe("others", queue="jobs", start=0)
+        handler = self.stream.sqs_handler(self.logged(react))
+        self.assertRaises(ValueError, self.store.deliver, "others", handler)
+        self.store.deliver("others", handler)
+        self.assertEqual(attempts, [None, None, None, 1, 1, 2, 1])
+        self.assertIn("'paid' at position 1, in attempt 1", self.last_log())
+
+    def test_the_store_in_memory_takes_a_leat_next_only_if_it_names_an_event_of_the_call(self):
+        results = [{"statusCode": 413, "headers": {"leat-next": text}} for text in ["0", "3", "-1", "1.0", "1,1", ""]]
+        results.append({"statusCode": 422, "headers": {"leat-next": "2", "leat-refused": "1"}})
+        for result in results:
+            self.assertRaises(RuntimeError, self.store.deliver, "mails", lambda *_, result=result: result)
+        self.store.deliver("mails", self.stream.wsgi_handler(self.logged()))
+        self.assertEqual(self.tried, [0, 1, 2])
+
+    def test_concurrency_needs_a_whole_number_a_tag_and_a_webhook(self):
+        create = self.stream.wsgi_handler
+        self.assertRaisesRegex(TypeError, "needs group_by_tag", create, self.logged(), concurrency=2)
+        self.assertRaisesRegex(TypeError, "start of a tag", create, self.logged(), group_by_tag="")
+        for number in [0, 1.5, True]:
+            self.assertRaisesRegex(ValueError, "at least 1", create, self.logged(), concurrency=number)
+        self.assertRaisesRegex(TypeError, "no option", self.stream.sqs_handler, self.logged(), concurrency=2)
+
 
 class HandlersAsync(Handlers):
     client = AsyncEventStream
+    ways_to_leave_the_request = (("lambda_handler", {}), ("wsgi_handler", {}))
 
     def reaction(self, function):
         async def react(*arguments):

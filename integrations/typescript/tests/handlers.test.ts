@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { TestContext } from "node:test";
+import { format } from "node:util";
 import { BadEventError, LeatError, UnavailableError } from "leat-events";
 import type { FetchHandler, HandlerReactions, Reactions, WebhookHandler } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
@@ -15,7 +16,8 @@ type Call = { headers: Record<string, string>; body: string };
 
 /** A store with three events, the call that it sends for them, and a log of the positions that reactions get. */
 async function setUp(context: TestContext) {
-  context.mock.method(console, "error", () => {});
+  const errors: string[] = [];
+  context.mock.method(console, "error", (...parts: unknown[]) => errors.push(format(...parts)));
   const store = new MemoryStore();
   const stream = store.open<Added>();
   await stream.subscribe("mails", { url: HOOK });
@@ -38,7 +40,7 @@ async function setUp(context: TestContext) {
       return reaction(event, delivery);
     },
   });
-  return { store, stream, call: await capture(), capture, tried, logged };
+  return { store, stream, call: await capture(), capture, tried, logged, errors };
 }
 
 /** Replaces the clock of time limits. The returned function moves it. */
@@ -50,6 +52,12 @@ function stopClock(context: TestContext): (durationMs: number) => void {
 
 const post = (call: Call, signal?: AbortSignal) => new Request(HOOK, { method: "POST", ...call, signal });
 const within = (call: Call, limit: string) => ({ ...call, headers: { ...call.headers, "leat-timeout-ms": limit } });
+/** The call as Leat 0.1.6 sends it, which does not know `leat-next`. */
+const ofOldLeat = (call: Call) => ({
+  ...call,
+  headers: Object.fromEntries(Object.entries(call.headers).filter(([name]) => name !== "leat-attempt")),
+});
+const stopOf = ({ status, headers }: Response) => [status, headers.get("leat-next")];
 const lambdaEvent = (call: Call, requestContext = {}) => ({ ...call, requestContext });
 const remaining = (timeMs: number) => ({ getRemainingTimeInMillis: () => timeMs });
 
@@ -127,7 +135,7 @@ test("a bad event is parked alone, and an outage parks nothing", async (context)
   assert.deepEqual(store.parked("mails"), []);
   tried.length = 0;
   await store.deliver(failing(new BadEventError("never")));
-  assert.deepEqual([tried, store.parked("mails")], [[0, 1, 2], [1]]);
+  assert.deepEqual([tried, store.parked("mails")], [[1, 2], [1]]);
   assert.throws(() => store.parked("mail"), /no subscription "mail"/);
 });
 
@@ -145,7 +153,8 @@ test("the store in memory parks only for the status 422 with a position of the b
 });
 
 test("no reaction begins after the time limit, also if no timer could fire", async (context) => {
-  const { stream, call, tried, logged } = await setUp(context);
+  const { stream, capture, tried, logged } = await setUp(context);
+  const call = ofOldLeat(await capture());
   const pass = stopClock(context);
   const handler = stream.lambdaHandler(logged(() => pass(20_000)));
   const outcomeOf = async (...given: Parameters<typeof handler>) => [
@@ -341,4 +350,119 @@ test("only the answer to a Lambda event can carry a failure as JSON", async (con
   }
   const response = await stream.fetchHandler(reactions)(post(call));
   assert.throws(() => JSON.stringify(response), /must not be sent as JSON/);
+});
+
+test("after half of its time, each handler asks for another call, which is no failure", async (context) => {
+  const { store, stream, call, tried, logged, errors } = await setUp(context);
+  const pass = stopClock(context);
+  const reactions = logged(() => pass(8_000));
+  assert.deepEqual(stopOf(await stream.fetchHandler(reactions)(post(call))), [413, "2"]);
+  const { statusCode, headers } = await stream.lambdaHandler(reactions)(lambdaEvent(call), remaining(10_000));
+  assert.deepEqual([statusCode, headers["leat-next"]], [413, "1"]);
+  const written: unknown[] = [];
+  await stream.nodeHandler(reactions)(call, {
+    writeHead: (status, fields) => written.push(status, fields["leat-next"], fields.connection),
+    end() {},
+  });
+  assert.deepEqual(written, [413, "2", undefined]);
+  tried.length = 0;
+  await store.deliver(stream.fetchHandler(reactions));
+  assert.deepEqual([tried, errors], [[0, 1, 2], []]);
+});
+
+test("a handler answers in time although a reaction hangs, and the next call waits for that", async (context) => {
+  const { stream, call, tried, logged, errors } = await setUp(context);
+  const [begun, hang] = [gate(), gate()];
+  const handler = stream.fetchHandler(logged(({ data }) => data === 1 && Promise.all([begun.open(), hang.opened])));
+  const pass = stopClock(context);
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  const hanging = handler(post(call));
+  await begun.opened;
+  context.mock.timers.tick(29_400);
+  context.mock.timers.tick(100);
+  assert.deepEqual(stopOf(await hanging), [504, "1"]);
+  assert.match(errors.at(-1)!, /"added" at position 1, .* before the reaction has returned/);
+  context.mock.timers.reset();
+  const realTimeout = setTimeout;
+  context.mock.method(globalThis, "setTimeout", (callback: () => void, delayMs: number) => {
+    if (delayMs < 100) pass(5_000);
+    return realTimeout(callback, delayMs);
+  });
+  assert.deepEqual(
+    [stopOf(await handler(post(call))), tried],
+    [
+      [503, null],
+      [0, 1],
+    ],
+  );
+});
+
+test("a call that has no time left blames no event", async (context) => {
+  const { stream, call, logged } = await setUp(context);
+  const { statusCode, headers } = await stream.lambdaHandler(logged())(lambdaEvent(call), remaining(0));
+  assert.deepEqual([statusCode, headers["leat-next"]], [504, undefined]);
+});
+
+test("Leat 0.1.6 is made to halve a batch in which an outage follows some progress", async (context) => {
+  const { stream, call } = await setUp(context);
+  const answerIfDownAt = async (down: number) => {
+    const outage = new UnavailableError("429", { retryAfterMs: 9_000 });
+    const handler = stream.fetchHandler({ mails: ({ position }) => position === down && Promise.reject(outage) });
+    const { status, headers } = await handler(post(ofOldLeat(call)));
+    return [status, headers.get("retry-after")];
+  };
+  assert.deepEqual(await answerIfDownAt(0), [503, "9"]);
+  assert.deepEqual(await answerIfDownAt(1), [504, null]);
+});
+
+test("an event that cannot be read fails at its turn, and the log names it", async (context) => {
+  const { store, stream, tried, logged, errors } = await setUp(context);
+  await store.open().append([{ type: "100%s" }]);
+  await store.open().erase([{ types: ["100%s"] }]);
+  for (const attempt of [1, 2]) {
+    await assert.rejects(store.deliver(stream.fetchHandler(logged())), /500: .* was erased/);
+    assert.match(errors.at(-1)!, new RegExp(`"mails" .* "100%s" at position 3, in attempt ${attempt}: LeatError`));
+  }
+  assert.deepEqual(tried, [0, 1, 2]);
+});
+
+test("a reaction sees its attempt, if the sender names it", async (context) => {
+  const { store, stream, call, logged, errors } = await setUp(context);
+  const attempts: unknown[] = [];
+  const reactions = logged(({ position }, { attempt }) => {
+    attempts.push(attempt);
+    if (position === 1 && attempt === 1) throw new Error("once");
+  });
+  await stream.fetchHandler(reactions)(post(ofOldLeat(call)));
+  assert.deepEqual(attempts.splice(0), [undefined, undefined, undefined]);
+  await stream.subscribe("jobs", { queue: "jobs", from: "start" });
+  const handler = stream.sqsHandler({ jobs: reactions.mails! });
+  await assert.rejects(store.deliverSqs(handler), /once/);
+  await store.deliverSqs(handler);
+  assert.deepEqual(attempts, [1, 1, 2, 1]);
+  assert.match(errors.at(-1)!, /"jobs" .* "added" at position 1, in attempt 1/);
+});
+
+test("the store in memory takes a leat-next only if it names an event of the call", async (context) => {
+  const { store, stream, tried, logged } = await setUp(context);
+  const answering = (status: number, headers: Record<string, string>) =>
+    assert.rejects(
+      store.deliver(() => new Response("", { status, headers })),
+      /has answered/,
+    );
+  for (const next of ["0", "3", "-1", "1.0", "1, 1", ""]) await answering(413, { "leat-next": next });
+  await answering(422, { "leat-next": "2", "leat-refused": "1" });
+  await store.deliver(stream.fetchHandler(logged()));
+  assert.deepEqual(tried, [0, 1, 2]);
+});
+
+test("concurrency needs a whole number, a tag and a webhook", async (context) => {
+  const { stream, logged } = await setUp(context);
+  assert.throws(() => stream.nodeHandler(logged(), { concurrency: 2 }), /needs groupByTag/);
+  assert.throws(() => stream.nodeHandler(logged(), { concurrency: 2, groupByTag: "" }), /start of a tag/);
+  for (const concurrency of [0, 1.5, NaN]) {
+    assert.throws(() => stream.nodeHandler(logged(), { concurrency, groupByTag: "a" }), /at least 1/);
+  }
+  // @ts-expect-error The trigger of a queue has its own concurrency.
+  assert.throws(() => stream.sqsHandler(logged(), { concurrency: 2 }), /no option "concurrency"/);
 });

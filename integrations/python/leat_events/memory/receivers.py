@@ -6,10 +6,11 @@ from typing import Any, NamedTuple
 from ..common.bridges import run_awaiting, run_blocking
 from ..common.runtime import Runtime
 from ..http.api import Json
+from ..reactions.answers import Answer
 from ..reactions.calls import Call
 from ..reactions.deliveries import complete, header_in, incoming_of
-from ..reactions.handlers import SqsHandler, Webhook
-from ..reactions.reactor import Answer, Reactor
+from ..reactions.handlers import SqsHandler, Webhook, seconds_within
+from ..reactions.reactor import Reactor
 
 
 class Recipient(NamedTuple):
@@ -23,7 +24,7 @@ class Recipient(NamedTuple):
             return await complete(self.runtime, self.handler(headers, body), "The handler")
         request = incoming_of(headers, body)
         reactor = self.handler.reactor
-        return await self._run(reactor, reactor.answer(request, Call(request.timeout)))
+        return await self._run(reactor, reactor.answer(request, Call(seconds_within(request.timeout))))
 
     async def send_message(self, message: Json) -> object:
         if not isinstance(self.handler, SqsHandler):
@@ -36,16 +37,30 @@ class Recipient(NamedTuple):
         return run_blocking(reactor.runtime, work)
 
 
-def parked_by(result: object, positions: Sequence[int]) -> int | None:
-    """The position that the result refuses for good. It raises an error for any other failure."""
+class Outcome(NamedTuple):
+    next_position: int | None
+    """The events before it are done."""
+    has_failed: bool
+    parked: int | None = None
+
+
+def outcome_of(result: object, positions: Sequence[int], next_position: int) -> Outcome:
+    """A header counts only if it names one of the positions."""
+    if isinstance(result, Mapping) and result.get("batchItemFailures"):
+        return Outcome(None, has_failed=True)
     status, headers = status_and_headers(result)
-    refused = header_in(headers, "leat-refused") if status == 422 else None
-    for position in positions:
-        if str(position) == refused:
-            return position
-    if status >= 300 or (isinstance(result, Mapping) and result.get("batchItemFailures")):
-        raise RuntimeError(f"The handler has answered with a failure: {result!r}")
-    return None
+    by_text: dict[str | None, int] = {str(position): position for position in positions}
+    named = header_in(headers, "leat-next")
+    unfinished = by_text.get(named)
+    refused = by_text.get(header_in(headers, "leat-refused")) if status == 422 else None
+    if status < 300 and unfinished is None:
+        return Outcome(next_position, has_failed=False)
+    if refused is not None:
+        if named is not None and unfinished != refused:
+            return Outcome(None, has_failed=True)
+        return Outcome(refused + 1, has_failed=False, parked=refused)
+    has_progress = unfinished in positions[1:]
+    return Outcome(unfinished, has_failed=not (status == 413 and has_progress))
 
 
 def status_and_headers(result: object) -> tuple[int, Mapping[str, str]]:
@@ -54,4 +69,7 @@ def status_and_headers(result: object) -> tuple[int, Mapping[str, str]]:
         return result.status, result.headers
     if isinstance(result, Mapping):
         return int(result.get("statusCode", 200)), result.get("headers") or {}
-    return int(getattr(result, "status_code", 200)), getattr(result, "headers", {})
+    headers = getattr(result, "headers", {})
+    # A mock has every attribute.
+    has_items = hasattr(type(headers), "items")
+    return int(getattr(result, "status_code", 200)), headers if has_items else {}

@@ -2,24 +2,25 @@
 
 import json
 import re
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ..common.checks import milliseconds
 from ..common.runtime import GUARD, Blocking, Runtime, Signal, finish
+from ..events.past import EPOCH
 from ..http.api import Json
 from ..http.connections import Message, Response
+from .clock import Clock
 from .limits import RefusalError, check_count, check_query
-from .receivers import Recipient, parked_by
+from .receivers import Outcome, Recipient, outcome_of
 from .stream import MemoryStream
-from .subscriptions import MemorySubscription, Signer
+from .subscriptions import Call, MemorySubscription, Signer
 
 BASIN = r"[a-z0-9][a-z0-9-]{6,46}[a-z0-9]"
 LINK_SECONDS_MAX = 30 * 24 * 60 * 60
-# Calls for events that a handler has appended itself, after which it counts as an endless loop.
+# Calls at one time for events that a handler has appended itself, after which it counts as an endless loop.
 OWN_CALLS_MAX = 1_000
 
 
@@ -33,12 +34,16 @@ class MemoryStore:
     def __init__(self) -> None:
         # A thread that reads ahead could hold another lock during a fork.
         self._lock = GUARD
-        self._now_ms = int(time.time() * 1_000)
-        self._last_timestamp = 0
+        self._clock = Clock()
         self._basins: dict[str, dict[str, MemoryStream]] = {}
         self._subscriptions: dict[tuple[str, str], MemorySubscription] = {}
         self.followers: set[Signal] = set()
         """Each append and each new mark sets these signals."""
+
+    def now(self) -> datetime:
+        """Returns the time of the store. As `as_of`, it includes all events so far, and no later one."""
+        with self._lock:
+            return EPOCH + timedelta(milliseconds=self._clock.reserve_timestamp())
 
     def advance(self, duration: timedelta | float) -> None:
         """Moves the clock for delays and timestamps forward. A number means seconds.
@@ -46,19 +51,22 @@ class MemoryStore:
         Raises `ValueError` for a negative duration.
         """
         with self._lock:
-            self._now_ms += milliseconds(duration, "The duration")
+            self._clock.now_ms += milliseconds(duration, "The duration")
 
-    def deliver(self, subscription: str, handler: Callable[..., object]) -> int:
+    def deliver(self, subscription: str | Sequence[str], handler: Callable[..., object]) -> int:
         """Calls the handler until no event of the subscription is due, and returns the number of calls.
+
+        The calls come in the order of their times, also for a list of subscriptions, and what they append is dated to
+        those times.
 
         It takes a handler of a client, or any function. For a `url`, it calls that with the headers and the body, and
         for a `queue` with a record as Lambda passes it. An event that the handler refuses as bad is parked.
 
-        Raises an error at any other failure, and the next `deliver` brings the same events again.
+        Raises an error at any other failure, and the next `deliver` begins with the failed event.
         """
         return finish(self._deliver_all(subscription, handler, Blocking()))
 
-    async def deliver_async(self, subscription: str, handler: Callable[..., object]) -> int:
+    async def deliver_async(self, subscription: str | Sequence[str], handler: Callable[..., object]) -> int:
         """Does what `deliver` does, with a handler that may be a coroutine function. Raises the same errors."""
         from ..common.async_runtime import Asyncio
 
@@ -75,32 +83,56 @@ class MemoryStore:
             raise ValueError(f"No subscription is named {subscription!r}. Call subscribe first")
         return named
 
-    async def _deliver_all(self, subscription: str, handler: Callable[..., object], runtime: Runtime) -> int:
-        return sum([await self._deliver(found, Recipient(handler, runtime)) for found in self._named(subscription)])
+    async def _deliver_all(
+        self, subscription: str | Sequence[str], handler: Callable[..., object], runtime: Runtime
+    ) -> int:
+        names = [subscription] if isinstance(subscription, str) else subscription
+        if not names:
+            raise ValueError("deliver needs the name of at least one subscription")
+        subscriptions = [found for name in names for found in self._named(name)]
+        present_ms = self._clock.now_ms
+        latest_ms = calls = calls_max = 0
+        while begun := self._begin_call(subscriptions):
+            found, call = begun
+            # A reaction that repeats itself with a delay ends when it reaches the present.
+            if calls == 0 or latest_ms < call.time_ms <= present_ms:
+                latest_ms = call.time_ms
+                calls_max = calls + sum(each.count_waiting() for each in subscriptions) + OWN_CALLS_MAX
+            if calls == calls_max:
+                cause = "it keeps appending events that its subscription gets"
+                raise RuntimeError(f"The handler was called {calls} times, because {cause}")
+            with self._clock.during(call.time_ms):
+                await self._send(found, call, Recipient(handler, runtime))
+            calls += 1
+        return calls
 
-    async def _deliver(self, subscription: MemorySubscription, recipient: Recipient) -> int:
+    def _begin_call(self, subscriptions: list[MemorySubscription]) -> tuple[MemorySubscription, Call] | None:
+        """Returns the earliest call that is due."""
         with self._lock:
-            calls_max = subscription.count_waiting() + OWN_CALLS_MAX
-        for calls in range(calls_max):
-            with self._lock:
-                call = subscription.next_call(self._now_ms)
-                if call is None:
-                    subscription.skip_others()
-                    return calls
-                body = call.body.encode()
-                signed = self._signer.headers_for(body) if "url" in subscription.settings else None
+            for found in subscriptions:
+                found.skip_others()
+            times = {found: time_ms for found in subscriptions if (time_ms := found.next_call_ms()) is not None}
+            if not times:
+                return None
+            earliest = min(times, key=lambda found: times[found])
+            return earliest, earliest.begin_call(times[earliest])
+
+    async def _send(self, subscription: MemorySubscription, call: Call, recipient: Recipient) -> None:
+        body = call.body.encode()
+        with self._lock:
+            signed = self._signer.headers_for(body) if "url" in subscription.settings else None
+        outcome = Outcome(None, has_failed=True)
+        try:
             if signed:
-                result = await recipient.call_webhook(subscription.headers() | signed, body)
+                result = await recipient.call_webhook(subscription.headers(call) | signed, body)
             else:
-                message = {"eventSource": "aws:sqs", "messageId": f"message-{call.next_position}", "body": call.body}
-                result = await recipient.send_message(message)
-            parked = parked_by(result, call.positions if signed else [])
+                result = await recipient.send_message(call.as_message())
+            outcome = outcome_of(result, call.positions if signed else [], call.next_position)
+        finally:
             with self._lock:
-                if parked is not None:
-                    subscription.parked.append(parked)
-                subscription.position = max(subscription.position, call.next_position if parked is None else parked + 1)
-        cause = "it keeps appending events that its subscription gets"
-        raise RuntimeError(f"The handler was called {calls_max} times, because {cause}")
+                subscription.end_call(call, outcome)
+        if outcome.has_failed:
+            raise RuntimeError(f"The handler has answered with a failure: {result!r}")
 
     @cached_property
     def _signer(self) -> Signer:
@@ -118,6 +150,9 @@ class MemoryStore:
                 match method, path:
                     case "POST", ["streams", name, "events"]:
                         answer = self._append(self._stream(parameters["basin"], name), given, headers)
+                    case "POST", ["streams", name, "events", "query"] if "reads" in given:
+                        stream = self._stream(parameters["basin"], name)
+                        answer = {"pages": [page_or_none(stream, read) for read in given["reads"]]}
                     case _, ["streams", name, "events", *_]:
                         query = given.get("query") or json.loads(parameters["query"])
                         answer = self._stream(parameters["basin"], name).page(query, parameters)
@@ -128,9 +163,8 @@ class MemoryStore:
             return Response(200, json.dumps(answer, separators=(",", ":")), headers)
 
     def _append(self, stream: MemoryStream, body: Json, headers: dict[str, str]) -> Json:
-        # The clock stands still, but the events of two appends must not look like those of one.
-        self._last_timestamp = max(self._now_ms, self._last_timestamp + 1)
-        answer, is_repeat = stream.append(body, timestamp=self._last_timestamp, arrival_ms=self._now_ms)
+        arrival_ms, timestamp = self._clock.stamp()
+        answer, is_repeat = stream.append(body, timestamp=timestamp, arrival_ms=arrival_ms)
         if is_repeat:
             headers["leat-repeat"] = "true"
         self._wake_followers()
@@ -173,7 +207,7 @@ class MemoryStore:
             self._subscriptions.pop((basin, name), None)
             return {}
         if method == "PUT":
-            new = MemorySubscription(basin, name, self._stream(basin, body["stream"]), body)
+            new = MemorySubscription(basin, name, self._stream(basin, body["stream"]), self._clock, body)
             if self._subscriptions.setdefault((basin, name), new).settings != new.settings:
                 raise RefusalError(
                     409, "resource_already_exists", f"subscription `{name}` already exists with other settings"
@@ -188,7 +222,7 @@ class MemoryStore:
     def _link(self, body: Json) -> Json:
         check_query(body["query"])
         check_count(body["expires_in"], 1, LINK_SECONDS_MAX, "`expires_in`")
-        expires_at = datetime.fromtimestamp(self._now_ms // 1_000 + body["expires_in"], UTC)
+        expires_at = datetime.fromtimestamp(self._clock.now_ms // 1_000 + body["expires_in"], UTC)
         return {"link": "memory", "expires_at": f"{expires_at:%Y-%m-%dT%H:%M:%SZ}"}
 
     def _basin(self, name: str) -> dict[str, MemoryStream]:
@@ -200,6 +234,14 @@ class MemoryStore:
         if name not in self._basin(basin):
             raise RefusalError(404, "stream_not_found", f"stream `{name}` does not exist: call set_up")
         return self._basins[basin][name]
+
+
+def page_or_none(stream: MemoryStream, read: Json) -> Json | None:
+    """Answers one of several reads. After `None`, the client sends it alone, and gets the refusal."""
+    try:
+        return stream.page(read["query"], {name: str(value) for name, value in read.items() if value is not None})
+    except RefusalError:
+        return None
 
 
 class MemorySender:

@@ -3,14 +3,17 @@
 import re
 import time
 from base64 import urlsafe_b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from os import urandom
 from typing import NamedTuple
 
+from ..common.types import StoredEvent
 from ..http.api import RECORDS_MAX, Json, compact
 from ..reactions.signatures import needing_cryptography
+from .clock import Clock
 from .limits import check_count, check_query, invalid
+from .receivers import Outcome
 from .stream import MemoryStream, json_of
 
 MESSAGE_BYTES_MAX = 256 << 10
@@ -30,14 +33,30 @@ class Call(NamedTuple):
     body: str
     positions: list[int]
     next_position: int
+    attempt: int
+    time_ms: int
+
+    def as_message(self) -> Json:
+        """The record that Lambda passes for a message of SQS."""
+        return {
+            "eventSource": "aws:sqs",
+            "messageId": f"message-{self.next_position}",
+            "body": self.body,
+            "attributes": {"ApproximateReceiveCount": str(self.attempt)},
+        }
 
 
 class MemorySubscription:
     """Its callers hold the lock of the store."""
 
-    def __init__(self, basin: str, name: str, stream: MemoryStream, body: Json) -> None:
+    def __init__(self, basin: str, name: str, stream: MemoryStream, clock: Clock, body: Json) -> None:
         self._envelope = {"subscription_id": name, "basin": basin, "feed": stream.history, "history": stream.history}
         self._stream = stream
+        self._clock = clock
+        # The calls that have failed since the position has advanced.
+        self._failures = 0
+        # The time of its creation, last change or last call. No call is dated earlier.
+        self._active_ms = clock.now_ms
         self.settings = {field: value for field, value in body.items() if field not in ("position", "history")}
         self.position: int = body.get("position", len(stream.events))
         self.parked: list[int] = []
@@ -53,7 +72,10 @@ class MemorySubscription:
         settings = {field: value for field, value in (self.settings | body).items() if value is not None}
         check_query(settings.get("query", []))
         check_settings(settings)
+        if "query" in body:
+            self.skip_others()
         self.settings = settings
+        self._active_ms = self._clock.now_ms
 
     def describe(self) -> Json:
         return self.settings | {"position": self.position, "headers": None}
@@ -62,22 +84,24 @@ class MemorySubscription:
         return len(self._stream.events) - self.position
 
     def skip_others(self) -> None:
-        """Moves the position to the next match, as Leat does. A later query then holds only from there."""
-        end = len(self._stream.events)
-        waiting = self._stream.matching(self.settings.get("query", [{}]), range(self.position, end))
-        self.position = next((event.position for event in waiting), end)
+        """Passes the events that are due and do not match, as Leat does. A later query then holds only from there."""
+        end = next((event.position for event in self._waiting()), len(self._stream.events))
+        while self.position < end and self._due_ms_of(self.position) <= self._clock.now_ms:
+            self.position += 1
 
-    def next_call(self, now_ms: int) -> Call | None:
-        """The next events whose delay has passed."""
-        latest = now_ms - self.settings.get("delay_ms", 0)
-        waiting = self._stream.matching(
-            self.settings.get("query", [{}]), range(self.position, len(self._stream.events))
-        )
-        due = takewhile(lambda event: self._stream.arrivals_ms[event.position] <= latest, waiting)
+    def next_call_ms(self) -> int | None:
+        """When Leat would have made the next call, if one is due. A failed call is repeated at the present time."""
+        first = next(self._waiting(), None)
+        if first is None or self._due_ms_of(first.position) > self._clock.now_ms:
+            return None
+        return self._clock.now_ms if self._failures else max(self._due_ms_of(first.position), self._active_ms)
+
+    def begin_call(self, time_ms: int) -> Call:
+        """Returns the call with the events that are due at the time of `next_call_ms`."""
+        self._active_ms = time_ms
+        due = takewhile(lambda event: self._due_ms_of(event.position) <= time_ms, self._waiting())
         is_queue = "queue" in self.settings
         events, _ = self._stream.first_batch(due, 1 if is_queue else self.settings.get("batch_events", RECORDS_MAX))
-        if not events:
-            return None
         bytes_max = min(
             self.settings.get("batch_bytes", BODY_BYTES_MAX), MESSAGE_BYTES_MAX if is_queue else BODY_BYTES_MAX
         )
@@ -85,12 +109,33 @@ class MemorySubscription:
         positions = [event["position"] for event in sent]
         next_position = positions[-1] + 1
         body = compact(self._envelope | {"next_position": next_position, "events": sent})
-        return Call(body, positions, next_position)
+        return Call(body, positions, next_position, self._failures + 1, time_ms)
 
-    def headers(self) -> dict[str, str]:
+    def end_call(self, call: Call, outcome: Outcome) -> None:
+        if outcome.next_position is not None and outcome.next_position > call.positions[0]:
+            self.position = max(self.position, outcome.next_position)
+            self._failures = 0
+        if outcome.parked is not None:
+            self.parked.append(outcome.parked)
+        if outcome.has_failed:
+            self._failures += 1
+
+    def headers(self, call: Call) -> dict[str, str]:
         """Those of a call, without its signature."""
         timeout_ms = self.settings.get("timeout_ms", DEFAULT_TIMEOUT_MS)
-        return {**self.settings.get("headers", {}), "leat-timeout-ms": str(timeout_ms)}
+        return {
+            **self.settings.get("headers", {}),
+            "leat-timeout-ms": str(timeout_ms),
+            "leat-attempt": str(call.attempt),
+        }
+
+    def _waiting(self) -> Iterator[StoredEvent]:
+        positions = range(self.position, len(self._stream.events))
+        return self._stream.matching(self.settings.get("query") or [{}], positions)
+
+    def _due_ms_of(self, position: int) -> int:
+        delay_ms: int = self.settings.get("delay_ms", 0)
+        return self._stream.arrivals_ms[position] + delay_ms
 
 
 class Signer:

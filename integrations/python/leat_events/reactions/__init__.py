@@ -3,6 +3,7 @@
 Programs and pickles of earlier releases find the names below under this path.
 """
 
-from .reactor import BadEventError, HandlerOptions, Reaction, ReactionContext, Reactions, UnavailableError
+from .answers import BadEventError, UnavailableError
+from .reactor import HandlerOptions, Reaction, ReactionContext, Reactions
 
 __all__ = ["BadEventError", "HandlerOptions", "Reaction", "ReactionContext", "Reactions", "UnavailableError"]

@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from ..common.runtime import GUARD, Runtime
+from ..common.runtime import GUARD, Background, Runtime
 from ..events.routes import log
 from .signatures import SIGNATURE_AGE_SECONDS_MAX
 
 # Later calls wait this long for a reaction whose call has ended. One that hangs must not block them for good.
 OVERRUN_SECONDS_MAX = 30
+# After the end, a reaction has this long to report its own error, or a twentieth of the call if that is less.
+GRACE_SECONDS = 0.2
 POLL_SECONDS = 0.01
 
 
@@ -20,25 +22,44 @@ class CallEndedError(Exception):
 
 
 class BusyError(Exception):
-    """Another call of the subscription keeps this one from reacting."""
+    """Another call of the subscription, or a lack of threads, keeps this one from reacting."""
 
 
 class Call:
-    """A call ends when its sender no longer waits for the answer."""
+    """A call ends when its connection closes, or when only the time for its answer is left."""
 
     def __init__(self, seconds: float, is_closed: Callable[[], bool] = lambda: False) -> None:
         self.ends_at = time.monotonic() + seconds
+        self._half_over_at = time.monotonic() + seconds / 2
+        self._answer_at = self.ends_at + min(GRACE_SECONDS, seconds / 20)
         self._is_closed = is_closed
+        self._work: Background[None] | None = None
 
     @property
     def seconds_left(self) -> float:
-        if self._is_closed():
+        # After the answer, the connection belongs to other requests.
+        if time.monotonic() < self.ends_at and self._is_closed():
             self.end()
         return max(0, self.ends_at - time.monotonic())
 
     @property
     def has_ended(self) -> bool:
         return self.seconds_left == 0
+
+    @property
+    def is_half_over(self) -> bool:
+        return time.monotonic() >= self._half_over_at
+
+    async def wait_for(self, work: Background[None]) -> None:
+        """Returns at the end of the work, or when the answer can wait no longer. The work then goes on."""
+        # An event loop does not keep its tasks alive, but `CallOrder` keeps this call.
+        self._work = work
+        try:
+            await work.wait(max(0, self._answer_at - time.monotonic()))
+        except BaseException:
+            self.end()
+            raise
+        work.result()
 
     def end(self) -> None:
         self.ends_at = min(self.ends_at, time.monotonic())

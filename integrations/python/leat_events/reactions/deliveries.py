@@ -49,6 +49,8 @@ class Incoming(NamedTuple):
     timeout: float
     """The seconds for which Leat waits for the answer."""
     body: bytes
+    attempt: int | None
+    """That of the first event. Only a release of Leat that understands `leat-next` names it."""
 
 
 @dataclass(frozen=True)
@@ -100,7 +102,6 @@ class Reception:
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
         stored = self._routes.accepted(present, erased=self._erased, lost=self._lost)
-        # No reaction may come before an unknown version, or it would run again with each repeat of the batch.
         events = list(map(self._routes.declarations.read, stored))
         for event in found:
             if "expired" in event:
@@ -174,7 +175,8 @@ def incoming_of(request: Headers, body: Body | None) -> Incoming:
     if not hasattr(request, "items"):
         raise TypeError(f"receive needs the headers of the request as a mapping, but got a {type(request).__name__}")
     if body is not None:
-        return Incoming(header_in(request, "webhook-signature"), timeout_in(request), bytes_of(body))
+        attempt = count_in(header_in(request, "leat-attempt"))
+        return Incoming(header_in(request, "webhook-signature"), timeout_in(request), bytes_of(body), attempt)
     if not isinstance(request, Mapping) or not request.keys() & {"headers", "multiValueHeaders"}:
         raise TypeError(
             "receive needs headers and a body, or the Lambda event of an HTTP request. For SQS, call receive_sqs"
@@ -195,8 +197,14 @@ def header_in(headers: Headers, wanted: str) -> str | None:
 
 
 def timeout_in(headers: Headers) -> float:
-    header = header_in(headers, "leat-timeout-ms") or ""
-    return int(header) / 1_000 if re.fullmatch("[1-9][0-9]{0,8}", header) else UNNAMED_TIMEOUT_SECONDS
+    timeout_ms = count_in(header_in(headers, "leat-timeout-ms"))
+    return timeout_ms / 1_000 if timeout_ms else UNNAMED_TIMEOUT_SECONDS
+
+
+def count_in(text: str | None) -> int | None:
+    """The number in a text, if it is whole and positive."""
+    digits = re.fullmatch("[1-9][0-9]{0,8}", str(text))
+    return int(digits[0]) if digits else None
 
 
 def message_body(message: Mapping[str, Any] | str) -> bytes:

@@ -11,13 +11,15 @@ from http import HTTPStatus
 from typing import Any, Unpack
 
 from ..common.bridges import run_awaiting, run_blocking
-from ..events.routes import log
+from .answers import Answer
 from .calls import Call
 from .deliveries import Incoming, incoming_of, timeout_in
-from .reactor import BODY_BYTES_MAX, Answer, HandlerOptions, Reactions, Reactor, Receiver
+from .reactor import BODY_BYTES_MAX, HandlerOptions, Reactions, Reactor, Receiver, WebhookOptions, check_option_names
 from .signatures import SIGNATURE_AGE_SECONDS_MAX, is_recent, needing_cryptography
 
-# A function keeps this much of its time for the answer, or a tenth if that is less.
+# A handler keeps this much of Leat's time limit for the network, in both directions.
+NETWORK_RESERVE_SECONDS = 1
+# A function keeps this much of its own time for the answer.
 LAMBDA_RESERVE_SECONDS = 0.5
 # A Lambda event has one of these. Those of some emulators, and the first version of VPC Lattice, lack the first.
 LAMBDA_FIELDS = {"requestContext", "httpMethod", "raw_path"}
@@ -42,7 +44,8 @@ class Webhook:
         """A cancellation only ends the call. Later calls could not wait for the thread of a cancelled reaction."""
         import asyncio
 
-        task = asyncio.create_task(run_awaiting(self.reactor.runtime, self.reactor.answer(request, call)))
+        answering = self.reactor.answer(request, call, is_request_thread=False)
+        task = asyncio.create_task(run_awaiting(self.reactor.runtime, answering))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         try:
@@ -67,8 +70,9 @@ class AsgiHandler(Webhook):
         if body is None:
             return
         request = incoming_of(dict(scope["headers"]), body)
+        seconds = seconds_within(request.timeout) - (time.monotonic() - arrived_at)
         # Mangum passes on the context of Lambda.
-        call = Call(min(request.timeout - (time.monotonic() - arrived_at), seconds_of(scope.get("aws.context"))))
+        call = Call(min(seconds, seconds_of(scope.get("aws.context"))))
         watch = running_loop().create_task(end_at_disconnect(call, receive))
         try:
             answer = await self._await_answer(request, call)
@@ -85,7 +89,7 @@ class WsgiHandler(Webhook):
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., object]) -> Iterable[bytes]:
         if not isinstance(environ, Mapping) or "wsgi.input" not in environ or not callable(start_response):
             raise wrong_arguments("wsgi_handler", "the environment of a request and start_response")
-        call = Call(timeout_in(environ), partial(is_closed, environ))
+        call = Call(seconds_within(timeout_in(environ)), partial(is_closed, environ))
         length = str(environ.get("CONTENT_LENGTH", ""))
         # Without a length, a read would wait for more, unless the server ends the input.
         unnamed = math.inf if environ.get("wsgi.input_terminated") else 0
@@ -120,14 +124,17 @@ class DjangoHandler(Webhook):
     def _call_of(self, request: Any) -> tuple[Incoming, Call]:
         if not hasattr(request, "META"):
             raise wrong_arguments("django_handler", "a request of Django")
-        call = Call(timeout_in(request.headers), partial(is_closed, request.META))
+        call = Call(seconds_within(timeout_in(request.headers)), partial(is_closed, request.META))
         # Django limits `body` to less than a batch can have.
         return incoming_of(request.headers, read_body(request.read, math.inf)), call
 
     def _response_of(self, answer: Answer) -> Any:
         from django.http import HttpResponse
 
-        return HttpResponse(answer.body, status=answer.status, headers=answer.headers)
+        response = HttpResponse(answer.body, status=answer.status, headers=answer.headers)
+        # Django would log a warning for each answer that only asks for another call.
+        vars(response)["_has_been_logged"] = answer.status == 413 and "leat-next" in answer.headers
+        return response
 
 
 class LambdaHandler(Webhook):
@@ -137,7 +144,7 @@ class LambdaHandler(Webhook):
         if not isinstance(event, Mapping) or LAMBDA_FIELDS.isdisjoint(event):
             raise wrong_arguments("lambda_handler", "the Lambda event of a function URL, gateway or load balancer")
         request = incoming_of(event, None)
-        seconds = min(request.timeout - age_of(event.get("requestContext") or {}), seconds_of(context))
+        seconds = min(seconds_within(request.timeout) - age_of(event.get("requestContext") or {}), seconds_of(context))
         status, headers, body = self._answer(request, Call(seconds))
         result = {"statusCode": status, "headers": headers, "body": body.decode(), "isBase64Encoded": False}
         if event.get("headers"):
@@ -166,11 +173,8 @@ class SqsHandler:
         ids = [message.get("messageId") for message in messages]
         # If no message has succeeded, an error repeats the same ones, and also shows in the metrics of the function.
         can_report = self._reports and all(ids) and len(messages) < len(records)
-        raised = errors.pop(0) if errors and not can_report else None
-        for error in errors:
-            log.error("A message of SQS has failed", exc_info=error)
-        if raised is not None:
-            raise raised
+        if errors and not can_report:
+            raise errors[0]
         return {"batchItemFailures": [{"itemIdentifier": found} for found in ids]} if self._reports else None
 
 
@@ -178,12 +182,13 @@ class Handlers:
     """The methods of both clients that return a handler.
 
     A handler calls `reaction(event, context)` for each event of the subscription with its name, one after the other.
+    With `concurrency` and `group_by_tag`, a webhook runs those with different tags at once, in threads or tasks.
     If a reaction raises an error, the handler logs it and answers so that the event comes again.
     """
 
     _receiver: Receiver
 
-    def asgi_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> Callable[..., Any]:
+    def asgi_handler(self, reactions: Reactions, **options: Unpack[WebhookOptions]) -> Callable[..., Any]:
         """Returns a webhook for FastAPI and others. The reactions of a blocking client run in a thread.
 
         Raises `TypeError` for an unknown option or an unfit reaction.
@@ -193,18 +198,20 @@ class Handlers:
         """
         return AsgiHandler(Reactor(self._receiver, reactions, options))
 
-    def wsgi_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> WsgiHandler:
+    def wsgi_handler(self, reactions: Reactions, **options: Unpack[WebhookOptions]) -> WsgiHandler:
         """Returns a webhook for Flask and others. Raises `TypeError` for an unknown option or an unfit reaction."""
         return WsgiHandler(Reactor(self._receiver, reactions, options))
 
-    def django_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> Callable[..., Any]:
+    def django_handler(self, reactions: Reactions, **options: Unpack[WebhookOptions]) -> Callable[..., Any]:
         """Returns a webhook as a view of Django, which is asynchronous if the client is.
 
         Raises `TypeError` for an unknown option or an unfit reaction.
         """
-        return DjangoHandler(Reactor(self._receiver, reactions, options)).as_view()
+        from django.db import connections
 
-    def lambda_handler(self, reactions: Reactions, **options: Unpack[HandlerOptions]) -> LambdaHandler:
+        return DjangoHandler(Reactor(self._receiver, reactions, options, connections.close_all)).as_view()
+
+    def lambda_handler(self, reactions: Reactions, **options: Unpack[WebhookOptions]) -> LambdaHandler:
         """Returns a webhook for a Lambda function behind a URL, gateway or load balancer.
 
         Raises `TypeError` for an unknown option or an unfit reaction.
@@ -221,7 +228,9 @@ class Handlers:
 
         Raises `TypeError` for an unknown option or an unfit reaction.
         """
-        return SqsHandler(Reactor(self._receiver, reactions, options), reports=report_batch_item_failures)
+        check_option_names("sqs_handler", options, HandlerOptions)
+        reactor = Reactor(self._receiver, reactions, {**options, "concurrency": None, "group_by_tag": None})
+        return SqsHandler(reactor, reports=report_batch_item_failures)
 
 
 def wrong_arguments(handler: str, needed: str) -> TypeError:
@@ -284,8 +293,17 @@ def seconds_of(context: object) -> float:
     remaining_ms = getattr(context, "get_remaining_time_in_millis", None)
     if remaining_ms is None:
         return math.inf
-    seconds: float = remaining_ms() / 1_000
-    return seconds - min(LAMBDA_RESERVE_SECONDS, seconds / 10)
+    return without_reserve(remaining_ms() / 1_000, LAMBDA_RESERVE_SECONDS)
+
+
+def seconds_within(timeout: float) -> float:
+    """The time for reactions if Leat waits this long."""
+    return without_reserve(timeout, NETWORK_RESERVE_SECONDS)
+
+
+def without_reserve(seconds: float, reserve: float) -> float:
+    """A reserve takes at most a tenth of the time."""
+    return seconds - min(reserve, seconds / 10)
 
 
 def age_of(request_context: Mapping[str, Any]) -> float:

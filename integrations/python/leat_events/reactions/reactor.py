@@ -1,44 +1,40 @@
-"""Runs reactions, and turns their outcomes into answers. It knows no platform."""
+"""Runs the reactions of a call, or of some messages. It knows no platform."""
 
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
+from functools import partial
 from typing import Any, Literal, NamedTuple, TypedDict
 
+from ..common.runtime import Background
 from ..common.types import StoredEvent
-from ..errors import LeatError, UnknownOutcomeError
+from ..errors import LeatError
 from ..events.annotations import check_annotation
 from ..events.routes import Routes, log
-from ..http.api import Json
-from .calls import BusyError, Call, CallOrder, Sending
-from .deliveries import Incoming, OnExpired, Reception, complete, message_body
+from .answers import (
+    Answer,
+    BadEventError,
+    Stop,
+    UnavailableError,
+    answer,
+    answer_to_failure,
+    answer_to_progress,
+    answer_to_unchecked,
+    cause_of,
+    is_outage_of_leat,
+    is_unavailable,
+)
+from .calls import BusyError, Call, CallEndedError, CallOrder, Sending
+from .deliveries import Incoming, OnExpired, Reception, complete, count_in, message_body
+from .schedule import Failure, Progress, Schedule
 from .signatures import Signatures, parse
+from .workers import Batch, Work, Workers
+
+__all__ = ["BadEventError", "UnavailableError"]
 
 # The largest `batch_bytes` of a subscription.
 BODY_BYTES_MAX = 8 << 20
-# The statuses for requests that are not from an own subscription.
-REFUSALS = {"bad_delivery": 400, "bad_signature": 401, "other_subscription": 403, "too_large": 413}
-TEXT = {"content-type": "text/plain; charset=utf-8", "x-content-type-options": "nosniff"}
-
-
-class BadEventError(Exception):
-    """A reaction, or `apply` of a view, raises this if its event will never work.
-
-    Leat parks the event, and a view sets it aside. Both go on with the next.
-    """
-
-
-class UnavailableError(Exception):
-    """A reaction raises this if no event can work for now. Leat repeats the call, and parks nothing."""
-
-    def __init__(self, *arguments: object, retry_after: timedelta | float | None = None) -> None:
-        """`retry_after` is the pause before the next call of a webhook. By default, it doubles up to a minute."""
-        super().__init__(*arguments)
-        seconds = retry_after.total_seconds() if isinstance(retry_after, timedelta) else retry_after
-        # A wrong pause must not turn the outage into a failure of the event.
-        self.retry_after = seconds if isinstance(seconds, int | float) and 0 < seconds < math.inf else None
 
 
 @dataclass(frozen=True)
@@ -51,6 +47,8 @@ class ReactionContext:
     history: str | None = None
     """The history of the stream, to which the positions belong. Leat 0.1.4 sends none."""
     _call: Call = field(default_factory=lambda: Call(math.inf), repr=False, compare=False)
+    attempt: int | None = field(default=None, compare=False, kw_only=True)
+    """Counts from 1, and includes outages. It can be too low. Webhooks have it from Leat 0.1.7 on."""
 
     @property
     def has_ended(self) -> bool:
@@ -77,10 +75,14 @@ class HandlerOptions(TypedDict, total=False):
     on_expired: OnExpired | None
 
 
-class Answer(NamedTuple):
-    status: int
-    headers: dict[str, str]
-    body: bytes
+class WebhookOptions(HandlerOptions, total=False):
+    concurrency: int | None
+    """The most reactions that run at once for one subscription. More than the default of 1 needs `group_by_tag`.
+
+    With any number, the reactions of a blocking client leave the thread of the request.
+    """
+    group_by_tag: str | None
+    """Events keep their order within their first tag that begins with this, and so do all events without such a tag."""
 
 
 class Unfinished(NamedTuple):
@@ -103,15 +105,25 @@ class Receiver:
 
 
 class Reactor:
-    def __init__(self, receiver: Receiver, reactions: Reactions, options: HandlerOptions) -> None:
+    def __init__(
+        self,
+        receiver: Receiver,
+        reactions: Reactions,
+        options: WebhookOptions,
+        end_thread: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`end_thread` releases what reactions have left in a thread that the handler has started."""
         self.runtime = receiver.routes.api.runtime
         if not isinstance(reactions, Mapping) or not reactions:
             raise TypeError('A handler needs a dict with a function for each subscription, such as {"mails": mail}')
         for name, reaction in reactions.items():
             self._check_reaction(reaction, f"The reaction to {name!r}")
             check_annotation(receiver.routes, reaction, 0, f"The reaction to {name!r}")
-        if unknown := sorted(options.keys() - HandlerOptions.__annotations__.keys()):
-            raise TypeError(f"A handler has no option {unknown[0]!r}, only erased, lost and on_expired")
+        check_option_names("A handler", options, WebhookOptions)
+        self._concurrency = options.get("concurrency")
+        self._group_by_tag = options.get("group_by_tag")
+        check_concurrency(self._concurrency, self._group_by_tag)
+        self._end_thread = end_thread
         self._receiver = receiver
         self._reactions = dict(reactions)
         self._reception = Reception(
@@ -122,8 +134,12 @@ class Reactor:
             on_expired=options.get("on_expired"),
         )
 
-    async def answer(self, request: Incoming, call: Call) -> Answer:
-        """Checks the request of a webhook, and reacts to its events."""
+    async def answer(self, request: Incoming, call: Call, *, is_request_thread: bool = True) -> Answer:
+        """Checks the request of a webhook, and reacts to its events.
+
+        Blocking reactions may rely on the thread of their request, so they stay in it unless `concurrency` is given.
+        One that hangs there also holds up the answer.
+        """
         try:
             if len(request.body) > BODY_BYTES_MAX:
                 raise LeatError("The body of the request exceeds 8 MiB", code="too_large")
@@ -134,23 +150,17 @@ class Reactor:
         # With such a batch, Leat asks whether the receiver is there at all.
         if not envelope["events"]:
             return answer(200, "")
-        subscription = envelope["subscription_id"]
-        order = self._receiver.order_of(subscription)
-        signed_at, _, _ = parse(request.signature)
-        begun: list[int] = []
+        batch = Batch(envelope, call, request.attempt)
+        schedule = Schedule(envelope["events"], self._concurrency or 1, self._group_by_tag or "")
+        work = partial(self._run_in_order, request, batch, schedule)
         try:
-            with order.place_of(call, Sending(int(signed_at), request.timeout)):
-                await order.wait_for_earlier(call)
-                await self._react(envelope, call, begun)
+            if is_request_thread and not self.runtime.is_async and self._concurrency is None:
+                await work()
+            else:
+                await call.wait_for(self._start(work))
+            return conclude(batch, schedule.progress)
         except BusyError as error:
             return answer(503, str(error))
-        except Exception as error:  # noqa: BLE001 (it is logged and answered)
-            log.error("The reaction to the subscription %r has failed", subscription, exc_info=error)
-            # A 504 lets Leat halve a batch that takes too long. That cannot help if an outage stops its first event.
-            if call.has_ended and (len(begun) > 1 or not is_outage(cause_of(error))):
-                return answer(504, text_of(error))
-            return answer_to_failure(error, begun[-1] if begun else None)
-        return answer(200, "")
 
     async def react_to_messages(self, messages: Sequence[Mapping[str, Any]], call: Call) -> Unfinished:
         """Goes on after a failure. Otherwise good messages would follow a bad one into the dead letters, untried."""
@@ -161,14 +171,21 @@ class Reactor:
 
         async def handle(message: Mapping[str, Any]) -> bool:
             nonlocal has_stopped
-            subscription = ""
             try:
                 envelope = self._reception.open(message_body(message))
-                subscription = envelope["subscription_id"]
-                if subscription in unavailable:
-                    return False
-                await self._react(envelope, call, [])
-            except Exception as error:  # noqa: BLE001 (the handler logs or raises it)
+            except Exception as error:  # noqa: BLE001 (the message fails with it)
+                log.error("A message of SQS has failed", exc_info=error)
+                unfinished.errors.append(error)
+                return False
+            subscription = envelope["subscription_id"]
+            if subscription in unavailable:
+                return False
+            batch = Batch(envelope, call, count_in(attribute_of(message, "ApproximateReceiveCount")))
+            try:
+                for index in range(len(envelope["events"])):
+                    await self._react(batch, index)
+            except Exception as error:  # noqa: BLE001 (the message fails with it)
+                batch.log_failure(index, error)
                 unfinished.errors.append(error)
                 if is_unavailable(cause_of(error)):
                     unavailable.add(subscription)
@@ -179,7 +196,7 @@ class Reactor:
 
         for message in messages:
             # A FIFO queue promises the order within a group.
-            group = (message.get("attributes") or {}).get("MessageGroupId")
+            group = attribute_of(message, "MessageGroupId")
             if not has_stopped and group not in failed_groups and await handle(message):
                 continue
             unfinished.messages.append(message)
@@ -187,14 +204,37 @@ class Reactor:
                 failed_groups.add(group)
         return unfinished
 
-    async def _react(self, envelope: Json, call: Call, begun: list[int]) -> None:
-        """`begun` gets the position of each event before its reaction."""
+    async def _run_in_order(self, request: Incoming, batch: Batch, schedule: Schedule) -> None:
+        order = self._receiver.order_of(batch.envelope["subscription_id"])
+        signed_at, _, _ = parse(request.signature)
+        with order.place_of(batch.call, Sending(int(signed_at), request.timeout)):
+            await order.wait_for_earlier(batch.call)
+            await Workers(batch, schedule, self._react, self._start).run()
+
+    def _start(self, work: Work) -> Background[None]:
+        async def run() -> None:
+            try:
+                await work()
+            finally:
+                if not self.runtime.is_async:
+                    self._end_thread()
+
+        running = run()
+        try:
+            return self.runtime.start(running)
+        except RuntimeError as error:
+            running.close()
+            raise BusyError(f"The receiver cannot start a thread for a reaction: {error}") from error
+
+    async def _react(self, batch: Batch, index: int) -> None:
+        """An event is read and decoded only now, so that a bad one does not fail those before it."""
+        envelope, call, _ = batch
         call.raise_if_ended()
-        delivery = await self._reception.resolve(envelope)
-        context = ReactionContext(delivery.subscription, delivery.is_resent, delivery.history, call)
+        delivery = await self._reception.resolve(envelope | {"events": [envelope["events"][index]]})
+        attempt = batch.attempt_at(index)
+        context = ReactionContext(delivery.subscription, delivery.is_resent, delivery.history, call, attempt=attempt)
         for event in delivery.events:
             call.raise_if_ended()
-            begun.append(event.position)
             result = self._reactions[delivery.subscription](event, context)
             await complete(self.runtime, result, f"The reaction to {delivery.subscription!r}")
 
@@ -215,55 +255,38 @@ class Reactor:
             return
 
 
-def answer(status: int, text: str, headers: Mapping[str, str] | None = None) -> Answer:
-    return Answer(status, {**TEXT, **(headers or {})}, text.encode(errors="replace"))
+def conclude(batch: Batch, progress: Progress) -> Answer:
+    """Answers for the first unfinished event, and logs it if the call has ended without its outcome."""
+    events = batch.envelope["events"]
+    begun, done, failure = progress
+    if done == len(events):
+        return answer(200, "")
+    stop = Stop(events[done]["position"], has_progress=done > 0, keeps_progress=batch.keeps_progress)
+    if failure:
+        return answer_to_failure(failure, stop)
+    if not batch.call.has_ended:
+        return answer_to_progress(stop)
+    error = CallEndedError(f"The call has ended before the reaction has {'returned' if begun > done else 'begun'}")
+    batch.log_failure(done, error)
+    # Leat would blame a first event that the answer names, although it was not tried.
+    return answer_to_failure(Failure(error, is_late=True), stop) if begun else answer(504, str(error))
 
 
-def answer_to_unchecked(error: Exception) -> Answer:
-    if isinstance(error, LeatError) and error.status is None and error.code in REFUSALS:
-        return answer(REFUSALS[error.code], str(error))
-    log.error("The request of a webhook could not be checked", exc_info=error)
-    # The caller can be anybody, so it does not get the cause.
-    return answer(503, "The request could not be checked. The log of the receiver has the cause")
+def attribute_of(message: Mapping[str, Any], name: str) -> str | None:
+    """Lambda and boto3 spell the field differently."""
+    attributes: Mapping[str, str] = message.get("attributes") or message.get("Attributes") or {}
+    return attributes.get(name)
 
 
-def answer_to_failure(error: Exception, position: int | None) -> Answer:
-    """`position` is that of the event whose reaction has raised the error, if one has."""
-    cause = cause_of(error)
-    text = text_of(cause)
-    if isinstance(cause, BadEventError) and position is not None:
-        return answer(422, text, {"leat-refused": str(position)})
-    if isinstance(cause, UnavailableError) and cause.retry_after is not None:
-        return answer(503, text, {"retry-after": str(math.ceil(cause.retry_after))})
-    # After a 503, Leat neither halves the batch nor parks an event.
-    return answer(503 if is_outage(cause) else 500, text)
+def check_option_names(handler: str, options: Mapping[str, object], kind: type) -> None:
+    if unknown := sorted(options.keys() - kind.__annotations__.keys()):
+        raise TypeError(f"{handler} has no option {unknown[0]!r}, only {', '.join(kind.__annotations__)}")
 
 
-def cause_of(error: Exception) -> Exception:
-    """A task group wraps the errors of its tasks. The one that blames the event least decides."""
-    if not isinstance(error, ExceptionGroup):
-        return error
-    causes = map(cause_of, error.exceptions)
-    return min(causes, key=lambda cause: (not is_outage(cause), isinstance(cause, BadEventError)))
-
-
-def text_of(error: Exception) -> str:
-    return str(error) or type(error).__name__
-
-
-def is_outage(error: Exception) -> bool:
-    return is_unavailable(error) or is_outage_of_leat(error)
-
-
-def is_unavailable(error: Exception) -> bool:
-    """Another deployment can read an event of an unknown version, so that event is not at fault."""
-    return isinstance(error, UnavailableError) or (isinstance(error, LeatError) and error.code == "unknown_version")
-
-
-def is_outage_of_leat(error: Exception) -> bool:
-    """Whether the client could not use Leat, so that the event is not at fault."""
-    failure = error.__cause__ if isinstance(error, UnknownOutcomeError) else error
-    if not isinstance(failure, LeatError):
-        return False
-    is_for_later = failure.code in ("closed", "other_edition", "redirect")
-    return failure.is_temporary() or failure.status == 401 or is_for_later
+def check_concurrency(concurrency: int | None, group_by_tag: str | None) -> None:
+    if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+        raise ValueError(f"concurrency must be an int of at least 1, but is {concurrency!r}")
+    if group_by_tag is not None and (not isinstance(group_by_tag, str) or not group_by_tag):
+        raise TypeError(f'group_by_tag must be the start of a tag, such as "order:", but is {group_by_tag!r}')
+    if concurrency not in (None, 1) and group_by_tag is None:
+        raise TypeError('concurrency needs group_by_tag, such as "order:", which says which events keep their order')

@@ -86,6 +86,8 @@ class Subscription:
     async def _create(self, wanted: Settings) -> None:
         body = {field: value for field, value in vars(wanted).items() if value is not None}
         body |= {"format": "events", "stream": self._stream}
+        if wanted.delay_ms == 0:
+            del body["delay_ms"]
         if {} in wanted.query:
             del body["query"]
         with (
@@ -117,12 +119,23 @@ class Subscription:
         if found.get("status") == "paused":
             remedy = "It sends nothing until you resume it in the console"
             log.warning("The subscription %r is paused, as after a restore. %s", self._name, remedy)
+        warn_about_removals(self._name, found, wanted)
         # Even an empty change costs a write, and ends the pause after a failed call.
         if changes:
             with needing_field("query", "change the query of a subscription", "0.1.6"):
                 await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
         if dropped:
             log.warning("The subscription %r has a new query%s", self._name, dropped)
+
+
+def warn_about_removals(name: str, found: Json, wanted: Settings) -> None:
+    """Programs remove a delay or a query by leaving it out, but the same happens if they only forget it."""
+    if found.get("delay_ms") and wanted.delay_ms is None:
+        fact = f"The subscription {name!r} loses its delay of {found['delay_ms']} ms, because subscribe got none"
+        log.warning("%s. All waiting events are sent now. Pass the delay in each call, or delay=0 to remove it", fact)
+    if meaning_of(found.get("query", [])) and not meaning_of(wanted.query):
+        fact = f"The subscription {name!r} loses its query {compact(found['query'])}"
+        log.warning("%s, and gets all events from now on", fact)
 
 
 def dropped_types(former: Query, query: Query) -> str:
@@ -159,8 +172,8 @@ def changes_to(found: Json, wanted: Settings) -> Json:
     # Leat shows the URL of a queue that was given by its name.
     if "queue" in changes and found["queue"].endswith(f"/{wanted.queue}"):
         del changes["queue"]
-    if (found.get("delay_ms") or None) != wanted.delay_ms:
-        changes["delay_ms"] = wanted.delay_ms
+    if (found.get("delay_ms") or 0) != (wanted.delay_ms or 0):
+        changes["delay_ms"] = wanted.delay_ms or None
     if meaning_of(found.get("query", [])) != meaning_of(wanted.query):
         changes["query"] = wanted.query
     return changes

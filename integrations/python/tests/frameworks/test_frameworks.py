@@ -8,10 +8,11 @@ import time
 from contextlib import asynccontextmanager
 from http.client import HTTPConnection
 from pathlib import Path
+from threading import Barrier, Thread, get_ident
 from threading import Event as Flag
-from threading import Thread
 from types import SimpleNamespace
 from unittest import TestCase
+from unittest.mock import patch
 
 import django
 import trio
@@ -19,7 +20,7 @@ import uvicorn
 from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
-from django.db import connection
+from django.db import connection, connections
 from django.urls import clear_url_caches, path
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
@@ -55,20 +56,20 @@ logging.disable()
 class InFramework:
     client = EventStream
 
-    def serve(self, reaction):
+    def serve(self, reaction, **options):
         """Serves a reaction, which may block, for a stream with three events."""
         self.store = MemoryStore()
         writer = EventStream(self.store, "unit-tests", "shop")
         writer.set_up()
         writer.subscribe("mails", url="https://shop.example/hook")
-        writer.append([Event("paid", data="ü" * 100_000)] * 3)
+        writer.append([Event("paid", [f"order:{number}"], "ü" * 100_000) for number in range(3)])
 
         async def in_thread(*arguments):
             await asyncio.to_thread(reaction, *arguments)
 
         method, line = re.search(rf"^\| {self.framework} \| `(\w+)` \| `(.+)` \|$", README, re.MULTILINE).groups()
         stream = self.client(self.store, "unit-tests", "shop")
-        handler = getattr(stream, method)({"mails": reaction if self.client is EventStream else in_thread})
+        handler = getattr(stream, method)({"mails": reaction if self.client is EventStream else in_thread}, **options)
         self.port = self.start(lambda **names: exec(line, {"handler": handler, **names}))  # noqa: S102
 
     def start_asgi(self, app):
@@ -110,6 +111,22 @@ class InFramework:
         self.assertRaisesRegex(RuntimeError, "503.*down", self.store.deliver, "mails", self.post)
         self.store.deliver("mails", self.post)
         self.assertEqual((tried, self.store.parked("mails")), ([0, 0, 0, 1, 2], [1]))
+
+    def test_it_runs_reactions_at_once_and_names_the_first_unfinished_event(self):
+        both = Barrier(2)
+        tried = []
+
+        def react(event, context):
+            tried.append(event.position)
+            if event.position > 0 and context.attempt == 1:
+                both.wait(WAIT_SECONDS)
+                if event.position == 2:
+                    raise UnavailableError("down")
+
+        self.serve(react, concurrency=2, group_by_tag="order:")
+        self.assertRaisesRegex(RuntimeError, "503.*down", self.store.deliver, "mails", self.post)
+        self.store.deliver("mails", self.post)
+        self.assertCountEqual(tried, [0, 1, 2, 2])
 
     def test_it_ends_a_call_whose_connection_has_closed(self):
         begun, ended = Flag(), Flag()
@@ -175,6 +192,13 @@ class InDjango(InFramework, TestCase):
         self.serve(lambda *_: seen.append(connection.in_atomic_block))
         self.store.deliver("mails", self.post)
         self.assertEqual(seen, [False] * 3)
+
+    def test_a_thread_of_the_handler_closes_its_connections(self):
+        threads, closed = set(), set()
+        self.enterContext(patch.object(connections, "close_all", lambda: closed.add(get_ident())))
+        self.serve(lambda *_: threads.add(get_ident()), concurrency=1)
+        self.store.deliver("mails", self.post)
+        self.assertEqual(closed, threads if self.client is EventStream else set())
 
 
 class InFastApiAsync(InFastApi):

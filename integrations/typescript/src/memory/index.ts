@@ -6,20 +6,24 @@ import type { DeclaredEvents } from "../events/define.js";
 import type { SqsAnswer, SqsEvent } from "../reactions/types.js";
 import { EventStream } from "../stream.js";
 import { attempt, malformed, Refusal } from "./checks.js";
+import { Clock } from "./clock.js";
 import { randomId } from "./log.js";
 import { Routes } from "./routes.js";
 import type { Call, Subscription } from "./subscription.js";
 
-/** Calls after which `deliver` gives up, because reactions seem to cause each other without end. */
+/** Calls at one time after which `deliver` gives up, because reactions seem to cause each other without end. */
 const CALLS_MAX = 10_000;
 const DEFAULT_TIMEOUT_MS = 30_000;
 
+/** The events before `next` are done. */
+type Outcome = { next?: number; parked?: number; hasFailed: boolean };
+
 /** Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens. */
 export class MemoryStore {
-  readonly #routes = new Routes(() => this.#nowMs);
+  readonly #clock = new Clock();
+  readonly #routes = new Routes(this.#clock);
   readonly #keyId = randomId();
   #keyPair: Promise<CryptoKeyPair> | undefined;
-  #nowMs = Date.now();
 
   /** The option `fetch` for a client. It ignores the host of the URL, and sends nothing. */
   readonly fetch = async (url: string, { method = "GET", body, signal }: RequestInit = {}): Promise<Response> => {
@@ -56,6 +60,11 @@ export class MemoryStore {
     return client;
   }
 
+  /** Returns the time of the store. As `asOf`, it includes all events so far, and no later one. */
+  now(): Date {
+    return new Date(this.#clock.reserveTimestamp());
+  }
+
   /**
    * Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise.
    *
@@ -65,33 +74,34 @@ export class MemoryStore {
     if (!Number.isSafeInteger(durationMs) || durationMs < 0) {
       throw new TypeError(`advance needs a whole number of milliseconds, but got ${durationMs}.`);
     }
-    this.#nowMs += durationMs;
+    this.#clock.advance(durationMs);
     this.#routes.wakeFollowers();
   }
 
   /**
    * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the
-   * handler appends.
+   * handler appends. The calls come in the order of their times, and what they append is dated to those times.
    *
    * An event that the handler refuses as bad is parked.
    *
-   * @throws {Error} if no subscription has a URL, or at any other failure. The next call sends these events again.
+   * @throws {Error} if no subscription has a URL, or at any other failure. The next call begins with the failed event.
    */
   deliver(handler: (request: Request) => Response | Promise<Response>): Promise<void> {
-    return this.#deliver("url", async ({ name, settings, parked }, { body, positions, nextPosition }) => {
+    return this.#deliver("url", async (subscription, call) => {
+      const { name, settings } = subscription;
+      const { body } = call;
       const headers = {
         ...settings.headers,
         "content-type": "application/json",
+        "leat-attempt": String(call.attempt),
         "leat-timeout-ms": String(settings.timeout_ms ?? DEFAULT_TIMEOUT_MS),
         "webhook-signature": await this.#sign(body),
       };
       const response = await handler(new Request(settings.url!, { method: "POST", headers, body }));
-      if (response.ok) return nextPosition;
-      const refused = positions.find((position) => String(position) === response.headers.get("leat-refused"));
-      if (response.status === 422 && refused !== undefined) {
-        parked.push(refused);
-        return refused + 1;
-      }
+      const { next, parked, hasFailed } = outcomeOf(response, call);
+      if (next !== undefined) subscription.acknowledge(call, next);
+      if (parked !== undefined) subscription.parked.push(parked);
+      if (!hasFailed) return;
       const text = await response.text();
       throw new Error(`The receiver of ${JSON.stringify(name)} has answered ${response.status}: ${text}`);
     });
@@ -103,10 +113,11 @@ export class MemoryStore {
    * @throws {Error} if no subscription has a queue, or the message fails. The next call then sends it again.
    */
   deliverSqs(handler: (event: SqsEvent) => Promise<SqsAnswer | void>): Promise<void> {
-    return this.#deliver("queue", async ({ name }, { body, nextPosition }) => {
-      const answer = await handler({ Records: [{ messageId: randomId(), body }] });
-      if (!answer?.batchItemFailures?.length) return nextPosition;
-      throw new Error(`The receiver of ${JSON.stringify(name)} has reported its message as failed.`);
+    return this.#deliver("queue", async (subscription, call) => {
+      const attributes = { ApproximateReceiveCount: String(call.attempt) };
+      const answer = await handler({ Records: [{ messageId: randomId(), body: call.body, attributes }] });
+      if (!answer?.batchItemFailures?.length) return subscription.acknowledge(call, call.nextPosition);
+      throw new Error(`The receiver of ${JSON.stringify(subscription.name)} has reported its message as failed.`);
     });
   }
 
@@ -122,19 +133,30 @@ export class MemoryStore {
     return named.flatMap(({ parked }) => parked);
   }
 
-  /** `send` returns the position at which the subscription continues. */
+  /** `send` acknowledges what is done, and throws at a failure. */
   async #deliver(
     target: "url" | "queue",
-    send: (subscription: Subscription, call: Call) => Promise<number>,
+    send: (subscription: Subscription, call: Call) => Promise<void>,
   ): Promise<void> {
     const subscriptions = () => this.#routes.subscriptions.filter(({ settings }) => settings[target] !== undefined);
     // A test that expects no reaction would pass.
     if (subscriptions().length === 0) throw new Error(`No subscription has a ${target}. Call subscribe first.`);
+    const presentMs = this.#clock.nowMs;
+    let latestMs = -Infinity;
     for (let calls = 0; calls < CALLS_MAX; calls++) {
-      const subscription = subscriptions().find((candidate) => candidate.nextCall(this.#nowMs));
-      const call = subscription?.nextCall(this.#nowMs);
-      if (!subscription || !call) return;
-      subscription.position = await send(subscription, call);
+      const times = subscriptions().map(({ nextCallMs }) => nextCallMs);
+      const callMs = Math.min(...times);
+      if (callMs > this.#clock.nowMs) return;
+      // A reaction that repeats itself with a delay ends when it reaches the present.
+      if (callMs > latestMs && callMs <= presentMs) calls = 0;
+      latestMs = callMs;
+      const subscription = subscriptions()[times.indexOf(callMs)]!;
+      try {
+        await this.#clock.during(callMs, () => send(subscription, subscription.beginCall()));
+      } catch (error) {
+        subscription.countFailure();
+        throw error;
+      }
     }
     throw new Error(
       `Events are still due after ${CALLS_MAX} calls. A reaction may append an event that causes it again.`,
@@ -157,4 +179,18 @@ export class MemoryStore {
     this.#keyPair ??= crypto.subtle.generateKey("Ed25519", false, ["sign", "verify"]) as Promise<CryptoKeyPair>;
     return this.#keyPair;
   }
+}
+
+/** Reads an answer as Leat does. A header counts only if it names an event of the call. */
+function outcomeOf({ ok, status, headers }: Response, { positions, nextPosition }: Call): Outcome {
+  const namedBy = (header: string) => positions.find((position) => String(position) === headers.get(header));
+  const next = namedBy("leat-next");
+  const refused = status === 422 ? namedBy("leat-refused") : undefined;
+  if (ok && next === undefined) return { next: nextPosition, hasFailed: false };
+  if (refused !== undefined) {
+    const isContradicted = headers.has("leat-next") && next !== refused;
+    return isContradicted ? { hasFailed: true } : { next: refused + 1, parked: refused, hasFailed: false };
+  }
+  const hasProgress = next !== undefined && next !== positions[0];
+  return { next, hasFailed: !(status === 413 && hasProgress) };
 }

@@ -9,6 +9,7 @@ import type { ConditionItem } from "../events/queries.js";
 import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
 import { parseCondition, parseEvents, parseQuery, Refusal, required } from "./checks.js";
 import type { Event } from "./checks.js";
+import type { Clock } from "./clock.js";
 import { Marks } from "./marks.js";
 
 const STATE_BYTES_MAX = 1 << 20;
@@ -53,7 +54,7 @@ export class Log {
     return this.#entries.slice(from, to).filter(({ event }) => matchesQuery(query, event));
   }
 
-  append(body: unknown, nowMs: number): { first: number; last: number; isRepeat: boolean } {
+  append(body: unknown, clock: Clock): { first: number; last: number; isRepeat: boolean } {
     const given = fieldsOf(body, { events: "list", condition: "any" });
     const condition = fieldsOf(given.condition ?? {}, {
       fail_if_events_match: "list",
@@ -74,13 +75,12 @@ export class Log {
     if (given.condition != null) this.#checkCondition(items, from);
 
     const first = this.tail;
-    // The clock stands still, but clients tell appends apart by their timestamps.
-    const timestamp = Math.max(nowMs, (this.#entries.at(-1)?.event.timestamp ?? 0) + 1);
+    const { arrivalMs, timestamp } = clock.stamp();
     for (const event of events) {
       this.#entries.push({
         event: { position: this.tail, timestamp, ...event },
         bytes: bytesOf(event),
-        arrivalMs: nowMs,
+        arrivalMs,
       });
     }
     this.#edition ??= randomId();

@@ -2,6 +2,7 @@
 
 import type { Query } from "../common/types.js";
 import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, required } from "./checks.js";
+import type { Clock } from "./clock.js";
 import { Links } from "./links.js";
 import { Log } from "./log.js";
 import type { Read } from "./log.js";
@@ -25,10 +26,10 @@ export type Call = {
 export class Routes {
   readonly #basins = new Map<string, Basin>();
   readonly #links = new Links();
-  readonly #nowMs: () => number;
+  readonly #clock: Clock;
 
-  constructor(nowMs: () => number) {
-    this.#nowMs = nowMs;
+  constructor(clock: Clock) {
+    this.#clock = clock;
   }
 
   get subscriptions(): Subscription[] {
@@ -54,6 +55,11 @@ export class Routes {
     const [collection, name = "", ...rest] = path;
     const route = `${method} ${[collection, ...(path.length > 1 ? ["*"] : []), ...rest].join("/")}`;
     const basin = parameters.get("basin") ?? "";
+    const reads = route === "POST streams/*/events/query" && (body as { reads?: unknown } | null)?.reads;
+    if (Array.isArray(reads)) {
+      const pages = await Promise.all(reads.map((read) => this.#pageOrNull(basin, name, call, read)));
+      return Response.json({ pages });
+    }
     if (route === "GET streams/*/events" || route === "POST streams/*/events/query") {
       return this.#read(basin, name, call);
     }
@@ -72,7 +78,7 @@ export class Routes {
         this.#log(basin, name);
         return Response.json({ retention_policy: { infinite: {} } });
       case "POST streams/*/events": {
-        const { isRepeat, ...positions } = this.#log(basin, name).append(body, this.#nowMs());
+        const { isRepeat, ...positions } = this.#log(basin, name).append(body, this.#clock);
         return Response.json(positions, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
       }
       case "PUT streams/*/state":
@@ -84,7 +90,7 @@ export class Routes {
       case "POST streams/*/erase":
         return Response.json(this.#log(basin, name).erase(body));
       case "POST links":
-        return Response.json(this.#links.issue(body, this.#nowMs()), { status: 201 });
+        return Response.json(this.#links.issue(body, this.#clock.nowMs), { status: 201 });
       default:
         throw lacking(call);
     }
@@ -96,12 +102,28 @@ export class Routes {
     const read = parseRead(parameters, query);
     const link = parameters.get("link");
     if (link !== null) {
-      const permit = () => this.#links.permit(link, { basin, stream, query }, this.#nowMs());
+      const permit = () => this.#links.permit(link, { basin, stream, query }, this.#clock.nowMs);
       read.query = permit();
       read.checkAccess = permit;
       read.state = undefined;
     }
     return Response.json(await this.#log(basin, stream).read(read, signal));
+  }
+
+  /** Answers one of several reads. After `null`, the client sends it alone, and gets the refusal. */
+  async #pageOrNull(basin: string, stream: string, call: Call, read: Record<string, unknown>): Promise<unknown> {
+    const { query, ...fields } = read;
+    const parameters = new URLSearchParams(call.parameters);
+    for (const [name, value] of Object.entries(fields)) {
+      if (value !== null) parameters.set(name, String(value));
+    }
+    try {
+      const response = await this.#read(basin, stream, { ...call, parameters, body: { query } });
+      return await response.json();
+    } catch (error) {
+      if (error instanceof Refusal) return null;
+      throw error;
+    }
   }
 
   #subscription(basin: string, name: string, call: Call): Response {
@@ -112,7 +134,7 @@ export class Routes {
       return new Response(null, { status: 204 });
     }
     if (call.method === "PUT") {
-      const created = new Subscription(basin, name, call.body, (stream) => this.#log(basin, stream));
+      const created = new Subscription(basin, name, call.body, this.#clock, (stream) => this.#log(basin, stream));
       if (found && !found.hasSettingsOf(created)) throw taken(`subscription \`${name}\``);
       subscriptions.set(name, found ?? created);
       return Response.json((found ?? created).describe(), { status: found ? 200 : 201 });

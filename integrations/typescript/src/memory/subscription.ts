@@ -3,8 +3,9 @@
 import { utf8 } from "../common/bytes.js";
 import type { Query } from "../common/types.js";
 import { BATCH_EVENTS_MAX, checkRange, fieldsOf, invalid, malformed, parseQuery, required } from "./checks.js";
+import type { Clock } from "./clock.js";
 import { firstBatch } from "./log.js";
-import type { Log, Stored } from "./log.js";
+import type { Entry, Log, Stored } from "./log.js";
 
 const MESSAGE_BYTES_MAX = 256 << 10;
 /** Room for the fields of a body that surround its events. */
@@ -29,21 +30,26 @@ const START = { position: "number", history: "text" } as const;
 
 type Settings = ReturnType<typeof fieldsOf<typeof CHANGEABLE>>;
 
-/** The body of a call or message, the positions of its events, and the position that follows them. */
-export type Call = { body: string; positions: number[]; nextPosition: number };
+/** The body of a call or message, the positions of its events, the one after them, and the attempt of the first. */
+export type Call = { body: string; positions: number[]; nextPosition: number; attempt: number };
 
 export class Subscription {
   readonly name: string;
-  /** The first position that was not delivered yet. */
-  position: number;
   settings: Settings;
   /** The positions of the events that the receiver has refused for good. */
   readonly parked: number[] = [];
   readonly #basin: string;
   readonly #fixed: { format: string; stream: string; query: Query; group_by_tag: string | undefined };
   readonly #log: Log;
+  readonly #clock: Clock;
+  /** The first position that was not delivered yet. */
+  #position: number;
+  /** The calls that have failed since the position has advanced. */
+  #failures = 0;
+  /** The time of its creation, last change or last call. No call is dated earlier. */
+  #activeMs: number;
 
-  constructor(basin: string, name: string, body: unknown, logOf: (stream: string) => Log) {
+  constructor(basin: string, name: string, body: unknown, clock: Clock, logOf: (stream: string) => Log) {
     const fields = fieldsOf(body, { ...CHANGEABLE, ...FIXED, ...START });
     const { format, stream, query, group_by_tag, position, history, ...settings } = fields;
     if (settings.url === undefined && settings.queue === undefined) throw malformed("missing field `url` or `queue`");
@@ -55,7 +61,9 @@ export class Subscription {
     this.#log = logOf(this.#fixed.stream);
     this.#log.checkCursor(undefined, history);
     checkRange("`position`", position, 0, this.#log.tail);
-    this.position = position ?? this.#log.tail;
+    this.#position = position ?? this.#log.tail;
+    this.#clock = clock;
+    this.#activeMs = clock.nowMs;
   }
 
   hasSettingsOf(other: Subscription): boolean {
@@ -64,22 +72,22 @@ export class Subscription {
 
   change(body: unknown): void {
     const { query, ...changes } = fieldsOf(body, { ...CHANGEABLE, query: FIXED.query });
-    const nextQuery = query ? parseQuery(query) : this.#fixed.query;
+    const removed = Object.entries(body as object).flatMap(([field, value]) => (value === null ? [field] : []));
+    const nextQuery = query || removed.includes("query") ? parseQuery(query) : undefined;
     const isNewUrl = changes.url !== undefined && changes.url !== this.settings.url;
     if (isNewUrl && Object.keys(this.settings.headers ?? {}).length > 0 && !changes.headers) {
       throw invalid("a new `url` needs the `headers` again, or `{}` to remove them");
     }
-    const removals = Object.entries(body as object).flatMap(([field, value]) =>
-      value === null ? [[field, undefined]] : [],
+    const removals = Object.fromEntries(
+      removed.filter((field) => field !== "query").map((field) => [field, undefined]),
     );
-    this.settings = checked(
-      { ...this.settings, ...changes, ...Object.fromEntries(removals) },
-      this.#fixed.group_by_tag,
-    );
-    if (!query) return;
-    // Leat has already passed the events that the former query does not match.
-    this.position = this.#log.matching(this.#fixed.query, this.position)[0]?.event.position ?? this.#log.tail;
-    this.#fixed.query = nextQuery;
+    const settings = checked({ ...this.settings, ...changes, ...removals }, this.#fixed.group_by_tag);
+    if (nextQuery) {
+      this.#skipOthers();
+      this.#fixed.query = nextQuery;
+    }
+    this.settings = settings;
+    this.#activeMs = this.#clock.nowMs;
   }
 
   describe(): object {
@@ -88,17 +96,23 @@ export class Subscription {
       ...this.#fixed,
       ...this.settings,
       headers: undefined,
-      position: this.position,
+      position: this.#position,
       tail: this.#log.tail,
     };
   }
 
-  /** The next call, if an event is due. */
-  nextCall(nowMs: number): Call | undefined {
-    const { queue, delay_ms = 0, batch_events = BATCH_EVENTS_MAX, batch_bytes = Infinity } = this.settings;
-    const due = this.#log
-      .matching(this.#fixed.query, this.position)
-      .filter(({ arrivalMs }) => arrivalMs + delay_ms <= nowMs);
+  /** When Leat would make the next call. A call that has failed is repeated at the present time. */
+  get nextCallMs(): number {
+    const [first] = this.#waiting();
+    if (!first) return Infinity;
+    return Math.max(this.#dueMsOf(first), this.#failures > 0 ? this.#clock.nowMs : this.#activeMs);
+  }
+
+  /** Returns the call with the events that are due at `nextCallMs`. An event must be waiting. */
+  beginCall(): Call {
+    const { queue, batch_events = BATCH_EVENTS_MAX, batch_bytes = Infinity } = this.settings;
+    this.#activeMs = this.nextCallMs;
+    const due = this.#waiting().filter((entry) => this.#dueMsOf(entry) <= this.#activeMs);
     const room = Math.min(batch_bytes, queue ? MESSAGE_BYTES_MAX : Infinity) - ENVELOPE_BYTES;
     const events: Stored[] = [];
     let bytes = 0;
@@ -108,19 +122,42 @@ export class Subscription {
       if (bytes > room && events.length > 0) break;
       events.push(sent);
     }
-    const last = events.at(-1);
-    if (!last) return undefined;
-    const nextPosition = last.position + 1;
+    const nextPosition = events.at(-1)!.position + 1;
     const { history } = this.#log;
     const sender = { subscription_id: this.name, basin: this.#basin, feed: history, history };
     const body = JSON.stringify({ ...sender, next_position: nextPosition, events });
-    return { body, positions: events.map(({ position }) => position), nextPosition };
+    return { body, positions: events.map(({ position }) => position), nextPosition, attempt: this.#failures + 1 };
+  }
+
+  /** Counts the events of a call that lie before this position as done. */
+  acknowledge(call: Call, position: number): void {
+    if (position !== call.positions[0]) this.#failures = 0;
+    this.#position = Math.max(this.#position, position);
+  }
+
+  countFailure(): void {
+    this.#failures++;
+  }
+
+  #waiting(): Entry[] {
+    return this.#log.matching(this.#fixed.query, this.#position);
+  }
+
+  #dueMsOf({ arrivalMs }: Entry): number {
+    return arrivalMs + (this.settings.delay_ms ?? 0);
+  }
+
+  /** Passes the events that are due and do not match, as Leat has done by now. */
+  #skipOthers(): void {
+    const [match] = this.#waiting();
+    const others = this.#log.matching([], this.#position, match?.event.position);
+    this.#position += others.filter((entry) => this.#dueMsOf(entry) <= this.#clock.nowMs).length;
   }
 }
 
 function checked(settings: Settings, groupByTag: string | undefined): Settings {
   const { url, queue, headers = {} } = settings;
-  if (url !== undefined && queue !== undefined) throw invalid("give either `url` or `queue`");
+  if ((url === undefined) === (queue === undefined)) throw invalid("give either `url` or `queue`");
   if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url))) {
     throw invalid("`url` must be an address with http or https");
   }

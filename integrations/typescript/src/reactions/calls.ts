@@ -5,15 +5,19 @@ import { isRecent } from "./signatures.js";
 
 /** Later calls wait this long for a reaction whose call has ended. One that hangs must not block them for good. */
 const OVERRUN_MS_MAX = 30_000;
+/** After its signal, a reaction has this long to report its own error, or a twentieth of the call if that is less. */
+const GRACE_MS = 200;
 const TIMER_MS_MAX = 2 ** 31 - 1;
 
-/** A call ends when its sender no longer waits for the answer. */
+/** A call ends when its connection closes, or when only the time for its answer is left. */
 export class Call {
   readonly #controller = new AbortController();
   readonly #timer: ReturnType<typeof setTimeout>;
+  readonly #limitMs: number;
   #endsAt: number;
 
   constructor(limitMs: number) {
+    this.#limitMs = limitMs;
     this.#endsAt = performance.now() + limitMs;
     this.#timer = setTimeout(() => this.#expire(), Math.min(Math.max(limitMs, 0), TIMER_MS_MAX));
   }
@@ -30,6 +34,28 @@ export class Call {
   /** It asks the clock, because no timer fires while reactions block the event loop. */
   get hasEnded(): boolean {
     return this.signal.aborted || this.remainingMs <= 0;
+  }
+
+  get isHalfOver(): boolean {
+    return this.remainingMs <= this.#limitMs / 2;
+  }
+
+  /** Returns the result of the work, or nothing when the answer can wait no longer. The work then goes on. */
+  async waitFor<Result>(work: () => Promise<Result>): Promise<Result | undefined> {
+    const waitMs = Math.max(this.remainingMs + Math.min(GRACE_MS, this.#limitMs / 20), 0);
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const overdue = new Promise<undefined>((resolve) => {
+      timer = setTimeout(() => {
+        this.#expire();
+        // If the event loop was blocked, the reaction has not seen its signal yet.
+        timer = setTimeout(() => resolve(undefined));
+      }, waitMs);
+    });
+    try {
+      return await Promise.race([work(), overdue]);
+    } finally {
+      clearTimeout(timer);
+    }
   }
 
   throwIfEnded(): void {

@@ -1,9 +1,10 @@
 // One handler for each platform: fetch, Node, Lambda and SQS.
 
+import { checkWholeNumber } from "../errors.js";
+import type { Answer } from "./answers.js";
 import { Call } from "./calls.js";
 import { timeoutMsOf } from "./incoming.js";
 import { Reactor } from "./reactor.js";
-import type { Answer } from "./reactor.js";
 import { checkHandlerOptions } from "./receiver.js";
 import type { Receiver } from "./receiver.js";
 import { isRecent } from "./signatures.js";
@@ -11,7 +12,9 @@ import type { FetchHandler, HandlerOptions, HandlerReactions, LambdaAnswer, Lamb
 import type { LambdaEvent, LambdaHandler, NodeHandler, NodeResponse, SqsAnswer, SqsEvent } from "./types.js";
 import type { SqsOptions, WebhookHandler, WebhookRequest } from "./types.js";
 
-/** A function keeps this much of its time for the answer, or a tenth if that is less. */
+/** A handler keeps this much of Leat's time limit for the network, in both directions. */
+const NETWORK_RESERVE_MS = 1_000;
+/** A function keeps this much of its own time for the answer. */
 const LAMBDA_RESERVE_MS = 500;
 /** A Lambda event has one of these. Those of Netlify, and the first version of VPC Lattice, lack the first. */
 const LAMBDA_FIELDS = ["requestContext", "httpMethod", "raw_path"];
@@ -28,12 +31,12 @@ export class WebhookHandlers {
 
   constructor(receiver: Receiver, reactions: object, options: HandlerOptions) {
     this.#reactor = new Reactor(receiver, reactions as HandlerReactions, options);
-    checkHandlerOptions("A handler", options);
+    checkWebhookOptions(options);
   }
 
   readonly fetch: FetchHandler = async (request) => {
     if (!isFetchRequest(request)) throw wrongArguments("fetchHandler");
-    const call = new Call(timeoutMsOf(request));
+    const call = new Call(senderLimitMsOf(request));
     // The requests of some platforms have no signal.
     const signal: AbortSignal | undefined = request.signal;
     const end = () => endByClosing(call);
@@ -46,7 +49,7 @@ export class WebhookHandlers {
 
   readonly node: NodeHandler = async (request, response) => {
     if (!hasHeaders(request) || !isNodeResponse(response)) throw wrongArguments("nodeHandler");
-    const call = new Call(timeoutMsOf(request));
+    const call = new Call(senderLimitMsOf(request));
     const end = () => endByClosing(call);
     if (response.destroyed) end();
     response.on?.("close", end);
@@ -55,7 +58,8 @@ export class WebhookHandlers {
     // Something else has answered, such as a middleware with a time limit.
     if (response.headersSent) return;
     // The rest of a refused body is not read, so the connection cannot take another request.
-    response.writeHead(status, status === 413 ? { ...headers, connection: "close" } : headers);
+    const isTooLarge = status === 413 && !("leat-next" in headers);
+    response.writeHead(status, isTooLarge ? { ...headers, connection: "close" } : headers);
     response.end(text);
   };
 
@@ -77,7 +81,7 @@ export class WebhookHandlers {
   }) as WebhookHandler;
 
   async #answerEvent(event: WebhookRequest, context: LambdaContext | undefined): Promise<LambdaAnswer> {
-    const limitMs = Math.min(timeoutMsOf(event) - ageMsOf(event), limitMsOf(context));
+    const limitMs = Math.min(senderLimitMsOf(event) - ageMsOf(event), functionLimitMsOf(context));
     const { status, headers, text } = await this.#answer(event, new Call(limitMs));
     const answer = { statusCode: status, headers, body: text, isBase64Encoded: false };
     if (event.headers) return answer;
@@ -104,27 +108,48 @@ export function sqsHandler(
   }
   return async (event, context) => {
     if (!Array.isArray(event?.Records)) throw new TypeError("The handler for SQS needs a Lambda event with Records.");
-    const call = new Call(limitMsOf(context));
+    const call = new Call(functionLimitMsOf(context));
     const { messages, errors } = await reactor.reactToMessages(event.Records, call).finally(() => call.release());
     const ids = messages.flatMap((message) => message?.messageId || []);
     // If no message has succeeded, an error repeats the same ones, and also shows in the metrics of the function.
     const canReport = reports && ids.length === messages.length && messages.length < event.Records.length;
     const mustThrow = errors.length > 0 && !canReport;
-    for (const error of errors.slice(mustThrow ? 1 : 0)) console.error("A message of SQS has failed:", error);
     // A wrapper that passes `undefined` to a callback would report a success.
     if (mustThrow) throw errors[0] || new Error(`A reaction has thrown ${JSON.stringify(errors[0])}.`);
     return reports ? { batchItemFailures: ids.map((itemIdentifier) => ({ itemIdentifier })) } : undefined;
   };
 }
 
+function checkWebhookOptions(options: HandlerOptions): void {
+  checkHandlerOptions("A handler", options, ["concurrency", "groupByTag"]);
+  const { concurrency = 1, groupByTag } = options;
+  checkWholeNumber("concurrency", concurrency, 1);
+  if (groupByTag !== undefined && (typeof groupByTag !== "string" || groupByTag === "")) {
+    throw new TypeError(
+      `groupByTag must be the start of a tag, such as "order:", but is ${JSON.stringify(groupByTag)}.`,
+    );
+  }
+  if (concurrency > 1 && groupByTag === undefined) {
+    throw new TypeError('concurrency needs groupByTag, such as "order:", which says which events keep their order.');
+  }
+}
+
 function endByClosing(call: Call): void {
   call.end(new DOMException("The connection of the call has closed.", "AbortError"));
 }
 
-function limitMsOf(context: LambdaContext | undefined): number {
+function functionLimitMsOf(context: LambdaContext | undefined): number {
   if (typeof context?.getRemainingTimeInMillis !== "function") return Infinity;
-  const remainingMs = context.getRemainingTimeInMillis();
-  return remainingMs - Math.min(LAMBDA_RESERVE_MS, remainingMs / 10);
+  return withoutReserve(context.getRemainingTimeInMillis(), LAMBDA_RESERVE_MS);
+}
+
+function senderLimitMsOf(request: WebhookRequest): number {
+  return withoutReserve(timeoutMsOf(request), NETWORK_RESERVE_MS);
+}
+
+/** A reserve takes at most a tenth of the time. */
+function withoutReserve(timeMs: number, reserveMs: number): number {
+  return timeMs - Math.min(reserveMs, timeMs / 10);
 }
 
 /** The time since the gateway has got the request, which includes a cold start. */

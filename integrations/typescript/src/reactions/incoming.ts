@@ -40,8 +40,17 @@ export function headerOf(request: WebhookRequest, name: string): string | undefi
 
 /** The time for which Leat waits for the answer. */
 export function timeoutMsOf(request: WebhookRequest): number {
-  const header = headerOf(request, "leat-timeout-ms") ?? "";
-  return /^[1-9]\d{0,8}$/.test(header) ? Number(header) : UNNAMED_TIMEOUT_MS;
+  return countIn(headerOf(request, "leat-timeout-ms")) ?? UNNAMED_TIMEOUT_MS;
+}
+
+/** The attempt of the first event. Only a release of Leat that understands `leat-next` names it. */
+export function attemptOf(request: WebhookRequest): number | undefined {
+  return countIn(headerOf(request, "leat-attempt"));
+}
+
+/** The number in a text, if it is whole and positive. */
+export function countIn(text = ""): number | undefined {
+  return /^[1-9]\d{0,8}$/.test(text) ? Number(text) : undefined;
 }
 
 /** The bytes that Leat has sent. */

@@ -1,44 +1,20 @@
-// Runs reactions, and turns their outcomes into answers. It knows no platform.
+// Runs the reactions of a call, or of some messages. It knows no platform.
 
-import { hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
-import { isTemporary } from "../http/connection.js";
+import { answer, answerToFailure, answerToProgress, answerToUnchecked } from "./answers.js";
+import { isOutageOfLeat, isUnavailable } from "./answers.js";
+import type { Answer } from "./answers.js";
 import type { Call } from "./calls.js";
-import { timeoutMsOf } from "./incoming.js";
+import { attemptOf, countIn, timeoutMsOf } from "./incoming.js";
 import { complete, withHidden } from "./receiver.js";
-import type { Envelope, Receiver } from "./receiver.js";
+import type { Envelope, Receiver, Sent } from "./receiver.js";
+import { Schedule } from "./schedule.js";
 import { signedAtMsOf } from "./signatures.js";
 import type { HandlerOptions, HandlerReactions, SqsRecord, WebhookRequest } from "./types.js";
 
-/** The statuses for requests that are not from an own subscription. */
-const REFUSALS: Record<string, number> = {
-  bad_delivery: 400,
-  bad_signature: 401,
-  other_subscription: 403,
-  too_large: 413,
-};
-const OUTAGES = ["no_answer", "other_edition", "redirect", "timed_out"];
-const TEXT = { "content-type": "text/plain; charset=utf-8", "x-content-type-options": "nosniff" };
+export { BadEventError, UnavailableError } from "./answers.js";
 
-/** A reaction throws this if its event will never work. Leat parks the event, and goes on with the next. */
-export class BadEventError extends Error {
-  override readonly name = "BadEventError";
-}
-
-/** A reaction throws this if no event can work for now. Leat repeats the call, and parks nothing. */
-export class UnavailableError extends Error {
-  override readonly name = "UnavailableError";
-  /** The pause before the next call of a webhook. By default, it doubles from a second to a minute. */
-  readonly retryAfterMs: number | undefined;
-
-  constructor(message?: string, { retryAfterMs, ...options }: { retryAfterMs?: number; cause?: unknown } = {}) {
-    super(message, options);
-    // A wrong pause must not turn the outage into a failure of the event.
-    const isPause = Number.isFinite(retryAfterMs) && Number(retryAfterMs) > 0;
-    this.retryAfterMs = isPause ? retryAfterMs : undefined;
-  }
-}
-
-export type Answer = { status: number; headers: Record<string, string>; text: string };
+/** The events of one call or message. `attempt` is that of the first, if the sender has named it. */
+type Batch = { envelope: Envelope; call: Call; attempt: number | undefined };
 
 /** The messages that SQS must send again, and the errors that are the reason. */
 export type Unfinished = { messages: SqsRecord[]; errors: unknown[] };
@@ -71,18 +47,12 @@ export class Reactor {
     }
     // With such a batch, Leat asks whether the receiver is there at all.
     if (envelope.events.length === 0) return answer(200, "");
-    const begun: number[] = [];
-    try {
-      const order = this.#receiver.orderOf(envelope.subscription_id);
-      const sending = { signedAtMs: signedAtMsOf(request), timeoutMs: timeoutMsOf(request) };
-      const obstacle = await order.run(call, sending, () => this.#react(envelope, call, begun));
-      return obstacle ? answer(503, obstacle) : answer(200, "");
-    } catch (error) {
-      logFailure(envelope.subscription_id, error);
-      // A 504 lets Leat halve a batch that takes too long. That cannot help if an outage has stopped its first event.
-      if (call.hasEnded && (begun.length > 1 || !isOutage(error))) return answer(504, messageOf(error));
-      return answerToFailure(error, begun.at(-1));
-    }
+    const batch = { envelope, call, attempt: attemptOf(request) };
+    const schedule = new Schedule(envelope.events, this.#options);
+    const order = this.#receiver.orderOf(envelope.subscription_id);
+    const sending = { signedAtMs: signedAtMsOf(request), timeoutMs: timeoutMsOf(request) };
+    const obstacle = await call.waitFor(() => order.run(call, sending, () => this.#run(batch, schedule)));
+    return obstacle ? answer(503, obstacle) : conclude(batch, schedule);
   }
 
   /** Goes on after a failure. Otherwise good messages would follow a bad one into the dead letters, untried. */
@@ -97,9 +67,11 @@ export class Reactor {
         const envelope = this.#receiver.openMessage(message, this.#subscriptions);
         subscription = envelope.subscription_id;
         if (unavailable.has(subscription)) return false;
-        await this.#react(envelope, call);
+        const batch = { envelope, call, attempt: countIn(message.attributes?.ApproximateReceiveCount) };
+        for (const index of envelope.events.keys()) await this.#react(batch, index);
         return true;
       } catch (error) {
+        if (!subscription) console.error("A message of SQS has failed:", error);
         unfinished.errors.push(error);
         if (isUnavailable(error)) unavailable.add(subscription);
         // Without Leat, each further message would wait for the whole time limit.
@@ -118,69 +90,79 @@ export class Reactor {
     return unfinished;
   }
 
-  /** `begun` gets the position of each event before its reaction. */
-  async #react(envelope: Envelope, call: Call, begun: number[] = []): Promise<void> {
-    call.throwIfEnded();
-    const { subscription, events, isResent, history } = await this.#receiver.resolve(envelope, this.#options);
-    for (const event of events) {
+  /** Begins all events that may begin now, and returns when these and the ones that follow them have ended. */
+  async #run(batch: Batch, schedule: Schedule): Promise<void> {
+    const running: Promise<void>[] = [];
+    while (hasTimeForMore(batch, schedule)) {
+      const index = schedule.take();
+      if (index === undefined) break;
+      const ended = this.#react(batch, index).then(
+        () => schedule.succeed(index),
+        (error: unknown) => schedule.fail(index, { error, isLate: batch.call.hasEnded }),
+      );
+      running.push(ended.then(() => this.#run(batch, schedule)));
+    }
+    await Promise.all(running);
+  }
+
+  /** An event is read and decoded only now, so that a bad one does not fail those before it. */
+  async #react(batch: Batch, index: number): Promise<void> {
+    const { envelope, call } = batch;
+    try {
       call.throwIfEnded();
-      begun.push(event.position);
-      const context = withHidden({ subscription, isResent }, { history, signal: call.signal });
+      const single = { ...envelope, events: [envelope.events[index]!] };
+      const { subscription, events, isResent, history } = await this.#receiver.resolve(single, this.#options);
+      const [event] = events;
+      if (!event) return;
+      call.throwIfEnded();
+      const hidden = { history, signal: call.signal, attempt: attemptAt(batch, index) };
+      const context = withHidden({ subscription, isResent }, hidden);
       await complete(this.#reactions[subscription]!(event, context), `The reaction to ${JSON.stringify(subscription)}`);
+    } catch (error) {
+      logFailure(batch, index, error);
+      throw error;
     }
   }
 }
 
-function answer(status: number, text: string, headers: Record<string, string> = {}): Answer {
-  return { status, headers: { ...TEXT, ...headers }, text };
+/** Whether the sender understands `leat-next`. Leat 0.1.6 repeats the whole batch instead. */
+function keepsProgress({ attempt }: Batch): boolean {
+  return attempt !== undefined;
 }
 
-function answerToUnchecked(error: unknown): Answer {
-  const status = error instanceof LeatError && error.status === undefined ? REFUSALS[error.code] : undefined;
-  if (status) return answer(status, messageOf(error));
-  console.error("The request of a webhook could not be checked:", error);
-  // The caller can be anybody, so it does not get the cause.
-  return answer(503, "The request could not be checked. The log of the receiver has the cause.");
+function attemptAt({ attempt }: Batch, index: number): number | undefined {
+  return attempt === undefined || index === 0 ? attempt : 1;
 }
 
-/** `position` is that of the event whose reaction has thrown, if one has. */
-function answerToFailure(error: unknown, position: number | undefined): Answer {
-  const text = messageOf(error);
-  if (error instanceof BadEventError && position !== undefined) {
-    return answer(422, text, { "leat-refused": String(position) });
-  }
-  if (error instanceof UnavailableError && error.retryAfterMs !== undefined) {
-    return answer(503, text, { "retry-after": String(Math.ceil(error.retryAfterMs / 1_000)) });
-  }
-  // After a 503, Leat neither halves the batch nor parks an event.
-  return answer(isOutage(error) ? 503 : 500, text);
+/** The second half of a call lets the running reactions end. */
+function hasTimeForMore(batch: Batch, { begun }: Schedule): boolean {
+  if (batch.call.hasEnded) return false;
+  return begun === 0 || !keepsProgress(batch) || !batch.call.isHalfOver;
 }
 
-function logFailure(subscription: string, error: unknown): void {
-  console.error(`The reaction to the subscription ${JSON.stringify(subscription)} has failed:`, error);
+/** Answers for the first unfinished event, and logs it if the call has ended without its outcome. */
+function conclude(batch: Batch, { begun, done, failure }: Schedule): Answer {
+  const next = batch.envelope.events[done];
+  if (!next) return answer(200, "");
+  const stop = { position: next.position, hasProgress: done > 0, keepsProgress: keepsProgress(batch) };
+  if (failure) return answerToFailure(failure, stop);
+  if (!batch.call.hasEnded) return answerToProgress(stop);
+  const error = `The call has ended before the reaction has ${begun > done ? "returned" : "begun"}.`;
+  logFailure(batch, done, error);
+  // Leat would blame a first event that the answer names, although it was not tried.
+  return begun === 0 ? answer(504, error) : answerToFailure({ error, isLate: true }, stop);
 }
 
-function messageOf(error: unknown): string {
-  try {
-    return String(error instanceof Error ? error.message : error);
-  } catch {
-    return "The reaction has thrown an object that has no text.";
-  }
+function logFailure(batch: Batch, index: number, error: unknown): void {
+  const { subscription_id: subscription, events } = batch.envelope;
+  const attempt = attemptAt(batch, index);
+  const place = describe(events[index]!) + (attempt ? `, in attempt ${attempt}` : "");
+  const text = `The reaction to the subscription ${JSON.stringify(subscription)} has failed at ${place}:`;
+  // The console would take a percent sign in the type for a placeholder.
+  console.error(text.replaceAll("%", "%%"), error);
 }
 
-function isOutage(error: unknown): boolean {
-  return isUnavailable(error) || isOutageOfLeat(error);
-}
-
-/** An event of an unknown version is not at fault, because another release of the receiver can read it. */
-function isUnavailable(error: unknown): boolean {
-  return error instanceof UnavailableError || hasCode(error, "unknown_version");
-}
-
-/** Whether the client could not use Leat, so that the event is not at fault. */
-function isOutageOfLeat(error: unknown): boolean {
-  const failure = error instanceof UnknownOutcomeError ? error.cause : error;
-  if (!(failure instanceof LeatError)) return false;
-  if (OUTAGES.includes(failure.code)) return true;
-  return failure.status !== undefined && (failure.status === 401 || isTemporary(failure));
+function describe({ position, type, expired }: Sent): string {
+  if (expired !== undefined) return `the expired events up to position ${position}`;
+  return `the event of the type ${JSON.stringify(type)} at position ${position}`;
 }

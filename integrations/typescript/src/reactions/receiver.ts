@@ -11,7 +11,7 @@ import { CallOrder } from "./calls.js";
 import { Signatures } from "./signatures.js";
 import type { Delivery, HandlerOptions, ReceiveOptions, SqsMessage, WebhookRequest } from "./types.js";
 
-type Sent = Found & { expired?: number };
+export type Sent = Found & { expired?: number };
 
 /** The body of a call or message. */
 export type Envelope = {

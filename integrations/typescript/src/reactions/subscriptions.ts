@@ -109,6 +109,7 @@ export class Subscriptions {
     }
     const changes = changesTo(found, options);
     if (changes.length === 0) return;
+    warnAboutRemovals(name, found, options);
     const body = JSON.stringify(Object.fromEntries(changes));
     await this.#connection
       .call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal: options.signal })
@@ -173,6 +174,20 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
   return Object.entries(wanted).filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
 }
 
+/** Programs remove a delay or a query by leaving it out, but the same happens if they only forget it. */
+function warnAboutRemovals(name: string, found: Shown, options: SubscribeOptions): void {
+  const subject = `The subscription ${JSON.stringify(name)}`;
+  if (found.delay_ms && options.delayMs === undefined) {
+    console.warn(
+      `${subject} loses its delay of ${found.delay_ms} ms, because subscribe got no delayMs. ` +
+        "All waiting events are sent now. Pass the delay in each call, or delayMs: 0 to remove it.",
+    );
+  }
+  if (hasOtherQuery(found, options) && !options.query?.length) {
+    console.warn(`${subject} loses its query ${JSON.stringify(found.query)}, and gets all events from now on.`);
+  }
+}
+
 function hasOtherQuery(found: Shown, { query = [] }: SubscribeOptions): boolean {
   return canonicalQuery(found.query ?? []) !== canonicalQuery(query);
 }
@@ -204,7 +219,7 @@ function fixedDifference(found: Shown, { url, groupByTag }: SubscribeOptions): s
     return found.url ? "a url instead of a queue" : "a queue instead of a url";
   }
   if (found.format !== "events") return 'the format "records"';
-  if ((found.group_by_tag ?? undefined) !== groupByTag) {
+  if ((found.group_by_tag ?? undefined) !== (groupByTag ?? undefined)) {
     return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
   }
   return undefined;

@@ -17,7 +17,10 @@ export type SubscribeOptions<Type extends string = string> = Target & {
    * default, another query fails the call.
    */
   changeQuery?: boolean;
-  /** An event is sent no earlier than this long after its append. */
+  /**
+   * An event is sent no earlier than this long after its append. 0 removes the delay of an existing subscription, so
+   * all waiting events come at once. **Leaving it out does the same,** and logs a warning.
+   */
   delayMs?: number;
   /** Where a new subscription begins: after the cursor of a read, or at a position. Default: `end`. */
   from?: "start" | "end" | Cursor | number;
@@ -49,7 +52,7 @@ export type WebhookRequest = {
 export type SqsMessage = SqsRecord | { Body?: string } | string;
 
 /** What a receiver does with events that have no content. By default it fails, so that Leat sends them again. */
-export type HandlerOptions = {
+type ContentOptions = {
   /** Default: the option of the client. */
   erased?: "error" | "skip";
   /** Default: the option of the client. */
@@ -58,8 +61,16 @@ export type HandlerOptions = {
   onExpired?: (gap: { subscription: string; position: number; count: number }) => unknown;
 };
 
+/** The options of a webhook. */
+export type HandlerOptions = ContentOptions & {
+  /** The most reactions that run at once for one subscription. More than the default of 1 needs `groupByTag`. */
+  concurrency?: number;
+  /** Events keep their order within their first tag that begins with this, and so do all events without such a tag. */
+  groupByTag?: string;
+};
+
 /** `subscription` has the names that the receiver accepts. */
-export type ReceiveOptions = HandlerOptions & { subscription: string | readonly string[] };
+export type ReceiveOptions = ContentOptions & { subscription: string | readonly string[] };
 
 export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
   subscription: string;
@@ -74,6 +85,11 @@ export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" =
 export type ReactionContext = Omit<Delivery, "events"> & {
   /** Aborts when the call has ended, so that its events will come again. It is not enumerable. */
   readonly signal: AbortSignal;
+  /**
+   * Counts from 1, and includes outages. It can be too low, so 1 does not prove that the event is new. Webhooks have
+   * it from Leat 0.1.7 on. It is not enumerable.
+   */
+  readonly attempt?: number;
 };
 
 /**
@@ -134,13 +150,17 @@ export type WebhookHandler = {
 };
 
 /** One of the `Records` of a Lambda event. Those of a FIFO queue have a group. */
-export type SqsRecord = { body: string; messageId?: string; attributes?: { MessageGroupId?: string } };
+export type SqsRecord = {
+  body: string;
+  messageId?: string;
+  attributes?: { MessageGroupId?: string; ApproximateReceiveCount?: string };
+};
 
 export type SqsEvent = { Records: readonly SqsRecord[] };
 
 export type SqsAnswer = { batchItemFailures: { itemIdentifier: string }[] };
 
-export type SqsOptions<Reports extends boolean = boolean> = HandlerOptions & {
+export type SqsOptions<Reports extends boolean = boolean> = ContentOptions & {
   /** Returns the failed messages instead of throwing. **A trigger without `ReportBatchItemFailures` deletes them.** */
   reportBatchItemFailures?: Reports;
 };

@@ -1,0 +1,87 @@
+"""Decides which events of a batch may begin, and which are done."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ..common.runtime import GUARD
+from ..http.api import Json
+
+
+class Failure(NamedTuple):
+    error: BaseException
+    is_late: bool
+    """Whether the call had ended, which may be the cause of the error."""
+
+
+class Progress(NamedTuple):
+    begun: int
+    done: int
+    """The number of events before the first unfinished one."""
+    failure: Failure | None
+    """That of the first unfinished event. The failures of later events say nothing about it."""
+
+
+class Schedule:
+    """It knows events by their index in the batch, and threads may share it.
+
+    Events begin in that order, so a call that stops without a failure leaves no finished one behind an unfinished one.
+    """
+
+    def __init__(self, events: Sequence[Json], concurrency: int, group_by_tag: str) -> None:
+        self._concurrency = concurrency
+        self._predecessors = predecessors_of(events, group_by_tag)
+        self._succeeded: set[int] = set()
+        self._failures: dict[int, Failure] = {}
+        self._begun = 0
+        self._done = 0
+
+    @property
+    def progress(self) -> Progress:
+        with GUARD:
+            return Progress(self._begun, self._done, self._failures.get(self._done))
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the next event may begin now."""
+        with GUARD:
+            # If all began at once, a rate limit could refuse the first event in each call.
+            running_max = min(self._concurrency, len(self._succeeded) + 1)
+            running = self._begun - len(self._succeeded)
+            if self._failures or running >= running_max or self._begun == len(self._predecessors):
+                return False
+            # Its success is not enough: the failure of an earlier event would repeat the predecessor after this event.
+            return self._predecessors[self._begun] < self._done
+
+    def take(self) -> int | None:
+        """Returns the next event if it may begin now, and counts it as running."""
+        with GUARD:
+            if not self.is_ready:
+                return None
+            self._begun += 1
+            return self._begun - 1
+
+    def succeed(self, index: int) -> None:
+        with GUARD:
+            self._succeeded.add(index)
+            while self._done in self._succeeded:
+                self._done += 1
+
+    def fail(self, index: int, failure: Failure) -> None:
+        with GUARD:
+            self._failures[index] = failure
+
+
+def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
+    """For each event, the last one before it with the same key, or -1. Expired and lost events may have had any key."""
+    predecessors: list[int] = []
+    last_of_key: dict[str | None, int] = {}
+    last_gap = -1
+    for index, event in enumerate(events):
+        if "expired" in event or event.get("lost"):
+            predecessors.append(index - 1)
+            last_gap = index
+        else:
+            key = next((tag for tag in event["tags"] if tag.startswith(prefix)), None)
+            predecessors.append(max(last_of_key.get(key, -1), last_gap))
+            last_of_key[key] = index
+    return predecessors

@@ -1,0 +1,76 @@
+// Decides which events of a batch may begin, and which are done.
+
+import type { Sent } from "./receiver.js";
+import type { HandlerOptions } from "./types.js";
+
+/** `isLate` says that the call had ended, which may be the cause of the error. */
+export type Failure = { error: unknown; isLate: boolean };
+
+/**
+ * It knows events by their index in the batch. They begin in that order, so a call that stops without a failure leaves
+ * no finished event behind an unfinished one.
+ */
+export class Schedule {
+  readonly #concurrency: number;
+  readonly #predecessors: number[];
+  readonly #succeeded = new Set<number>();
+  readonly #failures = new Map<number, Failure>();
+  #begun = 0;
+  #done = 0;
+
+  constructor(events: readonly Sent[], { concurrency = 1, groupByTag = "" }: HandlerOptions) {
+    this.#concurrency = concurrency;
+    this.#predecessors = predecessorsOf(events, groupByTag);
+  }
+
+  get begun(): number {
+    return this.#begun;
+  }
+
+  /** The number of events before the first unfinished one. */
+  get done(): number {
+    return this.#done;
+  }
+
+  /** The failure of the first unfinished event. Those of later events say nothing about it. */
+  get failure(): Failure | undefined {
+    return this.#failures.get(this.#done);
+  }
+
+  /** Returns the next event if it may begin now, and counts it as running. */
+  take(): number | undefined {
+    // If all began at once, a rate limit could refuse the first event in each call.
+    const runningMax = Math.min(this.#concurrency, this.#succeeded.size + 1);
+    const running = this.#begun - this.#succeeded.size;
+    if (this.#failures.size > 0 || running >= runningMax) return undefined;
+    const predecessor = this.#predecessors[this.#begun];
+    // Its success is not enough: the failure of an earlier event would repeat the predecessor after this event.
+    if (predecessor === undefined || predecessor >= this.#done) return undefined;
+    return this.#begun++;
+  }
+
+  succeed(index: number): void {
+    this.#succeeded.add(index);
+    while (this.#succeeded.has(this.#done)) this.#done++;
+  }
+
+  fail(index: number, failure: Failure): void {
+    this.#failures.set(index, failure);
+  }
+}
+
+/** For each event, the last one before it with the same key, or -1. Expired and lost events may have had any key. */
+function predecessorsOf(events: readonly Sent[], prefix: string): number[] {
+  const lastOfKey = new Map<string | undefined, number>();
+  let lastGap = -1;
+  return events.map(({ tags, expired, lost }, index) => {
+    if (expired !== undefined || lost) {
+      lastGap = index;
+      return index - 1;
+    }
+    const key = tags.find((tag) => tag.startsWith(prefix));
+    const predecessor = Math.max(lastOfKey.get(key) ?? -1, lastGap);
+    lastOfKey.set(key, index);
+    return predecessor;
+  });
+}

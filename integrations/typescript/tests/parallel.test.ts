@@ -1,0 +1,160 @@
+// Reactions of random batches end in a random order, with random outcomes. Each start and each answer is checked.
+//
+// LEAT_TEST_SEEDS=100-200 runs other seeds.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate as settle } from "node:timers/promises";
+import { BadEventError, UnavailableError } from "leat-events";
+import type { ReactionContext } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
+import { Simulation } from "./simulation.js";
+import { range } from "./support.js";
+
+const EVENTS = 60;
+/** Half of the default limit, less the reserve for the network. */
+const HALF_MS = 14_500;
+const ERRORS = new Map([
+  [422, BadEventError],
+  [500, Error],
+  [503, UnavailableError],
+] as [number, new () => Error][]);
+
+class World {
+  readonly #simulation: Simulation;
+  readonly #concurrency: number;
+  readonly #failuresInHundred: number;
+  readonly #keys: number[];
+  readonly #newestOfKey = new Map<number, number>();
+  readonly #violations: string[] = [];
+  readonly #running = new Map<number, (status: number) => void>();
+  /** The statuses of the reactions that have ended in this call. */
+  readonly #ended = new Map<number, number>();
+  /** The first position that no answer has acknowledged, and its attempt. */
+  #next = { position: 0, attempt: 1 };
+  #reactions = 0;
+
+  constructor(simulation: Simulation, seed: number) {
+    this.#simulation = simulation;
+    this.#concurrency = [1, 2, 5, 16][seed % 4]!;
+    this.#failuresInHundred = [0, 5, 20][seed % 3]!;
+    const keys = 2 + this.#simulation.below(30);
+    this.#keys = range(EVENTS).map(() => this.#simulation.below(keys));
+  }
+
+  async run(): Promise<void> {
+    const store = new MemoryStore();
+    const stream = store.open();
+    await stream.subscribe("jobs", { url: "https://receiver.example/" });
+    const tagsOf = (key: number, position: number) => (key ? ["all", `key:${key}`, `key:second-${position}`] : []);
+    await stream.append(this.#keys.map((key, position) => ({ type: "job", tags: tagsOf(key, position) })));
+    const handler = stream.fetchHandler(
+      { jobs: ({ position }, context) => this.#react(position, context) },
+      { concurrency: this.#concurrency, groupByTag: "key:" },
+    );
+    for (let round = 0; round < 10 * EVENTS && this.#next.position < EVENTS; round++) {
+      await store
+        .deliver((request) => this.#drive(() => handler(request)))
+        .catch((error: Error) => {
+          if (!error.message.includes("has answered")) throw error;
+        });
+    }
+    assert.equal(this.#next.position, EVENTS);
+    if (this.#failuresInHundred === 0) assert.equal(this.#reactions, EVENTS, "a healthy backlog has no repeats");
+  }
+
+  #react(position: number, { attempt }: ReactionContext): Promise<void> {
+    const key = this.#keys[position]!;
+    const obstacle = this.#obstacleOf(position);
+    if (obstacle) this.#violations.push(`${position} has begun ${obstacle}`);
+    if (position < (this.#newestOfKey.get(key) ?? 0)) this.#violations.push(`${position} follows its successor`);
+    const expected = position === this.#next.position ? this.#next.attempt : 1;
+    if (attempt !== expected) this.#violations.push(`${position} has the attempt ${attempt}`);
+    this.#newestOfKey.set(key, position);
+    this.#reactions++;
+    return new Promise((resolve, reject) => {
+      this.#running.set(position, (status) => (status === 200 ? resolve() : reject(new (ERRORS.get(status)!)())));
+    });
+  }
+
+  #obstacleOf(position: number): string | undefined {
+    const predecessor = this.#keys.slice(0, position).lastIndexOf(this.#keys[position]!);
+    if (predecessor >= this.#firstUnfinished()) return "before all up to its predecessor were done";
+    if ([...this.#ended.values()].some((status) => status !== 200)) return "after a failure";
+    if (this.#running.size >= Math.min(this.#concurrency, this.#ended.size + 1)) return "beside too many";
+    if (this.#simulation.nowMs >= HALF_MS) return "after half of the time";
+    return undefined;
+  }
+
+  /** Ends one reaction after the other, until the handler answers. */
+  async #drive(call: () => Promise<Response>): Promise<Response> {
+    this.#simulation.nowMs = 0;
+    this.#ended.clear();
+    let hasAnswered = false;
+    const answering = call().finally(() => (hasAnswered = true));
+    while (!hasAnswered) {
+      if (this.#running.size > 0) this.#endOne();
+      await settle();
+    }
+    const response = await answering;
+    assert.deepEqual([this.#violations, this.#running.size], [[], 0]);
+    this.#checkAnswer(response);
+    return response;
+  }
+
+  #endOne(): void {
+    const waiting = this.#next.position + this.#ended.size + this.#running.size;
+    if (waiting < EVENTS && !this.#obstacleOf(waiting)) this.#violations.push(`${waiting} waits without a reason`);
+    const [position, end] = [...this.#running][this.#simulation.below(this.#running.size)]!;
+    const status =
+      this.#simulation.below(100) < this.#failuresInHundred ? [...ERRORS.keys()][this.#simulation.below(3)]! : 200;
+    this.#simulation.nowMs += this.#simulation.below(800);
+    this.#running.delete(position);
+    this.#ended.set(position, status);
+    end(status);
+  }
+
+  #checkAnswer({ status, headers }: Response): void {
+    const position = this.#firstUnfinished();
+    const expected = position === EVENTS ? [200, null] : [this.#ended.get(position) ?? 413, String(position)];
+    assert.deepEqual([status, headers.get("leat-next")], expected);
+    const attempt = position === this.#next.position ? this.#next.attempt : 1;
+    this.#next = { position: status === 422 ? position + 1 : position, attempt: status >= 500 ? attempt + 1 : 1 };
+  }
+
+  #firstUnfinished(): number {
+    let { position } = this.#next;
+    while (this.#ended.get(position) === 200) position++;
+    return position;
+  }
+}
+
+const [firstSeed = 1, lastSeed = firstSeed] = (process.env.LEAT_TEST_SEEDS ?? "1-24").split("-").map(Number);
+for (let seed = firstSeed; seed <= lastSeed; seed++) {
+  test(`parallel reactions keep the order of each key, and lose no event, with the seed ${seed}`, async (context) => {
+    context.mock.method(console, "error", () => {});
+    await new World(new Simulation(context, seed), seed).run();
+  });
+}
+
+test("expired events, which may have had any key, are reported while no reaction runs", async (context) => {
+  // The store in memory lets nothing expire, so the test changes the body of its call.
+  context.mock.method(crypto.subtle, "verify", async () => true);
+  const store = new MemoryStore();
+  const stream = store.open();
+  await stream.subscribe("jobs", { url: "https://receiver.example/" });
+  await stream.append(range(6).map((key) => ({ type: "job", tags: [`key:${key}`] })));
+  const steps: number[] = [];
+  const jobs = async ({ position }: { position: number }) => {
+    steps.push(position);
+    await settle();
+    steps.push(position);
+  };
+  const handler = stream.fetchHandler({ jobs }, { concurrency: 9, groupByTag: "key:", onExpired: jobs });
+  await store.deliver(async (request) => {
+    const envelope = await request.json();
+    envelope.events[3] = { position: 3, type: null, tags: [], expired: 1 };
+    return handler(new Request(request, { body: JSON.stringify(envelope) }));
+  });
+  assert.deepEqual(steps, [0, 0, 1, 2, 1, 2, 3, 3, 4, 5, 4, 5]);
+});
