@@ -9,7 +9,7 @@ from typing import NamedTuple
 from leat_events import AsyncEventStream, BadEventError, ReactionContext, Reactions, StoredEvent, UnavailableError
 
 from commands import cancel_if_unpaid
-from events import ORDERED, PAID, REGISTERED, SHOP, Mailed, Ordered, Paid
+from events import MAILED, ORDERED, PAID, REGISTERED, SHOP, Mailed, Ordered, Paid
 
 MAIL_TIMEOUT_SECONDS = 10
 
@@ -34,6 +34,9 @@ async def subscribe(shop: AsyncEventStream, receiver: str, pay_within: timedelta
 def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
     async def mail_ticket(event: StoredEvent[Paid], context: ReactionContext) -> None:
         sale = event.data
+        # A mail service forgets its keys after a while, and a replay can come years later.
+        if await shop.last(MAILED.query(f"order:{sale.order}")):
+            return
         registration = await shop.last(REGISTERED.query(f"customer:{sale.customer}"))
         # A customer who was forgotten has no address.
         if registration is None:

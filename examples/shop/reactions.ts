@@ -23,6 +23,9 @@ export function reactions(shop: Shop, sendMail: SendMail): Reactions<ShopEvent> 
 }
 
 async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, call?: AbortSignal): Promise<void> {
+  // A mail service forgets its keys after a while, and a replay can come years later.
+  const mailed = await shop.last([{ types: ["mailed"], tags: [`order:${sale.order}`] }]);
+  if (mailed.event) return;
   const { event } = await shop.last([{ types: ["registered"], tags: [`customer:${sale.customer}`] }]);
   // A customer who was forgotten has no address.
   if (event?.type !== "registered") return;

@@ -47,7 +47,7 @@ test("an order that is paid in time gets one mail, and keeps its seat", async ()
   assert.equal((await shop.state(seatsOf("jazz"))).free, 0);
 });
 
-test("events that arrive twice are mailed under one key, and cancel an order once", async () => {
+test("events that arrive twice are mailed once, and cancel an order once", async () => {
   const { store, shop } = await openShop(2);
   const keys: string[] = [];
   const handler = shop.fetchHandler(reactions(shop, ({ idempotencyKey }) => keys.push(idempotencyKey)));
@@ -63,7 +63,18 @@ test("events that arrive twice are mailed under one key, and cancel an order onc
     events.map(({ type }) => type),
     ["mailed", "cancelled"],
   );
-  assert.deepEqual(keys, ["mailed:o1", "mailed:o1"]);
+  assert.deepEqual(keys, ["mailed:o1"]);
+});
+
+test("a replay mails no ticket again", async () => {
+  const { store, shop, handler, mails } = await openShop(1);
+  await order(shop, TICKET);
+  await pay(shop, "o1");
+  await store.deliver(handler);
+  await shop.unsubscribe("mails");
+  await shop.subscribe("mails", { url: "https://shop.example/", query: [{ types: ["paid"] }], from: "start" });
+  await store.deliver(handler);
+  assert.deepEqual(mails, ["c1@example.com"]);
 });
 
 test("a refused address parks its own ticket, and an outage of the mail service none", async () => {

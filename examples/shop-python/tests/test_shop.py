@@ -42,8 +42,7 @@ class Shop(IsolatedAsyncioTestCase):
 
     async def deliver(self):
         handler = self.shop.asgi_handler(reactions(self.shop, self.send_mail))
-        for subscription in ["mails", "deadlines"]:
-            await self.store.deliver_async(subscription, handler)
+        await self.store.deliver_async(["mails", "deadlines"], handler)
 
     async def free_seats(self):
         return (await self.shop.state(seats_of("jazz"))).free
@@ -68,7 +67,7 @@ class Shop(IsolatedAsyncioTestCase):
         self.assertEqual([mail.to for mail in self.mails], ["c1@example.com"])
         self.assertEqual(await self.free_seats(), 0)
 
-    async def test_events_that_arrive_twice_are_mailed_under_one_key_and_cancel_an_order_once(self):
+    async def test_events_that_arrive_twice_are_mailed_once_and_cancel_an_order_once(self):
         shop = await self.open_shop(2)
         for name in ["o1", "o2"]:
             await order(shop, ticket(name))
@@ -85,7 +84,17 @@ class Shop(IsolatedAsyncioTestCase):
             await asyncio.to_thread(self.store.deliver, subscription, twice)
         batch = await shop.read([{"types": ["mailed", "cancelled"]}])
         self.assertEqual([event.type for event in batch.events], ["mailed", "cancelled"])
-        self.assertEqual([mail.idempotency_key for mail in self.mails], ["mailed:o1"] * 2)
+        self.assertEqual([mail.idempotency_key for mail in self.mails], ["mailed:o1"])
+
+    async def test_a_replay_mails_no_ticket_again(self):
+        shop = await self.open_shop(1)
+        await order(shop, ticket())
+        await pay(shop, "o1")
+        await self.deliver()
+        await shop.unsubscribe("mails")
+        await shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), start=0)
+        await self.deliver()
+        self.assertEqual([mail.to for mail in self.mails], ["c1@example.com"])
 
     async def test_a_refused_address_parks_its_own_ticket_and_an_outage_of_the_mail_service_none(self):
         shop = await self.open_shop(2)
