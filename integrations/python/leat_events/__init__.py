@@ -18,8 +18,9 @@ from .errors import ErrorCode, LeatError, UnknownOutcomeError, unknown_outcome
 from .events.define import DeclaredQuery, EventTypes, event_type
 from .memory import MemoryStore
 from .models.model import Model, capacity
+from .reactions.answers import BadEventError, UnavailableError
 from .reactions.deliveries import Delivery, Gap
-from .reactions.reactor import BadEventError, ReactionContext, Reactions, UnavailableError
+from .reactions.reactor import ReactionContext, Reactions
 from .stream import EventStream
 
 __all__ = [

@@ -399,7 +399,7 @@ class AsyncEventStream(Handlers):
             url=url,
             queue=queue,
             query=self._routes.bind(query).items,
-            delay_ms=None if delay is None else milliseconds(delay, "delay") or None,
+            delay_ms=None if delay is None else milliseconds(delay, "delay"),
             position=first_position(start),
             history=start.history if isinstance(start, Cursor) else None,
             group_by_tag=group_by_tag,

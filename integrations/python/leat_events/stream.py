@@ -322,6 +322,7 @@ class EventStream(Handlers):
         A new subscription begins after the cursor or at the position `start`, or else at the end. An existing one keeps
         its position, and gets the new settings. With `change_query`, it also gets another query for the events after
         that position. If it is paused, as after a restore, it stays so, and the call logs a warning.
+        `delay=0` removes its delay, so all waiting events come at once. So does a missing `delay`, with a warning.
 
         Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
         `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.

@@ -6,7 +6,7 @@ export type { ErrorCode } from "./errors.js";
 export { defineEvents } from "./events/define.js";
 export type { DeclaredEvents, EventDeclaration, EventOf, NewEventOf, StandardSchema } from "./events/define.js";
 export { capacity } from "./models/model.js";
-export { BadEventError, UnavailableError } from "./reactions/reactor.js";
+export { BadEventError, UnavailableError } from "./reactions/answers.js";
 export { EventStream } from "./stream.js";
 export type * from "./common/types.js";
 export type { SelectOptions, View, ViewDefinition, ViewStatus } from "./views/view.js";

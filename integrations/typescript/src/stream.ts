@@ -385,7 +385,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Returns a webhook for a `Request`, which calls the reaction of a subscription for each event, one after the other.
    *
-   * If a reaction throws, the handler logs the error and answers so that Leat sends the events again.
+   * With `concurrency` and `groupByTag`, it runs those with different tags at once. If a reaction throws, the handler
+   * logs the error and answers so that Leat continues with that event.
    *
    * @example
    * export const POST = shop.fetchHandler({ mails: (event) => sendMail(event) });
