@@ -1,130 +1,257 @@
-"""Keeps a copy of temporary tables as a saved state."""
+"""Decides when a temporary view loads and saves a copy of its tables."""
 
+import math
+import os
 import time
-from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from threading import Lock
+from typing import NamedTuple
 
-from ..common.types import START
+from ..errors import LeatError
 from ..events.routes import Routes
 from ..http.api import Json, compact
-from ..models.states import SAVE_AFTER_EVENTS, SAVE_AFTER_SECONDS, STATE_BYTES_MAX
 from .binding import BoundView
+from .copy_files import check_size
+from .copy_slots import BUSY_SECONDS, Copy, Slots, root_in
+from .copy_upload import Destination, Upload, count_parts, free_slot
 from .database import Copier
+from .definition import CopyStatus
+from .pages import Pages
 from .tables import SELECT_STATUS, Checkpoint, new_checkpoint, now, status_of
 
-# Before compression.
-COPY_BYTES_MAX = 32 << 20
-# Writing this much of a copy costs about as much as reading one event.
+# Saving a state costs about as much as reading ten events, and one more for each 4 KiB of the tables.
+SAVE_AFTER_EVENTS = 10
 BYTES_PER_EVENT = 4_096
-# Every gateway returns a state of this size.
-SMALL_STATE_BYTES = 300 << 10
+# For scattered events, Leat also reads those between them. This many have about the size of a part.
+POSITIONS_PER_PART = 600
+# A long build saves its progress after this time, and after this many times as long as its last save took.
+SAVE_AFTER_SECONDS = 5
+WORK_PER_SAVE = 8
+LOCK_PAUSE_SECONDS = 0.02
 
 ADOPT = """
 UPDATE leat_view SET cursor_json = ?, used_at = ?, is_built = 0 WHERE json_extract(cursor_json, '$[1]') = ? AND code = ?
 """
 
 
+class Goal(NamedTuple):
+    """What a save is for: the progress of a build, or tables that have reached the end of the stream."""
+
+    checkpoint: Checkpoint
+    is_progress: bool = False
+
+
 class Copies:
     def __init__(self, routes: Routes, view: BoundView, name: str, copier: Copier) -> None:
+        pages = Pages(routes, view)
         self._routes = routes
         self._view = view
         self._name = name
         self._copier = copier
+        self._slots = Slots(routes.api.runtime, pages, name)
+        self._destination = Destination(routes, view.query, pages, self._slots, os.urandom(16).hex())
+        self.status = CopyStatus()
         self.unsaved_events = 0
         self.has_gone_events = False
-        self._saved_edition: str | None = None
-        self._saved_at = time.monotonic()
+        self.was_overtaken = False
+        """Whether an erasure has ended the last save, so that the next one needs a catch-up."""
+        # The last copy that was loaded, found, saved or tried, and the number of its parts.
+        self._last: Checkpoint | None = None
+        self._parts = 1
+        # When a build next saves its progress.
+        self._progress_at: float | None = None
+        # When a save that has met a passing obstacle is due again, on the wall clock.
+        self._retry_at = math.inf
         self._is_distrusted = False
-        self._is_too_large = False
-        self.awaits_replacement = False
-        """Whether a distrusted copy may have outlived an erasure, for which Leat has refused its replacement."""
+        # Nobody blocks on it, so it also serves tasks.
+        self._saving = Lock()
 
     @property
     def state_name(self) -> str | None:
         """The saved state with which empty tables may begin."""
-        return None if self._is_distrusted else self._name
+        return None if self._is_distrusted else self._slots.name_of(0)
 
-    def distrust(self) -> None:
-        """The next build begins with the first event, and replaces the copy."""
-        self._is_distrusted = True
-        self._is_too_large = False
+    @asynccontextmanager
+    async def distrusting(self) -> AsyncIterator[None]:
+        """The caller empties the tables. Their build does without the present copies, and replaces them."""
+        async with self._alone():
+            self._is_distrusted = True
+            yield
 
-    async def load(self, page: Json) -> Checkpoint | None:
-        """Replaces the tables with the state of a page, unless that is of no use."""
-        end = page["state"]["position"] + 1
-        checkpoint = new_checkpoint().at(end, page)
-        try:
-            copy = b64decode(page["state"]["data"])
-            await self._copier.install(self._name, copy, ADOPT, compact(checkpoint), now(), end, self._view.code)
-        except Exception as error:  # noqa: BLE001 (any writer can have saved anything)
-            self._warn(f"cannot be opened ({error})")
-            self.distrust()
-            return None
-        self._note_saved(checkpoint)
-        return checkpoint
+    async def load(self, page: Json) -> tuple[Copy, Checkpoint] | None:
+        """Fills empty tables from the newest usable copy. The page was requested with `state_name`."""
+        first = root_in(page, 0)
+        is_small = first.copy is not None and first.copy.parts == 1
+        has_all = not page["has_more"] and ("state" not in page or is_small)
+        roots = [first] if has_all else [first, await self._slots.root(1)]
+        return await self._install_first(self._slots.copies_in(roots))
 
     def is_progress_due(self) -> bool:
-        """Whether a build that has not ended should try to save a copy."""
-        can_save = not self._is_too_large and not self.has_gone_events
-        return can_save and time.monotonic() - self._saved_at > SAVE_AFTER_SECONDS
+        """Whether a build that has not ended should call `keep_progress`."""
+        due_at = self._progress_at = self._progress_at or time.monotonic() + SAVE_AFTER_SECONDS
+        return time.monotonic() >= due_at
+
+    async def keep_progress(self, checkpoint: Checkpoint) -> None:
+        """Saves the progress of a build, or continues it from a later copy. It needs the turn."""
+        began = time.monotonic()
+        await self._save_unless_saving(Goal(checkpoint, is_progress=True))
+        ended = time.monotonic()
+        self._progress_at = ended + max(SAVE_AFTER_SECONDS, WORK_PER_SAVE * (ended - began))
+
+    def end_build(self) -> None:
+        self._progress_at = None
 
     async def save_if_due(self, checkpoint: Checkpoint) -> None:
-        self.awaits_replacement = False
-        if checkpoint.end == 0 or self._is_too_large:
-            return
-        size = self._copier.size(self._name)
-        has_other_edition = self._saved_edition not in (None, checkpoint.edition)
-        # The first copy spares a whole build.
-        events_min = SAVE_AFTER_EVENTS + (size // BYTES_PER_EVENT if self._saved_edition else 0)
-        if self.has_gone_events:
-            self._warn("cannot be saved, because events have expired or were trimmed")
-        elif size > COPY_BYTES_MAX:
-            self._give_up("is too large for a saved state")
-        elif self._is_distrusted or has_other_edition or self.unsaved_events >= events_min:
+        """Follows a catch-up, and needs no turn. It does not wait for the save of another call."""
+        await self._save_unless_saving(Goal(checkpoint))
+
+    async def save_after_others(self, checkpoint: Checkpoint) -> None:
+        async with self._alone():
+            await self._attempt(Goal(checkpoint))
+
+    @asynccontextmanager
+    async def _alone(self) -> AsyncIterator[None]:
+        while not self._saving.acquire(blocking=False):
+            self._routes.api.check_open(None)
+            await self._routes.api.pause(LOCK_PAUSE_SECONDS)
+        try:
+            yield
+        finally:
+            self._saving.release()
+
+    async def _save_unless_saving(self, goal: Goal) -> None:
+        if self._saving.acquire(blocking=False):
             try:
-                await self._save()
-            except Exception as error:  # noqa: BLE001 (a read does not need the copy)
-                self._note_saved(checkpoint)
-                self._warn(f"was not saved ({error})")
+                await self._attempt(goal)
+            finally:
+                self._saving.release()
 
-    async def _save(self) -> None:
-        # Base64 turns three bytes into four.
-        exported = await self._copier.export(self._name, SELECT_STATUS, STATE_BYTES_MAX // 4 * 3)
-        if exported is None:
-            self._give_up("is too large for a saved state")
-            return
-        copy, row = exported
-        # The tables may have changed since the caller has seen them.
-        status = status_of(row)
-        checkpoint = status.checkpoint
-        if status.dirty_since is not None or checkpoint.end == 0:
-            return
-        data = b64encode(copy).decode()
-        question = {"name": self._name, "query": self._view.query}
-        answer = {"position": checkpoint.end - 1, "edition": checkpoint.edition, "data": data}
-        refusal = await self._routes.save_state(question | answer)
-        if refusal and getattr(refusal, "code", None) != "other_edition":
-            raise refusal
-        if refusal and self._is_distrusted:
-            self._saved_at = time.monotonic()
-            self.awaits_replacement = True
-            return
-        self._note_saved(checkpoint)
-        if not refusal and len(data) > SMALL_STATE_BYTES:
-            page = await self._routes.page(self._view.query, START, state=self._name, limit=1)
-            if "state" not in page and page.get("edition") == checkpoint.edition:
-                self._warn("does not come back, probably because it is too large for the gateway")
+    async def _attempt(self, goal: Goal) -> None:
+        self.was_overtaken = False
+        try:
+            if goal.is_progress or self._is_due(goal.checkpoint):
+                await self._save(goal)
+        except Exception as error:  # noqa: BLE001 (a read does not need the copy)
+            self.was_overtaken = isinstance(error, LeatError) and error.code == "other_edition"
+            if not self.was_overtaken and not self._routes.api.is_closed:
+                may_pass = isinstance(error, LeatError) and error.is_temporary()
+                self._note_attempt(goal, BUSY_SECONDS if may_pass else math.inf)
+                self._report(str(error))
+        except BaseException:
+            self._note_attempt(goal, BUSY_SECONDS)
+            self.status = CopyStatus(problem="the call that was saving it was cancelled")
+            raise
 
-    def _note_saved(self, checkpoint: Checkpoint) -> None:
+    def _is_due(self, checkpoint: Checkpoint) -> bool:
+        last = self._last
+        if checkpoint.end == 0:
+            return False
+        if self._is_distrusted or time.time() >= self._retry_at:
+            return True
+        if last is None:
+            # The first copy spares a whole build.
+            return self.has_gone_events or self.unsaved_events >= SAVE_AFTER_EVENTS
+        return last.edition != checkpoint.edition or self._costs_more(self.unsaved_events, checkpoint.end - last.end)
+
+    def _costs_more(self, events: int, positions: int) -> bool:
+        """Whether events that are spread over this many positions cost more to read than the copy costs to save."""
+        if events >= SAVE_AFTER_EVENTS + self._copier.size(self._name) // BYTES_PER_EVENT:
+            return True
+        parts = self._parts
+        return parts > 1 and events >= parts * SAVE_AFTER_EVENTS and positions >= parts * POSITIONS_PER_PART
+
+    async def _save(self, goal: Goal) -> None:
+        if self.has_gone_events:
+            raise ValueError("events of its stream have expired or were trimmed")
+        if self._is_distrusted:
+            await Upload(self._destination, goal.checkpoint).empty_slots()
+        check_size(await self._copier.size_in_use(self._name))
+        has_other_edition = self._last is not None and self._last.edition != goal.checkpoint.edition
+        # Otherwise, looking at the slots would cost as much as it can spare.
+        looks_first = goal.is_progress or has_other_edition or self._parts > 1
+        if self._is_distrusted or not looks_first or not await self._leave_to_others(goal):
+            await self._upload(goal)
+
+    async def _leave_to_others(self, goal: Goal) -> bool:
+        """Returns whether a save is needless, because a copy is new enough, or one is being saved."""
+        checkpoint = goal.checkpoint
+        roots = await self._slots.roots()
+        later = [copy for copy in self._slots.copies_in(roots) if copy.end > checkpoint.end]
+        if goal.is_progress and await self._install_first(later):
+            return True
+        newest = next(iter(self._slots.copies_in(roots)), None)
+        last_end = self._last.end if self._last else 0
+        if not goal.is_progress and newest and newest.end >= last_end:
+            positions = max(checkpoint.end - newest.end, 0)
+            events = self.unsaved_events * positions // max(checkpoint.end - last_end, 1)
+            if not self._costs_more(events, positions):
+                self._parts = newest.parts
+                self._note_copy(checkpoint._replace(end=newest.end), events)
+                return True
+        if free_slot(roots, newest, self._destination.saver) is not None:
+            return False
+        self._note_attempt(goal, BUSY_SECONDS)
+        return True
+
+    async def _upload(self, goal: Goal) -> None:
+        events = self.unsaved_events
+        with self._copier.spare_file() as packed:
+            # The tables may have changed since the caller has seen them.
+            status = status_of(await self._copier.export(self._name, SELECT_STATUS, packed))
+            if status.dirty_since is not None or status.checkpoint.tables_id != goal.checkpoint.tables_id:
+                return
+            self._parts = count_parts(packed)
+            outcome = await Upload(self._destination, status.checkpoint).save(packed)
+        if outcome == "busy":
+            self._note_attempt(goal, BUSY_SECONDS)
+            return
+        self._note_copy(status.checkpoint, self.unsaved_events - events)
+        self._is_distrusted &= goal.is_progress
+
+    async def _install_first(self, copies: Sequence[Copy]) -> tuple[Copy, Checkpoint] | None:
+        """Replaces the tables with the first of these copies that is usable."""
+        failure = None
+        for copy in copies:
+            try:
+                return copy, await self._install(copy)
+            except LeatError:
+                # An outage of Leat is no reason for a build.
+                raise
+            except Exception as error:  # noqa: BLE001 (any writer can have saved anything)
+                self._slots.reject(copy)
+                self._retry_at = 0
+                failure = failure or error
+        if failure:
+            self._report(f"its copy cannot be opened ({failure})")
+        return None
+
+    async def _install(self, copy: Copy) -> Checkpoint:
+        # The parts can arrive after an erasure, which only the mark of the root leaves to the next page.
+        checkpoint = new_checkpoint().at(copy.end, copy.page)
+        with self._copier.spare_file() as packed:
+            with packed.open("wb") as file:
+                await self._slots.read(copy, file.write)
+            await self._copier.install(self._name, packed, ADOPT, compact(checkpoint), now(), copy.end, self._view.code)
+        self._parts = copy.parts
+        self._note_copy(checkpoint, 0)
+        return checkpoint
+
+    def _note_copy(self, checkpoint: Checkpoint, later_events: int) -> None:
+        self._last = checkpoint
+        self.unsaved_events = later_events
+        self._retry_at = math.inf
+        self.status = CopyStatus(position=checkpoint.end - 1)
+
+    def _note_attempt(self, goal: Goal, retry_seconds: float) -> None:
+        """Keeps the next reads from trying the same again."""
+        self._last = goal.checkpoint
         self.unsaved_events = 0
-        self._saved_edition = checkpoint.edition
-        self._saved_at = time.monotonic()
-        self._is_distrusted = False
+        self._retry_at = 0 if goal.is_progress else time.time() + retry_seconds
+        self._is_distrusted &= goal.is_progress
 
-    def _give_up(self, fact: str) -> None:
-        self._is_too_large = True
-        self._warn(fact)
-
-    def _warn(self, fact: str) -> None:
-        message = f"The copy of the view {self._view.name!r} {fact}, so a new process may have to read all its events"
-        remedy = "To keep the tables, give the view a folder, or use leat_events.postgres"
-        self._routes.warn_once(f"copy of {self._view.name}", f"{message}. {remedy}")
+    def _report(self, problem: str) -> None:
+        self.status = CopyStatus(problem=problem)
+        fact = f"The view {self._view.name!r} has no current copy, so new processes read more of its events"
+        remedy = "If that lasts, give it a folder, or use leat_events.postgres"
+        self._routes.warn_once(f"copy of {self._view.name}", f"{fact}: {problem}. {remedy}")

@@ -1,11 +1,12 @@
 """What the engine of views needs from a database."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 from ..errors import LeatError
-from ..reactions.reactor import UnavailableError
+from ..reactions.answers import UnavailableError
 
 T = TypeVar("T")
 # A glance is a read and a cleanup a write that nobody needs, so they hardly wait for locks.
@@ -62,15 +63,21 @@ class Transaction(Protocol):
 
 
 class Copier(Protocol):
-    """Turns the tables of a view into bytes, and back."""
+    """Turns the tables of a view into a compressed file, and back."""
 
     def size(self, name: str) -> int:
+        """A cheap estimate of `size_in_use`."""
+
+    async def size_in_use(self, name: str) -> int:
         """The bytes of the tables before compression."""
 
-    async def export(self, name: str, statement: str, bytes_max: int) -> tuple[bytes, Row] | None:
-        """Returns the compressed tables, and the row that the statement finds in them, unless they are too large."""
+    def spare_file(self) -> AbstractContextManager[Path]:
+        """Yields an empty file, and removes it afterwards."""
 
-    async def install(self, name: str, copy: bytes, statement: str, *parameters: object) -> None:
+    async def export(self, name: str, statement: str, packed: Path) -> Row:
+        """Writes the compressed tables to a spare file, and returns the row that the statement finds in them."""
+
+    async def install(self, name: str, packed: Path, statement: str, *parameters: object) -> None:
         """Replaces the tables with a copy, in which the statement must change one row."""
 
 

@@ -50,6 +50,14 @@ class SetAside:
 
 
 @dataclass(frozen=True)
+class CopyStatus:
+    position: int | None = None
+    """That of the copy which this client has last loaded, found or saved. It is `None` if there is none."""
+    problem: str | None = None
+    """Why there is none, if the client has met a reason."""
+
+
+@dataclass(frozen=True)
 class ViewStatus:
     position: int | None
     """The tables have all events up to here. It is `None` if they are missing, empty, or from another history."""
@@ -60,6 +68,8 @@ class ViewStatus:
     set_aside: SetAside
     place: Mapping[str, str]
     """`{"file": path}` for SQLite, and `{"schema": name}` for PostgreSQL."""
+    copy: CopyStatus | None = None
+    """Only temporary tables have it."""
 
 
 class Place(Protocol):

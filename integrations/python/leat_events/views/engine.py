@@ -1,18 +1,18 @@
 """Brings the tables of one view up to date."""
 
+import math
+import time
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..errors import LeatError
 from ..events.routes import Routes, count_up_to
-from ..http.api import Json
-from ..models.states import OUTDATED_CURSOR
-from ..reactions.reactor import BadEventError
+from ..reactions.answers import BadEventError
 from .copies import Copies
 from .database import OutdatedError, RuleError, causes_of
 from .definition import Progress, View
 from .nesting import running
-from .pages import Fetched, Pages
+from .pages import OUTDATED_CODES, Fetched, Pages
 from .tables import Checkpoint, CommitError, FunctionError, NeedsBuildError, Status, Step, Tables, now
 from .upkeep import Upkeep
 
@@ -21,8 +21,6 @@ RESTARTS_MAX = 3
 CONFLICT_PAUSE_SECONDS = 0.01
 # A read that changes nothing still notes this often that the tables are in use.
 NOTE_USE_SECONDS = 3_600
-# After these errors, the tables may have something that the stream has not.
-OUTDATED_CODES = (*OUTDATED_CURSOR, "unknown_mark", "stream_not_found", "basin_not_found", "basin_deletion_pending")
 
 
 class Parts(NamedTuple):
@@ -49,11 +47,12 @@ class CatchUp:
         self._end_of_stream = 0
         # A function has failed in the page that ends here.
         self._end_of_failed_page = 0
+        self._may_use_copy = True
         self.pages_read = 0
 
-    async def run(self) -> Checkpoint:
-        """Returns a checkpoint that is not older than the first request."""
-        while True:
+    async def run(self, deadline: float = math.inf) -> Checkpoint:
+        """Returns a checkpoint that is not older than the first request. It begins no page after the deadline."""
+        while time.monotonic() < deadline:
             try:
                 if checkpoint := await self._next():
                     return checkpoint
@@ -64,6 +63,7 @@ class CatchUp:
                 if not self._routes.api.is_closed and not self._tables.database.is_outage(error):
                     await self._scrub()
                 raise
+        raise TimeoutError
 
     async def _next(self) -> Checkpoint | None:
         """Takes one page, and returns the checkpoint if that was the last."""
@@ -95,15 +95,19 @@ class CatchUp:
 
     async def _advance(self, status: Status) -> Checkpoint | None:
         before = status.checkpoint
-        page = await self._page_after(before)
+        fetched = await self._page_after(before)
+        page = fetched.page()
         if "mark" not in page:
             # The stream has no events.
             return before
-        if "state" in page and self._copies:
-            loaded = await self._copies.load(page)
-            if loaded is None:
+        if fetched.has_asked_for_state and self._copies:
+            if loaded := await self._copies.load(page):
+                copy, before = loaded
+                if copy.page is not page:
+                    return None
+            elif "state" in page:
+                self._may_use_copy = False
                 return None
-            before = loaded
         after = before.at(count_up_to(page["head"]), page)
         if not page["has_more"]:
             self._goal = after
@@ -129,19 +133,19 @@ class CatchUp:
         await self._report(step, None)
         if self._copies and self._copies.is_progress_due():
             await self._scrub()
-            await self._copies.save_if_due(after)
+            await self._copies.keep_progress(after)
         return None
 
-    async def _page_after(self, checkpoint: Checkpoint) -> Json:
+    async def _page_after(self, checkpoint: Checkpoint) -> Fetched:
         fetched, self._ahead = self._ahead, None
         if fetched is None or fetched.checkpoint != checkpoint:
-            state = self._copies.state_name if self._copies and checkpoint.end == 0 else None
+            state = self._copies.state_name if self._copies and self._may_use_copy and checkpoint.end == 0 else None
             fetched = await self._pages.after(checkpoint, state=state)
         page = fetched.page()
         self.pages_read += 1
         if self._copies:
             self._copies.has_gone_events = page["oldest"] > 0
-        return page
+        return fetched
 
     async def _take(self, whole: Step) -> None:
         """Commits a step, in several parts if it is slow or fails."""
@@ -199,7 +203,7 @@ class CatchUp:
         """On Lambda nothing runs after the answer, so all of this comes before the read."""
         await self._scrub(status)
         if self._copies:
-            await self._copies.save_if_due(checkpoint)
+            self._copies.end_build()
         if self._upkeep:
             await self._upkeep.drop_abandoned(checkpoint)
         return checkpoint

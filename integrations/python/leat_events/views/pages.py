@@ -7,12 +7,15 @@ from ..errors import LeatError
 from ..events.read import LARGE_PAGE_EVENTS
 from ..events.routes import Routes, cursor_of
 from ..http.api import Json
+from ..models.states import OUTDATED_CURSOR
 from .binding import BoundView
 from .definition import ALL_EVENTS
 from .tables import Checkpoint
 
 # Reading this many positions in vain costs less than another request.
 GAP_POSITIONS_MAX = 500
+# After these errors, the tables may have something that the stream has not.
+OUTDATED_CODES = (*OUTDATED_CURSOR, "unknown_mark", "stream_not_found", "basin_not_found", "basin_deletion_pending")
 
 
 class Fetched(NamedTuple):
@@ -20,6 +23,7 @@ class Fetched(NamedTuple):
 
     checkpoint: Checkpoint
     answer: Json | LeatError
+    has_asked_for_state: bool = False
 
     def page(self) -> Json:
         if isinstance(self.answer, LeatError):
@@ -41,7 +45,22 @@ class Pages:
             page = await self._page(checkpoint.cursor, since=since, before=self._before, **options)
         except LeatError as error:
             return Fetched(checkpoint, error)
-        return Fetched(checkpoint, page)
+        return Fetched(checkpoint, page, options.get("state") is not None)
+
+    async def state(self, name: str) -> Json:
+        """A page with a saved state of the view, if Leat has it, and with hardly any events."""
+        return await self._page(START, state=name, limit=1)
+
+    async def edition_if_untouched(self, checkpoint: Checkpoint) -> str | None:
+        """The present edition, unless an event of the tables at this checkpoint may have been erased since then."""
+        try:
+            page = await self._page(checkpoint.cursor, since=checkpoint.mark, limit=1)
+            is_touched = page["oldest"] > 0 or await self.erased_before(checkpoint, page)
+        except LeatError as error:
+            if error.code not in OUTDATED_CODES:
+                raise
+            return None
+        return None if is_touched else str(page["edition"])
 
     async def erased_before(self, checkpoint: Checkpoint, page: Json) -> list[Json]:
         """Reads the ranges of a page again. The marks of these reads cover nothing else, so nobody gets them."""
@@ -75,11 +94,12 @@ class Pages:
         return page
 
     async def _request(self, after: Cursor, **options: Any) -> Json:
+        options.setdefault("limit", LARGE_PAGE_EVENTS)
         # During an upgrade, the next attempt may reach a release that knows `since`.
         for seconds in self._routes.api.pauses():
             await self._routes.api.pause(seconds)
             try:
-                return await self._explained(after, limit=LARGE_PAGE_EVENTS, **options)
+                return await self._explained(after, **options)
             except LeatError as error:
                 if error.status != 400 or "unknown field" not in str(error):
                     raise

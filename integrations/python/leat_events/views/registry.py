@@ -3,8 +3,8 @@
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from copy import copy
 from itertools import count
 from typing import Any, NamedTuple
@@ -26,6 +26,8 @@ from .upkeep import Upkeep
 # The pause of a follower doubles during an outage.
 OUTAGE_PAUSE_SECONDS = 1
 OUTAGE_PAUSE_SECONDS_MAX = 16
+# An erasure does not wait for a long build.
+LOAD_SECONDS_MAX = 10
 
 # Unlike a clock, it orders any two moments of a process.
 TICKS = count()
@@ -68,6 +70,25 @@ class Views:
             raise ValueError(f"{fact}. {remedy}. For tenants, put the tenant into the name, and its tag into the query")
         return opened
 
+    @asynccontextmanager
+    async def erasing(self, views: Sequence[View[Any]], *, dry_run: bool) -> AsyncIterator[None]:
+        """No view can keep events from being erased: erasing a bad event is one way to get a stopped view going."""
+        if not isinstance(views, Sequence):
+            raise TypeError(f"The views of an erasure must be a list, but are {views!r}")
+        checked = [(view, self.open(view, "erase")) for view in views]
+        affected = [] if dry_run else checked
+        for view, opened in affected:
+            # A failure that lasts comes again afterwards.
+            with suppress(Exception):
+                await opened.before_erasure(view)
+        yield
+        for view, opened in affected:
+            try:
+                await opened.after_erasure(view)
+            except Exception as error:  # noqa: BLE001 (the erasure is complete)
+                fact = f"The events are erased, but the view {view.name!r} is left to its next read"
+                self._routes.warn_once(f"erasure in {view.name}", f"{fact}: {error}")
+
     def close(self) -> None:
         self._scratch.close()
 
@@ -91,7 +112,7 @@ class OpenView:
 
     async def select(self, view: View[Any], read: Callable[[Any], object], max_age: float | None) -> Any:
         while True:
-            checkpoint = self._recent(max_age) or await self._catch_up(view)
+            checkpoint = self._recent(max_age) or await self._catch_up_and_save(view)
             try:
                 return await self._tables.select(checkpoint, read)
             except OutdatedError:
@@ -108,7 +129,7 @@ class OpenView:
                 # The long poll has no turn, so no read waits for it.
                 polled = await self._pages.after(checkpoint, wait=api.wait_seconds) if checkpoint else None
                 api.check_open(None)
-                checkpoint = await self._catch_up(view, began, polled)
+                checkpoint = await self._catch_up_and_save(view, began, polled)
                 pause = None
             except Exception as error:
                 if api.is_closed:
@@ -126,37 +147,51 @@ class OpenView:
         self._follow_namespace()
         head = page["head"]
         place = self._database.place_of(self.identity.name)
+        saved = self._copies.status if self._copies else None
         report = await self._tables.report()
         if report is None or report[0].checkpoint.history != page["history"] or head is None:
-            return ViewStatus(None, head, head is not None, SetAside(0, []), place)
+            return ViewStatus(None, head, head is not None, SetAside(0, []), place, saved)
         status, set_aside = report
         position = status.checkpoint.cursor.position
         # Somebody can have advanced the tables after the answer.
-        return ViewStatus(position, max(head, position or 0), not status.is_built, set_aside, place)
+        return ViewStatus(position, max(head, position or 0), not status.is_built, set_aside, place, saved)
 
     async def rebuild(self, view: View[Any]) -> None:
         with ExitStack() as turn:
             await self._take_turn(turn)
             await self._find_tables()
-            if self._copies:
-                self._copies.distrust()
-            while True:
-                # SQLite has no queue for its lock, which the build of another process can keep.
-                with suppress(OutdatedError):
-                    await self._tables.reset(None)
-                    break
-            for _ in range(1 + RESTARTS_MAX):
-                await self._run(view, this_moment(), None)
-                if not self._copies or not self._copies.awaits_replacement:
-                    return
-            fact = f"The view {self.view.name!r} is rebuilt, but new processes still get its former copy"
+            async with self._copies.distrusting() if self._copies else nullcontext():
+                while True:
+                    # SQLite has no queue for its lock, which the build of another process can keep.
+                    with suppress(OutdatedError):
+                        await self._tables.reset(None)
+                        break
+            if await self._save_after(lambda: self._run(view, this_moment(), None)):
+                return
+            fact = f"The view {self.view.name!r} is rebuilt, but new processes may get its former copy"
             cause = "an erasure in the stream came before each attempt to replace that"
             raise LeatError(f"{fact}, because {cause}. Call rebuild again", code="other_edition")
+
+    async def before_erasure(self, view: View[Any]) -> None:
+        """Loads the copy, which the erasure may end."""
+        if not self._copies:
+            return
+        status = await self._tables.status()
+        if status is None or status.checkpoint.end == 0:
+            deadline = time.monotonic() + LOAD_SECONDS_MAX
+            with ExitStack() as turn:
+                await self._turns.take([""], turn, LOAD_SECONDS_MAX)
+                await CatchUp(view, self._parts).run(deadline)
+
+    async def after_erasure(self, view: View[Any]) -> None:
+        """Catches up, and replaces a copy that the erasure has ended."""
+        if not await self._save_after(lambda: self._catch_up(view)):
+            raise LeatError("Another erasure came before each attempt to save its copy", code="other_edition")
 
     async def check(self, view: View[Any]) -> None:
         for seconds in self._routes.api.pauses_after_first(lambda: 0):
             await self._routes.api.pause(seconds)
-            caught_up = await self._catch_up(view)
+            caught_up = await self._catch_up_and_save(view)
             try:
                 checkpoint, kept = await self._tables.dump()
             except OutdatedError:
@@ -190,6 +225,26 @@ class OpenView:
         if latest and max_age and 0 <= time.time() - latest[0].time <= max_age:
             return latest[1]
         return None
+
+    async def _save_after(self, catch_up: Callable[[], Awaitable[Checkpoint]]) -> bool:
+        """Catches up, and saves the copy if that is due. Returns `False` if erasures have overtaken each attempt."""
+        for _ in range(1 + RESTARTS_MAX):
+            checkpoint = await catch_up()
+            if not self._copies:
+                return True
+            await self._copies.save_after_others(checkpoint)
+            if not self._copies.was_overtaken:
+                return True
+        return False
+
+    async def _catch_up_and_save(
+        self, view: View[Any], since: Moment | None = None, ahead: Fetched | None = None
+    ) -> Checkpoint:
+        checkpoint = await self._catch_up(view, since, ahead)
+        if self._copies:
+            # On Lambda, nothing runs after the answer.
+            await self._copies.save_if_due(checkpoint)
+        return checkpoint
 
     async def _catch_up(self, view: View[Any], since: Moment | None = None, ahead: Fetched | None = None) -> Checkpoint:
         """`ahead` was requested after the moment `since`."""

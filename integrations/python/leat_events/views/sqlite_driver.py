@@ -7,29 +7,28 @@ a function of the user cannot keep one.
 import os
 import sqlite3
 import time
-import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from ..common.runtime import finish
-from .copies import COPY_BYTES_MAX
+from .copy_files import COPY_BYTES_MAX, compress, expand
 from .database import NEEDLESS, READS, Client, Copier, Database, Folder, Mode, OutdatedError, Row, Transaction
 from .scratch import Scratch
 from .sqlite_errors import Watched, is_damage, is_outage, primary_code
 from .sqlite_schema import SELECT_SCHEMA, keep_rowids, quoted, search_indexes
 from .sqlite_transaction import SqliteTransaction
+from .tables import NOTE_DIRTY, now
 
 T = TypeVar("T")
 
 SUFFIX = ".sqlite"
-# A larger file is rewritten only once a day, however many erasures there are.
+# A larger file is rewritten only once a day, however many erasures there are, unless it can have a copy.
 SCRUB_AT_ONCE_BYTES_MAX = 32 << 20
 SCRUB_WAIT_SECONDS_MAX = 24 * 3_600
 # A reader of an older snapshot holds up a checkpoint, which holds up writers.
 CHECKPOINT_WAIT_MS = 250
-READ_BYTES = 256 << 10
 CLEANUP_WAIT_SECONDS = 1
 LOCK_PAUSE_SECONDS = 0.01
 
@@ -90,7 +89,8 @@ class SqliteDatabase:
         return {"file": str(self._path(name))}
 
     async def scrub(self, name: str, waited_seconds: float) -> bool:
-        if waited_seconds < SCRUB_WAIT_SECONDS_MAX and await self._connected(name, is_large):
+        bytes_max = COPY_BYTES_MAX if self.copier else SCRUB_AT_ONCE_BYTES_MAX
+        if waited_seconds < SCRUB_WAIT_SECONDS_MAX and await self.size_in_use(name) > bytes_max:
             return False
         return await self._connected(name, scrub)
 
@@ -123,36 +123,47 @@ class SqliteDatabase:
             return self._path(name).stat().st_size
         return 0
 
-    async def export(self, name: str, statement: str, bytes_max: int) -> tuple[bytes, Row] | None:
-        def export(db: sqlite3.Connection) -> tuple[bytes, Row] | None:
-            path = self._path(f"copy_{os.urandom(8).hex()}")
-            try:
+    async def size_in_use(self, name: str) -> int:
+        return await self._connected(name, bytes_in_use)
+
+    @contextmanager
+    def spare_file(self) -> Iterator[Path]:
+        path = Path(f"{self._folder.prefix()}copy_{os.urandom(8).hex()}")
+        path.touch()
+        try:
+            yield path
+        finally:
+            path.unlink(missing_ok=True)
+
+    async def export(self, name: str, statement: str, packed: Path) -> Row:
+        def export(db: sqlite3.Connection) -> Row:
+            with self.spare_file() as plain:
                 # Unlike the file itself, this has no free pages with former content.
-                db.execute("VACUUM INTO ?", [str(path)])
-                with closing(sqlite3.connect(path)) as copy:
-                    row = copy.execute(statement).fetchone()
-                content = compressed(path, bytes_max)
-                return None if content is None else (content, row)
-            finally:
-                path.unlink(missing_ok=True)
+                db.execute("VACUUM INTO ?", [str(plain)])
+                with closing(sqlite3.connect(plain)) as copy:
+                    row: Row = copy.execute(statement).fetchone()
+                compress(plain, packed)
+                return row
 
         return await self._connected(name, export)
 
-    async def install(self, name: str, copy: bytes, statement: str, *parameters: object) -> None:
+    async def install(self, name: str, packed: Path, statement: str, *parameters: object) -> None:
         def install(db: sqlite3.Connection) -> None:
-            with closing(sqlite3.connect(":memory:")) as source:
-                source.execute("PRAGMA trusted_schema = OFF")
-                source.deserialize(decompressed(copy))
-                # A copy with the schema of the view has no trigger that somebody else has written.
-                if source.execute(SELECT_SCHEMA).fetchall() != db.execute(SELECT_SCHEMA).fetchall():
-                    raise ValueError("it has other tables, indexes or triggers than the schema creates")
-                source.execute("PRAGMA trusted_schema = ON")
-                if source.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
-                    raise ValueError("it is damaged")
-                if source.execute(statement, parameters).rowcount != 1:
-                    raise ValueError("it is from other code, or for another position")
-                source.commit()
-                source.backup(db)
+            with self.spare_file() as plain:
+                expand(packed, plain)
+                # The log and the file itself will each need as much space again.
+                packed.unlink()
+                with closing(sqlite3.connect(plain)) as source:
+                    check_copy(source, db)
+                    source.execute("PRAGMA synchronous = OFF")
+                    if source.execute(statement, parameters).rowcount != 1:
+                        raise ValueError("it is from other code, or for another position")
+                    source.commit()
+                    source.backup(db)
+            # The former tables can have had an event that was erased before the copy was made.
+            if not truncate_log(db):
+                db.execute(NOTE_DIRTY, [now()])
+                db.commit()
 
         await self._connected(name, install)
 
@@ -250,26 +261,17 @@ def truncate_log(db: sqlite3.Connection) -> bool:
     return not is_busy
 
 
-def is_large(db: sqlite3.Connection) -> bool:
+def bytes_in_use(db: sqlite3.Connection) -> int:
     tables = "pragma_page_count, pragma_freelist_count, pragma_page_size"
-    (bytes_in_use,) = db.execute(f"SELECT (page_count - freelist_count) * page_size FROM {tables}").fetchone()
-    return bool(bytes_in_use > SCRUB_AT_ONCE_BYTES_MAX)
+    (size,) = db.execute(f"SELECT (page_count - freelist_count) * page_size FROM {tables}").fetchone()
+    return int(size)
 
 
-def compressed(path: Path, bytes_max: int) -> bytes | None:
-    """Gives up at the limit, so that a large file costs neither memory nor time."""
-    compressor = zlib.compressobj()
-    content = b""
-    with path.open("rb") as file:
-        while len(content) <= bytes_max and (part := file.read(READ_BYTES)):
-            content += compressor.compress(part)
-    content += compressor.flush()
-    return content if len(content) <= bytes_max else None
-
-
-def decompressed(copy: bytes) -> bytes:
-    decompressor = zlib.decompressobj()
-    content = decompressor.decompress(copy, COPY_BYTES_MAX)
-    if not decompressor.eof:
-        raise ValueError("it is incomplete or too large")
-    return content
+def check_copy(copy: sqlite3.Connection, db: sqlite3.Connection) -> None:
+    copy.execute("PRAGMA trusted_schema = OFF")
+    # A copy with the schema of the view has no trigger that somebody else has written.
+    if copy.execute(SELECT_SCHEMA).fetchall() != db.execute(SELECT_SCHEMA).fetchall():
+        raise ValueError("it has other tables, indexes or triggers than the schema creates")
+    copy.execute("PRAGMA trusted_schema = ON")
+    if copy.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
+        raise ValueError("it is damaged")

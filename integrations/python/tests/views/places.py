@@ -2,11 +2,11 @@
 
 import asyncio
 import atexit
+import gzip
 import math
 import os
 import tempfile
 import time
-import zlib
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
@@ -22,6 +22,7 @@ from leat_events import Event, postgres, sqlite
 from leat_events.common.runtime import finish
 from leat_events.common.types import START
 from leat_events.events.routes import Routes
+from leat_events.views.copy_slots import hash_of
 from leat_events.views.definition import identify
 
 SCHEMA = """
@@ -190,12 +191,25 @@ def core_of(stream):
     return stream.client if isinstance(stream, OnLoop) else stream._core
 
 
-def saved_copy(stream, view):
-    """The file in the saved state of a view, or `None`."""
-    routes = core_of(stream)._routes
-    reading = routes.page(view.query, START, state=identify(view, routes, "").name)
+def saved_state(stream, query, name):
+    reading = core_of(stream)._routes.page(query, START, state=name)
     page = in_loop(reading) if isinstance(stream, OnLoop) else finish(reading)
-    return zlib.decompress(b64decode(page["state"]["data"])) if "state" in page else None
+    return page.get("state", {}).get("data")
+
+
+def copy_in_slot(stream, query, slot_name):
+    """The file in a slot, or `None` unless that has a whole copy."""
+    root = saved_state(stream, query, f"{slot_name}/0") or {}
+    hashes = root.get("hashes", [])
+    parts = [saved_state(stream, query, f"{slot_name}/{1 + index}") or "" for index in range(len(hashes))]
+    if "first" not in root or list(map(hash_of, parts)) != hashes:
+        return None
+    return gzip.decompress(b"".join(map(b64decode, [root["first"], *parts])))
+
+
+def saved_copy(stream, view):
+    """The file in the first slot of a view, or `None`."""
+    return copy_in_slot(stream, view.query, f"{identify(view, core_of(stream)._routes, '').name}/0")
 
 
 def bytes_in(folder):

@@ -1,6 +1,7 @@
 """What differs between the places of a view: copies, files, pools, forks and the event loop."""
 
 import asyncio
+import gzip
 import logging
 import os
 import select
@@ -9,9 +10,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import tracemalloc
 import warnings
-import zlib
 from base64 import b64encode
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -135,14 +134,14 @@ class Copies(ViewCase):
             self.stream.rebuild(self.people)
             self.assertNotIn(saved_copy(self.stream, self.people), [former, None])
             self.assertEqual(self.applied, [*range(20)] * 2)
-            erasures = 10
+            erasures = 100
             error = self.assert_fails("other_edition", self.stream.rebuild, self.people)
             self.assertIn("former copy", str(error))
 
     def test_no_copy_is_saved_until_the_files_are_clean(self):
         self.names(self.people)
         self.stream.erase(positions=[7])
-        with patch("leat_events.views.sqlite_driver.SCRUB_AT_ONCE_BYTES_MAX", 0):
+        with patch("leat_events.views.sqlite_driver.COPY_BYTES_MAX", 0):
             self.names(self.people)
             self.assertIsNone(saved_copy(self.stream, self.people))
             with self.later(DAY):
@@ -170,8 +169,10 @@ class Copies(ViewCase):
         trigger = "CREATE TRIGGER foreign_one AFTER UPDATE ON leat_view BEGIN DELETE FROM people; END"
         renaming = "SET name = 'sqlite_one', sql = replace(sql, name, 'sqlite_one') WHERE name = 'foreign_one'"
         hidden = f"{trigger}; PRAGMA writable_schema = ON; UPDATE sqlite_schema {renaming}"
-        files = [b"", sound[:5_000], sound + bytes(33 << 20), *map(changed, [trigger, hidden, "DELETE FROM leat_view"])]
-        for data in [None, "?", *(b64encode(zlib.compress(file, 1)).decode() for file in files)]:
+        files = [b"", sound[:5_000], sound + bytes(1 << 20), *map(changed, [trigger, hidden, "DELETE FROM leat_view"])]
+        self.enterContext(patch("leat_events.views.copy_files.COPY_BYTES_MAX", 1 << 20))
+        for first in ["a", "?", *(b64encode(gzip.compress(file, 1)).decode() for file in files)]:
+            data = {"first": first, "hashes": []}
 
             def replace(page, data=data):
                 return page | {"state": page["state"] | {"data": data}} if "state" in page else page
@@ -185,14 +186,9 @@ class Copies(ViewCase):
         async def refuse(*_):
             return LeatError("no permission", 403)
 
-        def without_state(page):
-            return {name: page[name] for name in page.keys() - {"state"}}
-
-        self.enterContext(patch("leat_events.views.copies.SMALL_STATE_BYTES", 0))
         obstacles = {
-            "too large for a saved state": patch("leat_events.views.copies.STATE_BYTES_MAX", 100),
+            "larger than the 0 MiB of a copy": patch("leat_events.views.copy_files.COPY_BYTES_MAX", 100),
             "no permission": patch.object(Routes, "save_state", refuse),
-            "gateway": self.change_pages(without_state),
         }
         for reason, obstacle in obstacles.items():
             stream = self.new_stream()
@@ -201,15 +197,9 @@ class Copies(ViewCase):
                     stream.append(joined(*NAMES * 2))
                     self.names(self.people, stream)
             self.assertRegex(*log.output, f"{reason}.*a folder")
-
-    def test_a_copy_that_is_too_large_is_not_held_in_memory(self):
-        noise = "CREATE TABLE noise AS SELECT randomblob(8000000)"
-        view = self.view("noisy", schema=f"{SCHEMA}; {noise}")
-        tracemalloc.start()
-        self.addCleanup(tracemalloc.stop)
-        with self.assertLogs("leat_events", logging.WARNING):
-            self.names(view)
-        self.assertLess(tracemalloc.get_traced_memory()[1], 8_000_000)
+            status = stream.view_status(self.people).copy
+            self.assertIsNone(status.position)
+            self.assertIn(reason, status.problem)
 
     def test_temporary_folders_end_with_their_client_or_at_the_next_start(self):
         abandoned = self.folder / f"{PREFIX}dead"
@@ -286,7 +276,8 @@ class Files(ViewCase):
             self.assertNotIn(b"07x", path.with_suffix(".sqlite-wal").read_bytes())
 
     def test_a_new_build_of_a_large_view_begins_with_a_clean_file(self):
-        self.enterContext(patch("leat_events.views.sqlite_driver.SCRUB_AT_ONCE_BYTES_MAX", 200_000))
+        for limit in ["SCRUB_AT_ONCE_BYTES_MAX", "COPY_BYTES_MAX"]:
+            self.enterContext(patch(f"leat_events.views.sqlite_driver.{limit}", 200_000))
         view = self.view(apply=lambda db, e: db.execute("INSERT INTO people VALUES (?, zeroblob(20000))", [e.position]))
         self.stream.append(joined(*NAMES))
         with self.assertNoLogs("leat_events"):

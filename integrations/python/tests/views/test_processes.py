@@ -1,6 +1,7 @@
 """Several processes on one view, with kills, lost answers, erasures, a restore, and two versions of its code.
 
 There are also bad events, timeouts, locks, and connections that are cut or silent. Half of those go through PgBouncer.
+Copies have several parts. Processes save them at once, and die while they do.
 A seed chooses the faults, and the system the order of the processes. LEAT_TEST_SEEDS=100-200 runs other seeds.
 """
 
@@ -12,8 +13,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import zlib
-from base64 import b64decode
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -23,12 +22,10 @@ from uuid import uuid4
 
 import worker
 from network import direct, pooler
-from places import QUERY, bytes_in
+from places import QUERY, bytes_in, copy_in_slot
 from support import TIMEOUT_SECONDS, TOKEN, WAIT_SECONDS
 
 from leat_events import Event, EventStream
-from leat_events.common.runtime import finish
-from leat_events.common.types import START
 
 ROUNDS = 8
 # The second code needs a blocking process, whose transactions have several events.
@@ -145,6 +142,10 @@ class World:
             faults[point, random.randint(1, 2)] = [kind]
         elif random.random() < 0.2:
             faults["lock"] = True
+        if self.place == "temporary":
+            erasure = ["erase", random.randrange(self.end)]
+            faults["save", random.randint(1, 8)] = random.choice([["kill"], ["lose"], erasure, erasure])
+            faults["new client"] = random.random() < 0.3
         return faults
 
     def read_at_once(self, workers, faults):
@@ -156,7 +157,8 @@ class World:
         after = self.stream.read(QUERY).events
         for one, plan, answer in zip(workers, plans, answers, strict=True):
             if isinstance(answer, str):
-                if not (plan and answer.startswith("outage")):
+                has_faults = any(fault != "new client" and fault[0] != "save" for fault in plan)
+                if not (has_faults and answer.startswith("outage")):
                     self.case.assertRegex(f"{one.code} {answer}", "^second erase_needed")
             elif answer:
                 self.check_build(one.code, answer[0])
@@ -195,9 +197,8 @@ class World:
 
     def saved_copies(self):
         for name in {path.stem.rpartition("-")[2] for path in Path(self.folder).glob("*/*.sqlite")}:
-            page = finish(self.stream._core._routes.page(QUERY, START, state=name))
-            if "state" in page:
-                yield zlib.decompress(b64decode(page["state"]["data"]))
+            for slot in range(2):
+                yield copy_in_slot(self.stream, QUERY, f"{name}/{slot}") or b""
 
 
 @skipUnless("LEAT_TEST_FOLDER" in os.environ, "a restore needs the store")

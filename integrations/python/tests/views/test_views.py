@@ -139,7 +139,8 @@ class Reads(ViewCase):
         self.stream.append(joined(*"abc"))
         with recorded_requests(lambda sent: "after=1" in sent.target and requested.set()) as requests:
             self.assertEqual(self.names(view), [*"abc"])
-        self.assertEqual(len(requests), 2)
+        second_slot = 1 if self.place == "temporary" else 0
+        self.assertEqual(len(requests), 2 + second_slot)
 
     def test_events_have_their_classes(self):
         kind = event_type("joined", Joined)
@@ -297,7 +298,8 @@ class Erasing(ViewCase):
         self.stream.drop_states()
         with recorded_requests() as requests:
             self.assertEqual(self.names(view), [str(number) for number in range(40) if number % 3])
-        self.assertEqual(methods(requests).count("GET"), 2)
+        roots_of_copies = 2 if self.place == "temporary" else 0
+        self.assertEqual(methods(requests).count("GET"), 2 + roots_of_copies)
         self.assertEqual(self.counts(view), (40, 14))
 
     def test_an_erasure_between_a_page_and_the_read_of_its_ranges_is_not_missed(self):

@@ -8,6 +8,7 @@ import tempfile
 import threading
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from unittest.mock import patch
 
 import psycopg
@@ -17,7 +18,7 @@ from support import TIMEOUT_SECONDS, TOKEN, OnLoop
 
 from leat_events import BadEventError, Event, EventStream, LeatError, postgres, sqlite
 from leat_events.http.connections import Connections
-from leat_events.views import pages, tables
+from leat_events.views import copy_upload, pages, tables
 from leat_events.views.tables import Tables
 
 SCHEMA = """
@@ -138,7 +139,7 @@ def inject_faults():
     async def faulty_send(sender, message):
         response = await send(sender, message)
         if sender is not FAULTS.stream._core._routes.api._sender:
-            FAULTS.at("answer")
+            FAULTS.at("save" if message.method == "PUT" else "answer")
         return response
 
     async def faulty_take(*arguments):
@@ -159,6 +160,7 @@ def serve(pipe, url, basin, folder, place, database, code, is_async):
     logging.disable(logging.WARNING)
     tempfile.tempdir = folder
     pages.LARGE_PAGE_EVENTS = 6
+    copy_upload.PART_BYTES = 400
     if is_async:
         # Each event then has a transaction of its own.
         tables.TRANSACTION_SECONDS = 0
@@ -175,10 +177,14 @@ def serve(pipe, url, basin, folder, place, database, code, is_async):
         view = postgres.view("people", pool=pool, **options)
     else:
         view = sqlite.view("people", folder=f"{folder}/views" if place == "folder" else None, **options)
-    stream = (OnLoop if is_async else EventStream)(url, basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS)
+    new_client = partial(OnLoop if is_async else EventStream, url, basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS)
+    stream = new_client()
     writer = EventStream(url, basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS)
     while True:
         FAULTS.plan(pipe.recv(), writer)
+        if FAULTS.planned.get("new client"):
+            stream.close()
+            stream = new_client()
         try:
             with ExitStack() as held:
                 if "lock" in FAULTS.planned:

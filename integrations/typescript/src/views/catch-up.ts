@@ -1,35 +1,27 @@
 // Brings the tables of a view up to the end of the stream.
 
 import { setImmediate } from "node:timers/promises";
-import type { Warnings } from "../common/warnings.js";
 import { hasCode, LeatError } from "../errors.js";
 import type { Found } from "../events/found.js";
 import type { Page } from "../events/pages.js";
 import type { Limits } from "../http/connection.js";
 import { NotErasable } from "./applier.js";
 import { Committer } from "./committer.js";
-import type { Copies } from "./copies.js";
 import { titleOf } from "./definition.js";
-import type { Definition } from "./definition.js";
 import type { Moment } from "./moments.js";
+import type { Parts } from "./parts.js";
 import { isOutdated } from "./source.js";
-import type { Requested, Source } from "./source.js";
+import type { Requested } from "./source.js";
 import { continues, textOf } from "./tables.js";
-import type { Checkpoint, Tables } from "./tables.js";
+import type { Checkpoint } from "./tables.js";
 
 export const RESTARTS_MAX = 3;
-
-export type Parts<Db> = {
-  definition: Definition<Db>;
-  source: Source;
-  tables: Tables<Db>;
-  warnings: Warnings;
-  copies?: Copies;
-};
 
 export type CatchUpOptions = Limits & {
   /** Only the events below this position are applied. */
   before?: number;
+  /** The catch-up begins no page after this time of the monotonic clock. */
+  untilMs?: number;
   /** A page that may be of use. */
   ahead?: Requested;
   /** The page for the checkpoint that this call has loaded already. */
@@ -82,6 +74,7 @@ export class CatchUp<Db> {
     for (let checkpoint = first; ; checkpoint = await tables.load()) {
       if (this.#goal && covers(checkpoint, this.#goal.checkpoint)) return this.#goal;
       if ((checkpoint.position ?? -1) >= (this.#options.before ?? Infinity)) return { checkpoint };
+      if (performance.now() >= (this.#options.untilMs ?? Infinity)) return { checkpoint };
       builds.add(checkpoint.id);
       if (builds.size > 1 + RESTARTS_MAX) throw reason ?? eraseNeeded(definition);
       try {
@@ -105,10 +98,7 @@ export class CatchUp<Db> {
     const { head: position, history, mark = null } = page;
     const to = position === null ? checkpoint : { id: checkpoint.id, position, history, mark };
     const from = page.state ? { ...to, position: page.state.position } : checkpoint;
-    if (page.state && !copies?.restore(page, from)) {
-      this.#mayUseCopy = false;
-      return;
-    }
+    if (requested.state && !(await this.#loadCopy(checkpoint, page))) return;
     if (page.has_more) {
       this.#ahead = this.#request(to);
       // The request must leave before `apply` takes the processor.
@@ -119,7 +109,16 @@ export class CatchUp<Db> {
     if (textOf(from) !== textOf(to) && !(await this.#commit(from, to, page))) return;
     if (to.position === null) return;
     if (to.position !== checkpoint.position) await this.#report(to.position, page);
-    await copies?.saveIfDue(page, this.#limits.signal);
+    copies?.note(page, to);
+    await copies?.keepProgress(this.#limits.signal);
+  }
+
+  /** Fills empty tables from a copy, if there is one. It returns whether the page then continues the tables. */
+  async #loadCopy(empty: Checkpoint, page: Page): Promise<boolean> {
+    const copy = await this.#parts.copies?.load(page, empty, this.#limits.signal);
+    if (copy) return copy.page === page;
+    if (page.state) this.#mayUseCopy = false;
+    return !page.state;
   }
 
   /** Returns whether all of the page is in the tables. */

@@ -3,8 +3,8 @@
 import { hasCode, messageOf } from "../errors.js";
 import type { Found } from "../events/found.js";
 import { Rejection } from "./applier.js";
-import type { Parts } from "./catch-up.js";
 import { titleOf } from "./definition.js";
+import type { Parts } from "./parts.js";
 import { firstPartOf, textOf } from "./tables.js";
 import type { Change, Checkpoint } from "./tables.js";
 

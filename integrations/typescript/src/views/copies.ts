@@ -1,131 +1,261 @@
-// Keeps a copy of a temporary view as a saved state of its stream.
+// Decides when a temporary view loads and saves a copy of its tables.
 
-import { brotliCompressSync, brotliDecompressSync, constants } from "node:zlib";
-import type { Query } from "../common/types.js";
-import { hasCode, messageOf } from "../errors.js";
+import { randomUUID } from "node:crypto";
+import { rmSync, statSync } from "node:fs";
+import { hasCode, LeatError, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
-import { START } from "../events/pages.js";
 import type { Page } from "../events/pages.js";
-import { STATE_BYTES_MAX } from "../models/states.js";
+import { compress, COPY_BYTES_MAX, expand } from "./copy-files.js";
+import { BUSY_MS, PART_BYTES, rootIn, Slots } from "./copy-slots.js";
+import type { Copy } from "./copy-slots.js";
+import { freeSlot, Upload } from "./copy-upload.js";
+import type { Destination } from "./copy-upload.js";
 import { titleOf } from "./definition.js";
-import { SMALL_BYTES_MAX } from "./sqlite-file.js";
+import type { Definition } from "./definition.js";
+import { isPassing } from "./failures.js";
+import { Source } from "./source.js";
 import type { SqliteFile } from "./sqlite-file.js";
 import type { Checkpoint } from "./tables.js";
+import { temporaryPath } from "./temporary.js";
+import type { ViewStatus } from "./view.js";
 
-/** Saving a copy costs about as much as reading ten events, and one more for each kilobyte. */
+/** Saving a state costs about as much as reading ten events, and one more for each kilobyte in Base64. */
 const SAVE_AFTER_EVENTS = 10;
-const BYTES_PER_EVENT = 1_000;
-/** A long build saves its progress after this time. */
+const BYTES_PER_EVENT = 750;
+/** For scattered events, Leat also reads those between them. */
+const BYTES_PER_POSITION = 400;
+/** A long build saves its progress after this time, and after this many times as long as its last save took. */
 const SAVE_AFTER_MS = 5_000;
-/** Every gateway returns a state of this size. */
-const GATEWAY_BYTES = 350 << 10;
-const COMPRESSION = { params: { [constants.BROTLI_PARAM_QUALITY]: 4 } };
+const WORK_PER_SAVE = 8;
+
+type Signal = AbortSignal | undefined;
+type CopiedView = Pick<Definition<unknown>, "name" | "query" | "from">;
+/** The end of a page that the tables have. */
+type End = Pick<Page, "edition" | "oldest"> & { checkpoint: Checkpoint; position: number; isLast: boolean };
+/** A copy that was loaded, found, saved or tried. `bytes` is its compressed size. */
+type Known = { position: number; edition: string | undefined; bytes: number };
 
 export class Copies {
-  readonly #client: Client;
-  readonly #view: { name: string; query: Query };
-  readonly #name: string;
+  readonly #destination: Destination;
+  readonly #view: CopiedView;
   readonly #file: SqliteFile;
-  /** The last copy that was restored, saved or tried. */
-  #last: { edition: string | undefined; bytes: number } | undefined;
+  #status: NonNullable<ViewStatus["copy"]> = { position: null, problem: null };
+  #end: End | undefined;
+  #last: Known | undefined;
   #unsavedEvents = 0;
-  /** When a build has begun, or has last saved its progress. */
-  #buildingSinceMs: number | undefined;
+  /** When a build next saves its progress. */
+  #progressAtMs: number | undefined;
+  /** When a save that has met a passing obstacle is due again, on the wall clock. */
+  #retryAtMs = Infinity;
   #isTrusted = true;
-  #hasTriedGateway = false;
-  #wasRefused = false;
+  #wasOvertaken = false;
+  /** It never fails. */
+  #saving: Promise<void> | undefined;
 
-  constructor(client: Client, view: { name: string; query: Query }, name: string, file: SqliteFile) {
-    this.#client = client;
+  constructor(client: Client, view: CopiedView, name: string, file: SqliteFile) {
+    const source = new Source(client, view);
+    this.#destination = { client, query: view.query, source, slots: new Slots(source, name), saver: randomUUID() };
     this.#view = view;
-    this.#name = name;
     this.#file = file;
+  }
+
+  get status(): ViewStatus["copy"] {
+    return { ...this.#status };
   }
 
   /** The name of the saved state with which a build may begin. */
   get usableName(): string | undefined {
-    return this.#isTrusted ? this.#name : undefined;
+    return this.#isTrusted ? this.#destination.slots.nameOf(0) : undefined;
   }
 
-  /** Whether a distrusted copy may have outlived an erasure, for which Leat has refused its replacement. */
-  get awaitsReplacement(): boolean {
-    return !this.#isTrusted && this.#wasRefused;
+  /** Whether an erasure has ended the last save, so that the next one needs a catch-up. */
+  get wasOvertaken(): boolean {
+    return this.#wasOvertaken;
   }
 
-  /** Builds do without the present copy, and replace it. */
-  distrust(): void {
+  /** Waits until no call is saving. */
+  async idle(): Promise<void> {
+    while (this.#saving) await this.#saving;
+  }
+
+  /** The next build does without the present copies, and replaces them. */
+  async distrust(): Promise<void> {
+    this.#end = undefined;
+    await this.idle();
     this.#isTrusted = false;
+    this.#wasOvertaken = false;
     this.#last = undefined;
   }
 
-  /** Replaces the tables with the copy of a page, and gives them a checkpoint. It returns whether that has worked. */
-  restore({ state, edition }: Page, checkpoint: Checkpoint): boolean {
+  /** Fills empty tables from the newest usable copy, and returns that. The page was requested with `usableName`. */
+  async load(page: Page, empty: Checkpoint, signal: Signal): Promise<Copy | undefined> {
+    const { slots } = this.#destination;
+    const first = rootIn(page, 0);
+    const hasAll = !page.has_more && (!page.state || first.copy?.hashes.length === 0);
+    const roots = hasAll ? [first] : [first, await slots.root(1, signal)];
+    return this.#installFirst(slots.copiesIn(roots), empty, signal);
+  }
+
+  /** The tables are at this checkpoint, which is the end of the page. */
+  note({ events, edition, oldest, has_more }: Page, checkpoint: Checkpoint): void {
+    this.#unsavedEvents += events.length;
+    this.#end = { checkpoint, position: Number(checkpoint.position), edition, oldest, isLast: !has_more };
+    this.#progressAtMs = has_more ? (this.#progressAtMs ?? performance.now() + SAVE_AFTER_MS) : undefined;
+  }
+
+  /** Saves the progress of a build, or continues it from a later copy. It needs the turn, and does not fail. */
+  async keepProgress(signal: Signal): Promise<void> {
+    const beganMs = performance.now();
+    if (beganMs < (this.#progressAtMs ?? Infinity)) return;
+    await this.#saveAlone(signal);
+    const endedMs = performance.now();
+    this.#progressAtMs = endedMs + Math.max(SAVE_AFTER_MS, WORK_PER_SAVE * (endedMs - beganMs));
+  }
+
+  /** Follows a catch-up, and needs no turn. It neither fails, nor waits for the save of another call. */
+  async saveIfDue(signal: Signal): Promise<void> {
+    if (this.#end?.isLast && this.#isDue(this.#end)) await this.#saveAlone(signal);
+  }
+
+  #isDue({ position, edition }: End): boolean {
+    const last = this.#last;
+    if (!last || last.edition !== edition || !this.#isTrusted || Date.now() >= this.#retryAtMs) return true;
+    return costsMore(this.#unsavedEvents, position - last.position, last.bytes);
+  }
+
+  async #saveAlone(signal: Signal): Promise<void> {
+    const end = this.#end;
+    if (this.#saving || !end) return;
+    this.#wasOvertaken = false;
+    this.#saving = this.#save(end, signal).catch((error: unknown) => this.#noteFailure(error, end, signal));
+    await this.#saving;
+    this.#saving = undefined;
+  }
+
+  async #save(end: End, signal: Signal): Promise<void> {
+    if (end.oldest > 0) throw new Error("events of its stream have expired or were trimmed");
+    if (!this.#isTrusted) await new Upload(this.#destination, end.checkpoint, end.edition, signal).emptySlots();
+    checkSize(await this.#file.bytes());
+    const last = this.#last;
+    // Otherwise, looking at the slots would cost as much as it can spare.
+    const looksFirst = !end.isLast || (last && (last.edition !== end.edition || last.bytes > PART_BYTES));
+    if (this.#isTrusted && looksFirst && (await this.#leaveToOthers(end, signal))) return;
+    await this.#upload(end, signal);
+  }
+
+  /** Returns whether the slots make a save needless: by a copy that is new enough, or by one that is being saved. */
+  async #leaveToOthers(end: End, signal: Signal): Promise<boolean> {
+    const { slots, saver } = this.#destination;
+    const roots = await slots.roots(signal);
+    const isLater = ({ position, page }: Copy) => position > end.position && page.history === end.checkpoint.history;
+    const later = end.isLast ? [] : slots.copiesIn(roots).filter(isLater);
+    if (await this.#installFirst(later, end.checkpoint, signal)) return true;
+    const [newest] = slots.copiesIn(roots);
+    const lastPosition = this.#last?.position ?? -1;
+    if (end.isLast && newest && newest.position >= lastPosition) {
+      const positions = Math.max(end.position - newest.position, 0);
+      const events = (this.#unsavedEvents * positions) / Math.max(end.position - lastPosition, 1);
+      if (!costsMore(events, positions, bytesOf(newest))) {
+        this.#noteCopy({ position: newest.position, edition: end.edition, bytes: bytesOf(newest) }, events);
+        return true;
+      }
+    }
+    if (freeSlot(roots, newest, saver) !== undefined) return false;
+    this.#noteAttempt(end, BUSY_MS);
+    return true;
+  }
+
+  async #upload(end: End, signal: Signal): Promise<void> {
+    const [plain, packed] = [temporaryPath(), temporaryPath()];
     try {
-      const data = state?.data as string;
-      const bytes = brotliDecompressSync(Buffer.from(data, "base64"), { maxOutputLength: SMALL_BYTES_MAX });
-      this.#file.replace(bytes, checkpoint);
-      this.#last = { edition, bytes: data.length };
-      this.#unsavedEvents = 0;
-      return true;
-    } catch (error) {
-      this.#warn(`its copy cannot be used (${messageOf(error)})`);
-      this.#last = undefined;
-      return false;
+      const checkpoint = await this.#file.snapshot(plain);
+      if (checkpoint === "not scrubbed") return;
+      const { position, mark } = checkpoint;
+      // Other calls can have changed the tables, and the edition holds only for the mark of its page.
+      if (position === null || mark !== end.checkpoint.mark) throw this.#destination.client.reader.otherEdition();
+      const events = this.#unsavedEvents;
+      checkSize(statSync(plain).size);
+      await compress(plain, packed, signal);
+      rmSync(plain);
+      const copy = { position, edition: end.edition, bytes: statSync(packed).size };
+      // After a failure, too, the size decides when the next attempt is due.
+      this.#last = { ...copy, edition: undefined, position: this.#last?.position ?? -1 };
+      const outcome = await new Upload(this.#destination, checkpoint, end.edition, signal).save(packed);
+      if (outcome === "busy") return this.#noteAttempt(end, BUSY_MS);
+      this.#noteCopy(copy, this.#unsavedEvents - events);
+      this.#isTrusted ||= end.isLast;
+    } finally {
+      for (const path of [plain, packed]) rmSync(path, { force: true });
     }
   }
 
-  /** The tables must be at the end of this page. It does not fail. */
-  async saveIfDue(page: Page, signal: AbortSignal | undefined): Promise<void> {
-    this.#unsavedEvents += page.events.length;
-    this.#wasRefused = false;
-    if (!this.#isDue(page)) return;
-    this.#buildingSinceMs = undefined;
-    try {
-      const obstacle = await this.#save(page, signal);
-      if (obstacle) this.#warn(obstacle);
-    } catch (error) {
-      this.#wasRefused = hasCode(error, "other_edition");
-      if (!this.#wasRefused && !signal?.aborted) this.#warn(messageOf(error));
+  /** Replaces the tables with the first of these copies that is usable, and returns that. */
+  async #installFirst(copies: readonly Copy[], { id }: Checkpoint, signal: Signal): Promise<Copy | undefined> {
+    const { slots } = this.#destination;
+    let failure: unknown;
+    for (const copy of copies) {
+      const { position, page } = copy;
+      // The parts can arrive after an erasure, which only the mark of the root leaves to the next page.
+      const checkpoint = { id, position, history: page.history, mark: page.mark ?? null };
+      try {
+        await this.#file.replace((path) => expand(slots.parts(copy, signal), path), checkpoint);
+        this.#noteCopy({ position, edition: page.edition, bytes: bytesOf(copy) }, 0);
+        return copy;
+      } catch (error) {
+        signal?.throwIfAborted();
+        // An outage of Leat is no reason for a build.
+        if (error instanceof LeatError) throw error;
+        slots.reject(copy);
+        this.#last = undefined;
+        failure ??= error;
+      }
     }
+    if (failure) this.#report(`its copy cannot be used (${messageOf(failure)})`);
+    return undefined;
   }
 
-  #isDue({ has_more, edition }: Page): boolean {
-    if (has_more) {
-      // Tables that are too large will hardly shrink during their build.
-      if (this.#last && this.#last.bytes > STATE_BYTES_MAX) return false;
-      this.#buildingSinceMs ??= performance.now();
-      return performance.now() - this.#buildingSinceMs >= SAVE_AFTER_MS;
-    }
-    this.#buildingSinceMs = undefined;
-    if (!this.#last || this.#last.edition !== edition) return true;
-    return this.#unsavedEvents >= SAVE_AFTER_EVENTS + this.#last.bytes / BYTES_PER_EVENT;
+  #noteCopy(copy: Known, laterEvents: number): void {
+    this.#last = copy;
+    this.#unsavedEvents = laterEvents;
+    this.#retryAtMs = Infinity;
+    this.#status = { position: copy.position, problem: null };
   }
 
-  /** Returns the reason if new processes will not get a copy. */
-  async #save({ head: position, edition, oldest }: Page, signal: AbortSignal | undefined): Promise<string | undefined> {
-    const { connection, options, path } = this.#client;
-    if (oldest > 0) return "events of its stream have expired or were trimmed";
-    const bytes = await this.#file.copy();
-    if (bytes === "not scrubbed") return undefined;
-    const data = bytes === "too large" ? undefined : brotliCompressSync(bytes, COMPRESSION).toString("base64");
-    this.#last = { edition, bytes: data?.length ?? SMALL_BYTES_MAX };
+  /** Keeps the next reads from trying the same again. */
+  #noteAttempt({ position, edition, isLast }: End, retryAfterMs: number): void {
+    this.#last = { position, edition, bytes: this.#last?.bytes ?? 0 };
     this.#unsavedEvents = 0;
-    if (!data || JSON.stringify(data).length > STATE_BYTES_MAX) return "its tables are too large for a saved state";
-    const body = JSON.stringify({ name: this.#name, query: this.#view.query, position, edition, data });
-    const parameters = { basin: options.basin };
-    const failure = await connection.sendOptional({ method: "PUT", path: `${path}/state`, parameters, body, signal });
-    if (failure) throw failure;
-    this.#isTrusted = true;
-    if (data.length <= GATEWAY_BYTES || this.#hasTriedGateway) return undefined;
-    this.#hasTriedGateway = true;
-    const probe = { state: this.#name, limit: 1, mayBeginLate: true, signal };
-    const page = await this.#client.reader.page(this.#view.query, START, probe);
-    return page.state || page.edition !== edition ? undefined : "its tables are too large for the gateway of Leat";
+    this.#retryAtMs = isLast ? Date.now() + retryAfterMs : 0;
+    this.#isTrusted ||= isLast;
   }
 
-  #warn(reason: string): void {
+  #noteFailure(error: unknown, end: End, signal: Signal): void {
+    this.#wasOvertaken = hasCode(error, "other_edition");
+    if (this.#wasOvertaken) return;
+    this.#noteAttempt(end, signal?.aborted || isPassing(error) ? BUSY_MS : Infinity);
+    if (signal?.aborted) this.#status = { position: null, problem: "the call that was saving it was aborted" };
+    else this.#report(messageOf(error).replace(/\.$/, ""));
+  }
+
+  #report(problem: string): void {
+    this.#status = { position: null, problem };
     const fact = `${titleOf(this.#view)} has no current copy, so new processes read more of its events`;
     const remedy = "If that lasts, give it a folder, or use leat-events/postgres.";
-    this.#client.warnings.once(`no copy of ${this.#view.name}`, `${fact}: ${reason.replace(/\.$/, "")}. ${remedy}`);
+    this.#destination.client.warnings.once(`no copy of ${this.#view.name}`, `${fact}: ${problem}. ${remedy}`);
   }
+}
+
+/** Whether events that are spread over this many positions cost more to read than a copy costs to save. */
+function costsMore(events: number, positions: number, copyBytes: number): boolean {
+  if (events >= SAVE_AFTER_EVENTS + copyBytes / BYTES_PER_EVENT) return true;
+  const parts = Math.ceil(copyBytes / PART_BYTES);
+  return parts > 1 && events >= parts * SAVE_AFTER_EVENTS && positions * BYTES_PER_POSITION >= copyBytes;
+}
+
+function bytesOf({ first, hashes }: Copy): number {
+  return Buffer.byteLength(first, "base64") + hashes.length * PART_BYTES;
+}
+
+function checkSize(bytes: number): void {
+  if (bytes > COPY_BYTES_MAX) throw new Error(`its tables are larger than the ${COPY_BYTES_MAX >> 20} MiB of a copy`);
 }

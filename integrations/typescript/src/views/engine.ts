@@ -10,7 +10,7 @@ import { contentsOf, firstDifference } from "./comparison.js";
 import type { Contents } from "./comparison.js";
 import { titleOf } from "./definition.js";
 import type { Session } from "./driver.js";
-import { isPassing } from "./failures.js";
+import { isPassing, within } from "./failures.js";
 import { Lease } from "./guards.js";
 import { Home } from "./home.js";
 import type { Setup } from "./home.js";
@@ -24,6 +24,8 @@ import type { OpenView, SelectOptions, ViewStatus } from "./view.js";
 /** The pause of a follower doubles while an outage lasts. */
 const FIRST_PAUSE_MS = 1_000;
 const PAUSE_MS_MAX = 16_000;
+/** An erasure does not wait for a long build. */
+const LOAD_MS_MAX = 10_000;
 
 export class Engine<Db> implements OpenView<Db> {
   readonly #client: Client;
@@ -73,16 +75,28 @@ export class Engine<Db> implements OpenView<Db> {
   rebuild(signal: AbortSignal | undefined): Promise<void> {
     return this.#inTurn(signal, async () => {
       await this.#home.find({ signal });
-      this.#home.parts.copies?.distrust();
+      await this.#home.parts.copies?.distrust();
       await this.#home.parts.tables.reset();
-      for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
-        await this.#catchUp({ signal });
-        if (!this.#home.parts.copies?.awaitsReplacement) return;
-      }
-      const fact = `${titleOf(this.#home.parts.definition)} is rebuilt, but new processes still get its former copy`;
+      if (await this.#saveAfter(() => this.#catchUp({ signal }), signal)) return;
+      const fact = `${titleOf(this.#home.parts.definition)} is rebuilt, but new processes may get its former copy`;
       const cause = "an erasure in the stream came before each attempt to replace that";
       throw new LeatError("other_edition", `${fact}, because ${cause}. Call rebuild again.`);
     });
+  }
+
+  async beforeErasure(signal: AbortSignal | undefined): Promise<void> {
+    const { copies, tables } = this.#home.parts;
+    if (!copies || (await tables.status())?.checkpoint.position != null) return;
+    const untilMs = performance.now() + LOAD_MS_MAX;
+    // The limit also ends the wait for the build of another call, but not the download of a copy.
+    await untilAborted(within(this.#queue, LOAD_MS_MAX, "The build"), signal);
+    await this.#inTurn(signal, () => this.#catchUp({ signal, untilMs }));
+  }
+
+  async afterErasure(signal: AbortSignal | undefined): Promise<void> {
+    const catchUp = () => this.#inTurn(signal, () => this.#catchUp({ signal }));
+    if (await this.#track(this.#saveAfter(catchUp, signal))) return;
+    throw new LeatError("other_edition", "Another erasure came before each attempt to save its copy.");
   }
 
   check(signal: AbortSignal | undefined): Promise<void> {
@@ -97,17 +111,33 @@ export class Engine<Db> implements OpenView<Db> {
     for (const follower of this.#followers) follower.abort();
     await Promise.allSettled(this.#calls);
     await this.#queue;
+    await this.#home.parts.copies?.idle();
     this.#home.parts.tables.place.close?.();
   }
 
+  /** Catches up, and saves the copy if that is due. It returns false if erasures have overtaken each attempt. */
+  async #saveAfter(catchUp: () => Promise<unknown>, signal: AbortSignal | undefined): Promise<boolean> {
+    const { copies } = this.#home.parts;
+    for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
+      await catchUp();
+      await untilAborted(copies?.idle(), signal);
+      await copies?.saveIfDue(signal);
+      // Another call can have begun that save first.
+      await untilAborted(copies?.idle(), signal);
+      if (!copies?.wasOvertaken) return true;
+    }
+    return false;
+  }
+
   async #follow(waitSecs: number, signal: AbortSignal): Promise<void> {
-    const { definition, source } = this.#home.parts;
+    const { copies, definition, source } = this.#home.parts;
     let ahead: Requested | undefined;
     let pauseMs = FIRST_PAUSE_MS;
     for (;;) {
       try {
         const { checkpoint } = await this.#inTurn(signal, () => this.#catchUp({ signal, ahead }));
         pauseMs = FIRST_PAUSE_MS;
+        await copies?.saveIfDue(signal);
         // The wait is outside the turn, so that no read waits for it.
         ahead = source.request(checkpoint, { signal, waitSecs });
         await ahead.page.catch(() => undefined);
@@ -125,7 +155,7 @@ export class Engine<Db> implements OpenView<Db> {
   async #status(signal: AbortSignal | undefined): Promise<ViewStatus> {
     const end = await this.#home.parts.source.head({ signal });
     this.#home.settle();
-    const { tables } = this.#home.parts;
+    const { copies, tables } = this.#home.parts;
     const summary = await tables.summary();
     // The next catch-up drops the tables of another history.
     const own = summary?.checkpoint.history === end.history ? summary : undefined;
@@ -139,6 +169,7 @@ export class Engine<Db> implements OpenView<Db> {
       isBuilding,
       setAside: own?.setAside ?? { count: 0, events: [] },
       place: tables.place.location,
+      ...(copies && { copy: copies.status }),
     };
   }
 
@@ -168,10 +199,15 @@ export class Engine<Db> implements OpenView<Db> {
       if (!reached?.at || reached.checkpoint === outdated) return undefined;
       return isRecent(reached.at, called, maxAgeMs) ? reached : undefined;
     };
-    const catchUp = async () => recent() ?? this.#catchUpForRead(called, signal);
+    const catchUp = async () => {
+      const reached = await this.#inTurn(signal, async () => recent() ?? this.#catchUpForRead(called, signal));
+      // On Lambda, nothing runs after the answer.
+      await this.#home.parts.copies?.saveIfDue(signal);
+      return reached;
+    };
     for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
       signal?.throwIfAborted();
-      const { checkpoint } = recent() ?? (await this.#inTurn(signal, catchUp));
+      const { checkpoint } = recent() ?? (await catchUp());
       const found = await untilAborted(this.#home.parts.tables.read(checkpoint, work), signal);
       if (found) return found.result;
       outdated = checkpoint;

@@ -5,11 +5,11 @@
 
 import type { Client } from "../events/client.js";
 import type { Limits } from "../http/connection.js";
-import type { Parts } from "./catch-up.js";
 import type { Copies } from "./copies.js";
 import { identify } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Place } from "./driver.js";
+import type { Parts } from "./parts.js";
 import { isOutdated, Source } from "./source.js";
 import type { Requested } from "./source.js";
 import { Tables } from "./tables.js";

@@ -27,7 +27,7 @@ const OUTDATED_CODES = [
 ];
 
 /** A page that was requested for a checkpoint. Its failure counts only if somebody awaits it. */
-export type Requested = { after: Checkpoint; at: Moment; page: Promise<Page> };
+export type Requested = { after: Checkpoint; at: Moment; state?: string; page: Promise<Page> };
 
 export class Source {
   /** Stands for the prefix of the token, and is empty without one. It is missing until Leat has answered. */
@@ -44,7 +44,26 @@ export class Source {
     const at = thisMoment();
     const page = this.#page(after, { ...options, since: after.mark ?? undefined });
     page.catch(() => undefined);
-    return { after, at, page };
+    return { after, at, state: options.state, page };
+  }
+
+  /** A page with a saved state of the view, if Leat has it, and with hardly any events. */
+  state(name: string, limits: Limits): Promise<Page> {
+    return this.#page(START, { ...limits, state: name, limit: 1 });
+  }
+
+  /** Returns the present edition, unless an event of the tables at this checkpoint may have been erased since then. */
+  async editionIfUntouched(checkpoint: Checkpoint, limits: Limits): Promise<string | undefined> {
+    try {
+      const page = await this.request(checkpoint, { ...limits, limit: 1 }).page;
+      for await (const erased of this.erased(page, checkpoint.position ?? -1, limits)) {
+        if (erased.length > 0) return undefined;
+      }
+      return page.oldest > 0 ? undefined : page.edition;
+    } catch (error) {
+      if (!isOutdated(error)) throw error;
+      return undefined;
+    }
   }
 
   /** Yields the erased events of the view in the ranges of a page, up to a position. Their marks are of no use. */

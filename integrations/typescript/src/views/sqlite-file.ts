@@ -1,10 +1,11 @@
 // The file of SQLite that has the tables of one view.
 
-import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import type { DatabaseSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
 import { retry } from "../http/retries.js";
+import { COPY_BYTES_MAX } from "./copy-files.js";
 import { NEIGHBOUR_LOCK_MS } from "./driver.js";
 import type { Mode, Place, Session } from "./driver.js";
 import { isPassing, judged } from "./failures.js";
@@ -16,8 +17,8 @@ import { textOf } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
 import { temporaryPath } from "./temporary.js";
 
-/** Up to this size, a file is scrubbed at once, and can be a copy. */
-export const SMALL_BYTES_MAX = 32 << 20;
+/** Up to this size, a file is scrubbed at once. So is a temporary one that can have a copy. */
+const SMALL_BYTES_MAX = 32 << 20;
 const SCRUB_AFTER_MS = 24 * 3_600_000;
 /** A scrub waits this long for readers. After that, it is left to the next catch-up. */
 const READERS_WAIT_MS = 250;
@@ -83,7 +84,8 @@ export class SqliteFile implements Place<DatabaseSync> {
     return this.#withConnection(async (connection) => {
       const { last, sinceMs } = unscrubbedIn(connection);
       if (last === null) return;
-      if (bytesOf(connection) > SMALL_BYTES_MAX && Date.now() - sinceMs < SCRUB_AFTER_MS) return;
+      const isLarge = bytesOf(connection) > (this.#isTemporary ? COPY_BYTES_MAX : SMALL_BYTES_MAX);
+      if (isLarge && Date.now() - sinceMs < SCRUB_AFTER_MS) return;
       // While a reader is in the way, each attempt would add the whole file to the log.
       if (!(await truncateLog(connection))) return;
       optimizeSearchTables(connection);
@@ -94,28 +96,27 @@ export class SqliteFile implements Place<DatabaseSync> {
     });
   }
 
-  /** Returns the bytes of a file with the same tables. Nobody may write meanwhile. */
-  async copy(): Promise<Buffer | "too large" | "not scrubbed"> {
+  bytes(): Promise<number> {
+    return this.#withConnection(async (connection) => bytesOf(connection));
+  }
+
+  /** Writes the tables of this temporary file to a new one, and returns their checkpoint. */
+  async snapshot(path: string): Promise<Checkpoint | "not scrubbed"> {
     await this.scrub();
+    // Nothing is awaited here, so no transaction commits in between.
     return this.#withConnection(async (connection) => {
-      if (bytesOf(connection) > SMALL_BYTES_MAX) return "too large";
       if (unscrubbedIn(connection).last !== null) return "not scrubbed";
-      const path = temporaryPath();
-      try {
-        connection.prepare("VACUUM INTO ?").run(path);
-        return readFileSync(path);
-      } finally {
-        remove(path);
-      }
+      connection.prepare("VACUUM INTO ?").run(path);
+      return checkpointIn(connection);
     });
   }
 
   /** Replaces this temporary file with a copy, which gets the checkpoint. It throws if the copy does not fit. */
-  replace(bytes: Buffer, checkpoint: Checkpoint): void {
+  async replace(writeCopy: (path: string) => Promise<void>, checkpoint: Checkpoint): Promise<void> {
     const schema = schemaIn(this.#path);
     const path = temporaryPath();
     try {
-      writeFileSync(path, bytes);
+      await writeCopy(path);
       if (schemaIn(path) !== schema) throw new Error("it has other tables or indexes than the schema creates");
       adopt(path, checkpoint);
     } catch (error) {
@@ -216,13 +217,16 @@ function adopt(path: string, checkpoint: Checkpoint): void {
   const connection = connect(path);
   try {
     const isWhole = connection.prepare("PRAGMA quick_check").get()?.quick_check === "ok";
-    const stored: Checkpoint = JSON.parse(String(connection.prepare("SELECT * FROM leat_view").get()?.checkpoint));
     // The mark can be an earlier one, because a copy outlives the erasures that do not touch it.
-    if (!isWhole || stored.position !== checkpoint.position) throw new Error("it is damaged");
+    if (!isWhole || checkpointIn(connection).position !== checkpoint.position) throw new Error("it is damaged");
     connection.prepare("UPDATE leat_view SET checkpoint = ?").run(textOf(checkpoint));
   } finally {
     connection.close();
   }
+}
+
+function checkpointIn(connection: DatabaseSync): Checkpoint {
+  return JSON.parse(String(connection.prepare("SELECT * FROM leat_view").get()?.checkpoint));
 }
 
 function unscrubbedIn(connection: DatabaseSync): { last: number | null; sinceMs: number } {

@@ -1,7 +1,9 @@
 // What a stream knows of views. Unlike the other files in this folder, it does not need Node.
 
-import type { AnyEvent, ErasedEvent, Query, StoredEvent } from "../common/types.js";
+import type { AnyEvent, ErasedEvent, EraseOptions, Erasure, Query, StoredEvent } from "../common/types.js";
+import { checkArray, checkOptions, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
+import { erase } from "../events/erase.js";
 
 /** SQL tables, and how the events of the type `E` change them. `Db` is the handle of the database. */
 export type ViewDefinition<E extends AnyEvent, Db> = {
@@ -48,6 +50,11 @@ export type SelectOptions = {
   signal?: AbortSignal;
 };
 
+export type EraseWithViewsOptions<E extends AnyEvent> = EraseOptions & {
+  /** These views take the erasure before the call returns, so that new processes still find their copies. */
+  views?: readonly View<E, unknown>[];
+};
+
 /** How far the tables of a view are. */
 export type ViewStatus = {
   /** The tables have the events up to here. */
@@ -59,6 +66,11 @@ export type ViewStatus = {
   /** The events that the view has gone on without: their number, and the first 100. */
   setAside: { count: number; events: { position: number; type: string }[] };
   place: { file: string } | { schema: string };
+  /**
+   * Only temporary tables have it. `position` is that of the copy which this client has last loaded, found or saved.
+   * It is `null` if there is none, and `problem` then has the reason, if the client has met one.
+   */
+  copy?: { position: number | null; problem: string | null };
 };
 
 /** A view of one stream. */
@@ -66,6 +78,10 @@ export type OpenView<Db> = {
   select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result>;
   follow(waitSecs: number, signal: AbortSignal | undefined): Promise<void>;
   rebuild(signal: AbortSignal | undefined): Promise<void>;
+  /** Loads the copy, which the erasure may end. */
+  beforeErasure(signal: AbortSignal | undefined): Promise<void>;
+  /** Catches up, and replaces a copy that the erasure has ended. */
+  afterErasure(signal: AbortSignal | undefined): Promise<void>;
   check(signal: AbortSignal | undefined): Promise<void>;
   status(options: { signal?: AbortSignal }): Promise<ViewStatus>;
   close(): Promise<void>;
@@ -111,6 +127,26 @@ export class OpenViews {
     }
     this.#views.set(key, known);
     return known.opened as OpenView<Db>;
+  }
+
+  /** No view can keep events from being erased: erasing a bad event is one way to get a stopped view going. */
+  async erase<E extends AnyEvent>(query: Query, given: EraseWithViewsOptions<E>): Promise<Erasure> {
+    // A misspelt `dryRun` would erase.
+    checkOptions("erase", given, ["dryRun", "confirmAll", "views", "signal"]);
+    const { views = [], ...options } = given;
+    checkArray(views, "The views of an erasure");
+    const opened = views.map((view) => ({ name: view?.name, view: this.open("erase", view) }));
+    if (options.dryRun) return erase(this.#client, query, options);
+    // A failure that lasts comes again afterwards.
+    await Promise.allSettled(opened.map(({ view }) => view.beforeErasure(options.signal)));
+    const erasure = await erase(this.#client, query, options);
+    for (const { name, view } of opened) {
+      await view.afterErasure(options.signal).catch((error: unknown) => {
+        const fact = `The events are erased, but the view ${JSON.stringify(name)} is left to its next read`;
+        this.#client.warnings.once(`erasure in ${name}`, `${fact}: ${messageOf(error)}`);
+      });
+    }
+    return erasure;
   }
 
   /** Ends the followers, waits for the other calls, and closes the files. A later call opens its view again. */

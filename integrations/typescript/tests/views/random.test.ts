@@ -1,5 +1,6 @@
 // Runs several processes on one view, with kills, lost answers, erasures, a restore and two versions of its code.
 // Its databases get locks, and connections that are cut or fall silent.
+// The copies of one version have several parts. Processes save them at once, and die while they do.
 // Each process has the view in all places, because its start costs more than its work.
 //
 // A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS=100-200 runs other seeds.
@@ -22,11 +23,12 @@ import { MemoryStore } from "leat-events/memory";
 import { accessToken, memory, range } from "../support.js";
 import { PLACES, pool } from "./places.js";
 import { Relay } from "./relay.js";
-import { bytesIn, bytesOfCopy, root, test } from "./support.js";
+import { bytesIn, root, SavedCopies, test } from "./support.js";
 import type { Answer, Order, Setup } from "./worker.js";
 
 const { LEAT_TEST_SEEDS = "1", LEAT_BINARY, LEAT_TEST_FOLDER, LEAT_TEST_FOLDER_URL } = process.env;
 const STEPS = 80;
+const hasCopies = PLACES.includes("temporary");
 const TYPES = [...Array<string>(7).fill("noted"), "other", "other", "bad"];
 /** Optimizing the code of Node would take longer than the little work of a process. */
 const WORKER_FLAGS = ["--liftoff-only", "--no-opt"];
@@ -58,6 +60,7 @@ class World {
   readonly #fetch = (url: string, init: RequestInit) => (this.#store?.fetch ?? fetch)(url, init);
   readonly client = new EventStream({ ...this.options, url: this.#url, fetch: this.#fetch });
   readonly #random: (bound: number) => number;
+  readonly #copies = new SavedCopies();
   #notesInBackup = 0;
 
   constructor(seed: number) {
@@ -150,8 +153,8 @@ class World {
       const erased = this.erasedSecrets();
       const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
       const answer = await this.#fetch(url.href, { method: request.method, headers, body, signal: controller.signal });
-      const copy = request.method === "PUT" && answer.ok ? bytesOfCopy(body) : "";
-      if (erased.some((secret) => copy.includes(secret))) this.faults.push("a saved copy has an erased value");
+      const copy = request.method === "PUT" && answer.ok ? this.#copies.take(body) : undefined;
+      if (erased.some((secret) => copy?.includes(secret))) this.faults.push("a saved copy has an erased value");
       const content = await answer.text();
       if (!this.isCalm && this.#random(4) === 0) await sleep(this.#random(40));
       if (!this.isCalm && this.#random(12) === 0) response.destroy();
@@ -250,6 +253,19 @@ async function check(world: World, worker: Worker, order: Omit<Order, "id">): Pr
   return !answer.code;
 }
 
+/** An erasure makes both processes of the first version save. One may die at it, and another erasure may meet them. */
+async function saveAtOnce(world: World, workers: Worker[], below: (bound: number) => number): Promise<void> {
+  const someNotes = () => range(3).map(() => below(world.notes.length));
+  const select = { place: "temporary", call: "select" } as const;
+  await world.erase(someNotes());
+  await Promise.all([
+    check(world, workers[0]!, select),
+    check(world, workers[1]!, { ...select, dieAfterSaves: 1 + below(8) }),
+    sleep(below(100), someNotes()).then((positions) => world.erase(positions)),
+  ]);
+  await check(world, workers[0]!, { ...select, call: "selectAnew" });
+}
+
 async function run(world: World, workers: Worker[], seed: number, signal: AbortSignal): Promise<void> {
   const below = randomOf(seed);
   const calls: Promise<boolean>[] = [];
@@ -277,10 +293,12 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
     if (world.step === 25) await world.backUp();
     else if (world.step === 45) await world.restore();
     else if (world.step === 60) await worker.kill();
+    else if (world.step % 18 === 0 && hasCopies) await saveAtOnce(world, workers, below);
     else if (choice < 30) await world.append(range(1 + below(6)).map(() => TYPES[below(TYPES.length)]!));
     else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
     else if (choice < 44) calls.push(...inAllPlaces(worker, { call: "rebuild" }));
     else if (choice < 47) calls.push(check(world, worker, { place, call: "select", dieAfter: 1 + below(3) }));
+    else if (choice < 60 && hasCopies) calls.push(check(world, worker, { place: "temporary", call: "selectAnew" }));
     else calls.push(...[worker, workers.at(index - 1)!].flatMap((each) => inAllPlaces(each, { call: "select" })));
     // Without this, the processes of a loaded machine would only see the end.
     await (below(4) === 0 ? calls.at(-1) : sleep(below(10)));
@@ -290,7 +308,8 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
   assert.ok(outcomes.filter(Boolean).length > (PLACES.length * STEPS) / 4, "most reads have failed");
   world.isCalm = true;
   for (const index of workers.keys()) {
-    const selectAll = () => Promise.all(inAllPlaces(workers[index]!, { call: "select", dieAfter: 1e9 }));
+    const selectAll = () =>
+      Promise.all(inAllPlaces(workers[index]!, { call: "select", dieAfter: 1e9, dieAfterSaves: 1e9 }));
     while ((await selectAll()).includes(false)) {
       assert.deepEqual(world.faults, []);
       signal.throwIfAborted();

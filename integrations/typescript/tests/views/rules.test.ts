@@ -368,7 +368,8 @@ inEachPlace(
       const left = all.filter((_, position) => position % 2 === 1 && position !== 5 && position !== 7);
       requests.length = 0;
       assert.deepEqual(await names(client, view), left);
-      assert.equal(requests.filter((method) => method === "GET").length, 2);
+      const rootsOfCopies = place === "temporary" ? 2 : 0;
+      assert.equal(requests.filter((method) => method === "GET").length, 2 + rootsOfCopies);
       assert.deepEqual(erased, [5, 7, ...range(20).map((half) => 2 * half)]);
       assert.equal(applied.length, 39);
       await client.checkView(view);

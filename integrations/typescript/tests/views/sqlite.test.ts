@@ -11,7 +11,7 @@ import { view as sqliteView } from "leat-events/sqlite";
 import type { Db } from "leat-events/sqlite";
 import { range, refuse } from "../support.js";
 import { sql } from "./places.js";
-import { barrier, bytesOfCopy, changing, fastClock, names, pagesOf, PEOPLE, root, setUpView, test } from "./support.js";
+import { barrier, changing, fastClock, names, pagesOf, PEOPLE, root, SavedCopies, setUpView, test } from "./support.js";
 import type { Definition, Hook, Joined } from "./support.js";
 
 const DAY_MS = 24 * 3_600_000;
@@ -29,15 +29,12 @@ function hasBytes(text: string): boolean {
 }
 
 function savingTo(copies: string[]): Hook {
+  const saved = new SavedCopies();
   return (_url, forward, { method, body }) => {
-    if (method === "PUT") copies.push(bytesOfCopy(body));
+    const copy = method === "PUT" && saved.take(body);
+    if (copy) copies.push(copy);
     return forward();
   };
-}
-
-/** A view that has a value of this size. */
-function withFiller(bytes: number): Partial<Definition> {
-  return { schema: `${PEOPLE.schema}; CREATE TABLE filler AS SELECT randomblob(${bytes})` };
 }
 
 test("a new process begins with the copy, and takes later erasures", async () => {
@@ -91,7 +88,7 @@ test("rebuild replaces the copy although an erasure comes before its save, or it
     return response;
   });
   await rebuilding.rebuild(view);
-  assert.deepEqual(statuses, [409, 204]);
+  assert.deepEqual(statuses, [409, 204, 204, 409, 204]);
   assert.deepEqual(applied, ["ann", "ann"]);
   erasures = Infinity;
   await assert.rejects(rebuilding.rebuild(view), { code: "other_edition", message: /former copy/ });
@@ -117,24 +114,15 @@ test("a long build saves its progress in the copy", async (context) => {
   assert.equal(applied.length, 5);
 });
 
-test("a build that has outgrown its copy makes no further one until it ends", async (context) => {
-  context.mock.method(console, "warn", () => {});
-  const pass = fastClock(context);
-  const prepare = context.mock.method(DatabaseSync.prototype, "prepare");
-  const changes = { ...withFiller(1 << 20), onProgress: () => pass(6_000) };
-  const { open, view, add } = await setUpView("temporary", changes);
-  await add(...range(6).map(String));
-  await names(open(pagesOf(1)), view);
-  assert.equal(prepare.mock.calls.filter(({ arguments: [text] }) => text.startsWith("VACUUM INTO")).length, 1);
-});
-
 test("a copy that cannot be opened counts as missing", async (context) => {
   context.mock.method(console, "warn", () => {});
   const { client, open, view, add } = await setUpView("temporary");
   await add("ann");
   await names(client, view);
   const packed = (bytes: Buffer) => brotliCompressSync(bytes, { params: { 1: 1 } }).toString("base64");
-  for (const data of [7, "text", packed(randomBytes(5_000)), packed(Buffer.alloc(0)), packed(Buffer.alloc(33 << 20))]) {
+  const files = [randomBytes(5_000), Buffer.alloc(0), Buffer.alloc(129 << 20)];
+  const roots = ["text", ...files.map(packed)].map((first) => ({ first, hashes: [] }));
+  for (const data of [7, null, "text", { first: "", hashes: [7] }, ...roots]) {
     const hook = changing((page) => (page.state ? { ...page, state: { position: 0, data } } : page));
     assert.deepEqual(await names(open(hook), view), ["ann"]);
   }
@@ -156,23 +144,15 @@ test("a copy with other tables counts as missing, with a warning", async (contex
 test("a view says once why it has no copy", async (context) => {
   const warn = context.mock.method(console, "warn", () => {});
   const forbidding: Hook = (_url, forward, { method }) => (method === "PUT" ? refuse(403, "denied")() : forward());
-  const cases = [
-    { bytes: 1, hook: forbidding, reason: /403/ },
-    { bytes: 1 << 20, hook: undefined, reason: /too large for a saved state/ },
-    { bytes: 400 << 10, hook: changing((page) => ({ ...page, state: undefined })), reason: /for the gateway/ },
-  ];
-  for (const { bytes, hook, reason } of cases) {
-    const { open, view, add, forget } = await setUpView("temporary", withFiller(bytes));
-    const client = open(hook);
-    warn.mock.resetCalls();
-    await add("ann", "bob");
-    await names(client, view);
-    await forget("ann");
-    assert.deepEqual(await names(client, view), ["bob"]);
-    assert.equal(warn.mock.callCount(), 1);
-    assert.match(String(warn.mock.calls[0]?.arguments), reason);
-    assert.match(String(warn.mock.calls[0]?.arguments), /folder.*postgres/);
-  }
+  const { open, view, add, forget } = await setUpView("temporary");
+  const client = open(forbidding);
+  await add("ann", "bob");
+  await names(client, view);
+  await forget("ann");
+  assert.deepEqual(await names(client, view), ["bob"]);
+  assert.equal(warn.mock.callCount(), 1);
+  assert.match(String(warn.mock.calls[0]?.arguments), /403.*folder.*postgres/);
+  assert.match(String((await client.viewStatus(view)).copy?.problem), /403/);
 });
 
 for (const place of ["temporary", "folder"] as const) {

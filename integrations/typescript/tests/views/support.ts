@@ -1,6 +1,7 @@
 // What the tests of views share: a view of people, and a stream whose requests they see.
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -157,7 +158,17 @@ export function bytesIn(folder: string): string {
   return paths.map((path) => readFileSync(path, "latin1")).join();
 }
 
-/** The bytes of the copy in a request that saves it, as text. */
-export function bytesOfCopy(body: unknown): string {
-  return brotliDecompressSync(Buffer.from(JSON.parse(String(body)).data, "base64")).toString("latin1");
+/** Puts the copies together that requests have saved. */
+export class SavedCopies {
+  /** By their hashes. */
+  readonly #parts = new Map<string, string>();
+
+  /** Takes the body of a request. If that has the root of a copy, it returns the bytes of that copy, as text. */
+  take(body: unknown): string | undefined {
+    const { data } = JSON.parse(String(body));
+    if (typeof data === "string") this.#parts.set(createHash("sha256").update(data).digest("hex").slice(0, 32), data);
+    if (!data.hashes) return undefined;
+    const parts: string[] = [data.first, ...data.hashes.map((hash: string) => this.#parts.get(hash))];
+    return brotliDecompressSync(Buffer.from(parts.join(""), "base64")).toString("latin1");
+  }
 }

@@ -1,5 +1,6 @@
 // A process of the random test, which runs one version of a view in each place, as its parent says.
 
+import { createHash } from "node:crypto";
 import { BadEventError, EventStream } from "leat-events";
 import type { LeatError, Options, ViewDefinition } from "leat-events";
 import pg from "pg";
@@ -7,8 +8,16 @@ import { PLACES, sql, viewIn } from "./places.js";
 import type { PlaceName, Row } from "./places.js";
 
 export type Setup = { options: Options; folder: string; database: pg.PoolConfig; version: 1 | 2; follows: boolean };
-/** With `dieAfter`, the process is killed inside `apply`, after this many events. */
-export type Order = { id: number; place: PlaceName; call: "select" | "rebuild" | "checkView"; dieAfter?: number };
+export type Order = {
+  id: number;
+  place: PlaceName;
+  /** `selectAnew` takes a new client, which begins with a copy. */
+  call: "select" | "selectAnew" | "rebuild" | "checkView";
+  /** The process is killed inside `apply`, after this many events. */
+  dieAfter?: number;
+  /** The process is killed when it has saved this many states. */
+  dieAfterSaves?: number;
+};
 export type Answer = { id: number; rows?: Row[]; total?: number; code?: string; message?: string };
 
 type Noted = { type: "noted" | "bad"; data: string };
@@ -16,13 +25,18 @@ type Noted = { type: "noted" | "bad"; data: string };
 const { options, folder, database, version, follows }: Setup = JSON.parse(process.argv[2]!);
 const pool = new pg.Pool(database).on("error", () => {});
 const eventsLeft = { temporary: Infinity, folder: Infinity, postgres: Infinity };
+let savesLeft = Infinity;
+/** It takes three parts of a copy, and is the same in each build. */
+const NOISE = createHash("shake128", { outputLength: 500 << 10 }).digest("hex");
+const fillerIn = (place: PlaceName) =>
+  place === "temporary" && version === 1 ? `CREATE TABLE filler AS SELECT x'${NOISE}' AS noise;` : "";
 
 const definitionFor = (place: PlaceName): ViewDefinition<Noted, unknown> => ({
   name: "notes",
   version,
   query: [{ types: ["noted", "bad"] }],
   timeoutMs: 2_000,
-  schema: `CREATE TABLE notes (at INTEGER, secret TEXT); CREATE INDEX by_secret ON notes (secret);
+  schema: `CREATE TABLE notes (at INTEGER, secret TEXT); CREATE INDEX by_secret ON notes (secret); ${fillerIn(place)}
     CREATE TABLE sums (total INTEGER); INSERT INTO sums VALUES (0)`,
   async apply(db, { type, position, data }) {
     await sql(db, "INSERT INTO notes VALUES ($1, $2)", position, data);
@@ -41,8 +55,15 @@ const definitionFor = (place: PlaceName): ViewDefinition<Noted, unknown> => ({
         },
 });
 
+async function send(url: string, init: RequestInit): Promise<Response> {
+  const response = await fetch(url, init);
+  if (init.method === "PUT" && --savesLeft <= 0) process.kill(process.pid, "SIGKILL");
+  return response;
+}
+
+const newClient = () => new EventStream<Noted>({ ...options, fetch: send });
 const open = (place: PlaceName) => ({
-  client: new EventStream<Noted>(options),
+  client: newClient(),
   view: viewIn(place, folder, { ...definitionFor(place), pool }),
 });
 const opened = new Map(PLACES.map((place) => [place, open(place)]));
@@ -55,11 +76,18 @@ async function read(db: unknown): Promise<Partial<Answer>> {
   return { rows, total: Number(sums?.total) };
 }
 
-process.on("message", async ({ id, place, call, dieAfter }: Order) => {
+process.on("message", async ({ id, place, call, dieAfter, dieAfterSaves }: Order) => {
   const { client, view } = opened.get(place)!;
   eventsLeft[place] = dieAfter ?? eventsLeft[place];
+  savesLeft = dieAfterSaves ?? savesLeft;
+  const run = () => {
+    if (call === "select") return client.select(view, read);
+    if (call !== "selectAnew") return client[call](view);
+    const other = newClient();
+    return other.select(view, read).finally(() => other.close());
+  };
   try {
-    const result = call === "select" ? await client.select(view, read) : await client[call](view);
+    const result = await run();
     process.send?.({ id, ...(result ?? {}) });
   } catch (error) {
     process.send?.({ id, code: (error as LeatError).code ?? "other", message: (error as Error).stack });
