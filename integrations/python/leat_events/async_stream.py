@@ -4,6 +4,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
@@ -461,8 +462,11 @@ class AsyncEventStream(Handlers):
         positions: Sequence[int] | None = None,
         dry_run: bool = False,
         confirm_all: bool = False,
+        views: "Sequence[View[Any]] | None" = None,
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
+
+        Name the `views` that have these events, or new processes must build them again. One that fails is logged.
 
         Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
 
@@ -480,8 +484,9 @@ class AsyncEventStream(Handlers):
             selection = {"positions": [check_whole_number(position, "A position") for position in positions]}
         else:
             raise TypeError("erase needs either a query or positions")
-        with explaining_denial(bound.items):
-            erasure = await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
+        async with nullcontext() if views is None else self._views().erasing(views, dry_run=dry_run):
+            with explaining_denial(bound.items):
+                erasure = await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
         types = Counter[str]()
         for name, count in erasure.types.items():
             types[bound.declarations.name_of(name)] += count

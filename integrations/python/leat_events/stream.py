@@ -404,18 +404,22 @@ class EventStream(Handlers):
         positions: Sequence[int] | None = None,
         dry_run: bool = False,
         confirm_all: bool = False,
+        views: "Sequence[View[Any]] | None" = None,
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
         It returns when no read shows them any more. A query that matches every event needs `confirm_all`. A dry run
         only counts.
 
+        Name the `views` that have these events, or new processes must build them again. One that fails is logged.
+
         Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
 
         Example:
             shop.erase([{"tags": ["customer:7"]}])
         """
-        return finish(self._core.erase(query, positions=positions, dry_run=dry_run, confirm_all=confirm_all))
+        erasing = self._core.erase(query, positions=positions, dry_run=dry_run, confirm_all=confirm_all, views=views)
+        return finish(erasing)
 
     def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days.

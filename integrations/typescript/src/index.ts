@@ -9,4 +9,4 @@ export { capacity } from "./models/model.js";
 export { BadEventError, UnavailableError } from "./reactions/answers.js";
 export { EventStream } from "./stream.js";
 export type * from "./common/types.js";
-export type { SelectOptions, View, ViewDefinition, ViewStatus } from "./views/view.js";
+export type { EraseWithViewsOptions, SelectOptions, View, ViewDefinition, ViewStatus } from "./views/view.js";

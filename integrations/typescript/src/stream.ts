@@ -4,13 +4,12 @@ import type { CommandClient } from "./commands/command.js";
 import { decide } from "./commands/decide.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
-import type { EraseOptions, Erasure, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
+import type { Erasure, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
 import type { Query, RangeOptions, ReadEvent, ReadOptions, StateOptions } from "./common/types.js";
 import { Warnings } from "./common/warnings.js";
 import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
 import { withFirstId, Writer } from "./events/append.js";
 import type { DeclaredEvents } from "./events/define.js";
-import { erase } from "./events/erase.js";
 import { createLink } from "./events/links.js";
 import { checkClientOptions, conditionOf, warnAboutUnknown } from "./events/options.js";
 import type { LenientMethod } from "./events/options.js";
@@ -27,7 +26,7 @@ import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHa
 import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./reactions/types.js";
 import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
 import { checkNotNested, OpenViews } from "./views/view.js";
-import type { SelectOptions, View, ViewStatus } from "./views/view.js";
+import type { EraseWithViewsOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
 
 /** Gateways end a request after about 30 seconds. */
 const WAIT_SECS = 20;
@@ -437,6 +436,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /**
    * Removes the data and metadata of the events that match, for good. It returns when no read has them any more.
+   * Name the `views` that have these events, or new processes must build them again. One that fails causes a warning.
    *
    * @example
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);
@@ -444,9 +444,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * matches every event, unless `confirmAll` is set.
    * @throws {TypeError} at an unknown option.
    */
-  erase(query: Query<E["type"]>, options: EraseOptions = {}): Promise<Erasure> {
+  erase(query: Query<E["type"]>, options: EraseWithViewsOptions<E> = {}): Promise<Erasure> {
     this.#reads.checkTags(query);
-    return erase(this.#client, query, options);
+    return this.#views.erase(query, options);
   }
 
   /**
