@@ -10,7 +10,15 @@ const {
   LEAT_TOKEN: accessToken = LEAT_ROOT_TOKEN,
 } = process.env;
 
-export const shop = new EventStream({ url, accessToken, basin: "ticket-shop", stream: "shop", events, erased: "skip" });
+export const shop = new EventStream({
+  url,
+  accessToken,
+  basin: "ticket-shop",
+  stream: "shop",
+  events,
+  undeclared: "error",
+  erased: "skip",
+});
 
 /** Call your mail service here. It does not print the address, because an erasure cannot reach a log. */
 export const sendMail: SendMail = ({ text, idempotencyKey }) => console.error(`${idempotencyKey}: ${text}`);

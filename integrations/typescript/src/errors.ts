@@ -116,9 +116,14 @@ export function checkWholeNumber(name: string, value: number | undefined, lowest
   throw new TypeError(`${name} must be a whole number of at least ${lowest}, but is ${value}.`);
 }
 
+/** A date of any library has no unknown fields, and would pass for empty options. */
+export function isOptions(value: unknown): boolean {
+  return typeof value === "object" && value !== null && !Array.isArray(value) && !("toJSON" in value);
+}
+
 /** Refuses an option that the method does not have, because ignoring it would change what the call does. */
 export function checkOptions(method: string, options: object, known: readonly string[]): void {
-  if (typeof options !== "object" || options === null) throw new TypeError(`${method} needs its options in an object.`);
+  if (!isOptions(options)) throw new TypeError(`${method} needs its options in an object.`);
   const unknown = Object.keys(options).find((name) => !known.includes(name));
   if (unknown !== undefined) {
     throw new TypeError(`${method} has no option ${JSON.stringify(unknown)}, only ${known.join(", ")}.`);

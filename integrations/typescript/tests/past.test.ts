@@ -78,3 +78,31 @@ test("a state of the past neither uses, caches nor saves a state", async () => {
   assert.equal(await client.state(sum, { asOf: 29 }), 30);
   assert.deepEqual(requests, ["GET", "GET", "GET state", "PUT", "GET", "GET"]);
 });
+
+test("a time, a position or a cursor in the place of the options is refused", async () => {
+  const { stream } = await setUp();
+  const { cursor } = await stream.read();
+  for (const bare of [new Date(), 0, "2026-03-31", cursor] as never[]) {
+    await assert.rejects(stream.state(sum, bare), { name: "TypeError", message: /such as \{ asOf/ });
+    await assert.rejects(stream.read(MINE, bare), /needs its options in an object/);
+    await assert.rejects(stream.last(MINE, bare), /needs its options in an object/);
+    await assert.rejects(stream.follow(MINE, bare).next(), /such as \{ after/);
+    await assert.rejects(
+      stream.decide(sum, () => added(1), bare),
+      /such as \{ commandId/,
+    );
+    await assert.rejects(stream.erase(MINE, bare), TypeError);
+  }
+});
+
+test("a time in another unit, or as a position, is reported", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const { open } = await setUp();
+  const seconds = 1_790_000_000;
+  for (const timeMs of [0, 1_000 * seconds]) await open().read(MINE, { asOf: new Date(timeMs), before: 7 });
+  assert.equal(mock.callCount(), 0);
+  for (const timeMs of [seconds, 1_000_000 * seconds]) await open().state(sum, { asOf: new Date(timeMs) });
+  for (const before of [seconds, 1_000 * seconds]) await open().read(MINE, { before });
+  const hints = mock.calls.map((call) => /milliseconds|pass a Date/.exec(call.arguments[0])?.[0]);
+  assert.deepEqual(hints, ["milliseconds", "milliseconds", "pass a Date", "pass a Date"]);
+});

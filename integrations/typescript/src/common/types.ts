@@ -20,7 +20,10 @@ export type StoredEvent<E extends AnyEvent = AnyEvent> = NewEvent<E> & {
 
 /** What an erasure leaves of an event. */
 export type ErasedEvent<E extends AnyEvent = AnyEvent> = E extends AnyEvent
-  ? Pick<StoredEvent<E>, "type" | "tags" | "id" | "position" | "timestamp"> & { erased: true; data?: undefined }
+  ? Pick<StoredEvent<E>, "type" | "tags" | "id" | "position" | "timestamp" | (keyof E & "commandId")> & {
+      erased: true;
+      data?: undefined;
+    }
   : never;
 
 /** What reads and decisions get. With `"deliver"`, the field `erased` tells the two cases apart. */
@@ -184,6 +187,11 @@ export type Options<OnErased extends "deliver" = never> = {
   erased?: "error" | "skip" | OnErased;
   /** Whether a read throws at the placeholder of a repair, or skips it. Default: `error`. */
   lost?: "error" | "skip";
+  /**
+   * With `error`, a stored event of a type that the option `events` lacks fails with `unknown_version`, and a new one
+   * is refused. Default: it is delivered, and the client warns once.
+   */
+  undeclared?: "error" | "deliver";
   /**
    * Replaces the global `fetch`, for example to sign requests. It must not repeat them, or the client misses that an
    * outcome is unknown.

@@ -80,6 +80,10 @@ export function canonicalData({ data, data_base64 }: Omit<AnyEvent, "type">): st
   }
 }
 
+export function copyOf(data: unknown): unknown {
+  return data === undefined ? undefined : JSON.parse(JSON.stringify(data));
+}
+
 function sortedJson(json: string): string {
   const sortFields = (_name: string, value: unknown) => {
     if (typeof value !== "object" || value === null || Array.isArray(value)) return value;

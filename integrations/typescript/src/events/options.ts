@@ -1,8 +1,8 @@
 // Checks the options of a client and of its calls.
 
-import type { AppendOptions, Condition, Options } from "../common/types.js";
+import type { AppendOptions, Condition, Options, RangeOptions } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { checkArray } from "../errors.js";
+import { checkArray, isOptions } from "../errors.js";
 import { withoutCopiedTag } from "./command-tag.js";
 
 const PAST = ["after", "before", "asOf"];
@@ -14,7 +14,7 @@ const PAST = ["after", "before", "asOf"];
 const KNOWN = {
   EventStream: [
     ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "events", "metadata"],
-    ...["timeoutMs", "codeVersion", "erased", "lost", "fetch"],
+    ...["timeoutMs", "codeVersion", "erased", "lost", "undeclared", "fetch"],
   ],
   setUp: [],
   read: [...PAST, "limit", "signal"],
@@ -34,6 +34,9 @@ export type LenientMethod = keyof typeof KNOWN;
 
 export function warnAboutUnknown(warnings: Warnings, method: LenientMethod, options: object | undefined): void {
   const known: string[] = KNOWN[method];
+  // `close` can be a listener, which gets any argument.
+  if (known.length > 0 && method !== "EventStream") checkNotBare(warnings, method, options ?? {});
+  if (known.includes("asOf")) warnAboutUnits(warnings, options ?? {});
   for (const name of Object.keys(options ?? {})) {
     if (known.includes(name)) continue;
     const list = known.length > 0 ? `only ${new Intl.ListFormat("en-GB").format(known)}` : "none";
@@ -42,6 +45,36 @@ export function warnAboutUnknown(warnings: Warnings, method: LenientMethod, opti
       `${method} ignores the option ${JSON.stringify(name)}. It has ${list}.`,
     );
   }
+}
+
+/** Notices the value of an option in the place of all options, as in `state(model, date)`. */
+function checkNotBare(warnings: Warnings, method: LenientMethod, options: object): void {
+  const known: string[] = KNOWN[method];
+  if (options instanceof AbortSignal) {
+    warnings.once(`signal of ${method}`, `${method} ignores a signal in the place of its options. Pass { signal }.`);
+  }
+  const isCursor = Object.keys(options).sort().join() === "history,position";
+  if (isOptions(options) && !isCursor) return;
+  const likely = isCursor ? ["after", "asOf"] : ["asOf"];
+  const example = likely.find((name) => known.includes(name)) ?? known[0];
+  throw new TypeError(`${method} needs its options in an object, such as { ${example}: … }.`);
+}
+
+/** It only warns, because a writer can give its events any timestamp, and a stream can be that long. */
+function warnAboutUnits(warnings: Warnings, { asOf, before = 0 }: RangeOptions): void {
+  const timeMs = (asOf as Date | undefined)?.getTime?.() ?? 0;
+  if (isNearNow(timeMs * 1_000) || isNearNow(timeMs / 1_000)) {
+    const fact = `asOf is a date in the year ${new Date(timeMs).getUTCFullYear()}.`;
+    warnings.once("unit of asOf", `${fact} new Date takes milliseconds, and not seconds or microseconds.`);
+  }
+  if (typeof before === "number" && (isNearNow(before) || isNearNow(before * 1_000))) {
+    const fact = `before is the position ${before}, which looks like a time.`;
+    warnings.once("unit of before", `${fact} For a time, pass a Date as asOf.`);
+  }
+}
+
+function isNearNow(timeMs: number): boolean {
+  return Date.UTC(2002) <= timeMs && timeMs < Date.UTC(2100);
 }
 
 /** `Connection` and `Declarations` check the others. */

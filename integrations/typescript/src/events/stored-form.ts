@@ -1,32 +1,47 @@
 // Converts events and queries between the form in the code and the stored form.
 
 import { hashCode } from "../common/code-hash.js";
-import type { NewEvent, Query, QueryItem } from "../common/types.js";
+import type { NewEvent, Options, Query, QueryItem } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
 import { hasCode, LeatError, withAdvice } from "../errors.js";
-import { COMMAND_KEYS, COMMAND_PREFIX, markedTag, unmark } from "./command-tag.js";
-import { canonicalData, checkData, checkFields, checkResult, isPlainData, pathText } from "./data.js";
+import { COMMAND_KEYS, COMMAND_PREFIX, commandTagOf, NO_COMMAND, notePresumedTag } from "./command-tag.js";
+import { presumedTag, unmark, withClearLastTag } from "./command-tag.js";
+import { canonicalData, checkData, checkFields, checkResult, copyOf, isPlainData } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
+import { isBare } from "./found.js";
 import type { Found } from "./found.js";
 import { itemsOf } from "./queries.js";
+import { hashSchema } from "./schema-hash.js";
+import { parse, varies } from "./schema-output.js";
 
 /** The key of the metadata that has the version of an event, unless that is 1. */
 export const VERSION_KEY = "client-event-version";
 
-/** The output of a schema, or why there is none. `fault` has no data. */
-type Parsed = { value: unknown; fault?: undefined } | { fault: string; issues?: readonly SchemaIssue[] };
+const TESTED_FORMS_MAX = 1_000;
 
-/** The declarations of one client. Types without one pass in both directions as they are. */
+/** The declarations of one client. Types without one pass as they are, unless the option `undeclared` forbids it. */
 export class Declarations {
   readonly #types: readonly EventType[];
   /** Has the name in the code and all stored names of each type. */
   readonly #byName = new Map<string, EventType>();
   readonly #warnings: Warnings;
+  readonly #undeclared: "error" | "warn" | "deliver";
+  /** The types and fields of the stored events that were tested for a varying output. */
+  readonly #testedForms = new Set<string>();
 
-  constructor(events: Pick<DeclaredEvents, "declared"> | undefined, warnings: Warnings) {
+  constructor(
+    events: Pick<DeclaredEvents, "declared"> | undefined,
+    warnings: Warnings,
+    undeclared?: Options["undeclared"],
+  ) {
     if (events !== undefined && !Array.isArray(events?.declared)) {
       throw new TypeError("The option events must be the result of defineEvents.");
     }
+    if (undeclared !== undefined && undeclared !== "error" && undeclared !== "deliver") {
+      throw new TypeError(`undeclared must be "error" or "deliver", but is ${JSON.stringify(undeclared)}.`);
+    }
+    if (undeclared === "error" && !events) throw new TypeError('undeclared: "error" needs the option events.');
+    this.#undeclared = undeclared ?? (events ? "warn" : "deliver");
     this.#types = events?.declared.toSorted((one, other) => (one.name < other.name ? -1 : 1)) ?? [];
     this.#warnings = warnings;
     for (const type of this.#types) {
@@ -48,14 +63,18 @@ export class Declarations {
     return Array.isArray(query) && query.some(this.needsNames) ? query.map(this.expandItem) : query;
   }
 
-  /** Stands for the types that a query can match: `types` for their names and versions, `code` for their casts. */
+  /** Stands for the types that a query can match: `types` for names and versions, `code` for schemas and casts. */
   identityOf(query: Query): { types: string; code: string } {
     const canMatch = (type: EventType, { types }: QueryItem) =>
       !types?.length || types.some((name) => this.#byName.get(name) === type);
     const matched = this.#types.filter((type) => itemsOf(query).some((item) => canMatch(type, item)));
     const types = matched.map(({ name, version, storedAs }) => JSON.stringify([name, version, storedAs.toSorted()]));
     const casts = matched.flatMap(({ upcast, downcast }) => Object.values({ ...upcast, ...downcast }));
-    return { types: types.join(), code: casts.map(hashCode).join() };
+    const schemas = matched.map(({ schema }) => `schema ${hashSchema(schema)}`);
+    // The result of a client that delivers undeclared events can contain some.
+    const isOpen = itemsOf(query).some((item) => !item.types?.length || !item.types.every((name) => this.has(name)));
+    if (isOpen && this.#undeclared === "error") types.push("no others");
+    return { types: types.join(), code: [...schemas, ...casts.map(hashCode)].join() };
   }
 
   /** Checks a new event, and returns its stored form. */
@@ -64,27 +83,28 @@ export class Declarations {
     checkFields(event);
     checkData(event);
     const type = this.#byName.get(event.type);
-    if (!type) return event;
+    if (!type && this.#undeclared !== "error") return event;
     const refusal = (fault: string) =>
       new TypeError(`The new event ${JSON.stringify(event.type)} ${fault}, so nothing was stored.`);
+    if (!type) throw refusal("has a type that the option events does not declare");
     if (event.type !== type.name) throw refusal(`must have its name in the code, ${JSON.stringify(type.name)}`);
     if (type.schema && event.data_base64 !== undefined) throw refusal("has data_base64, which no schema can check");
     // The schema gets what readers will get, and may change it.
     const parsed = parse(type, copyOf(event.data));
     if (parsed.fault !== undefined) throw withIssues(refusal(parsed.fault), parsed.issues);
-    if (type.schema && differ(parsed, parse(type, copyOf(event.data)))) {
+    if (varies(type, event.data)) {
       throw refusal("gets a random value or the time from its schema, and each read would get another");
     }
     const tags = type.tags ? type.tags(parsed.value) : [];
     if (!Array.isArray(tags)) throw refusal("gets no array from the function tags of its declaration");
     if (!Array.isArray(event.tags ?? [])) throw refusal("has tags that are no array");
     const metadata = without(event.metadata, VERSION_KEY);
-    return {
+    return withClearLastTag({
       ...without(event, "commandId"),
       type: type.storedAs[0]!,
       tags: [...new Set([...tags, ...(event.tags ?? [])])],
       metadata: type.version > 1 ? { ...metadata, [VERSION_KEY]: String(type.version) } : metadata,
-    };
+    });
   }
 
   /** Takes the mark of a command out of an event that Leat has sent. A declared event keeps it until `decode`. */
@@ -95,19 +115,22 @@ export class Declarations {
   /** Returns a stored event as the code knows it. It does not change the stored one. */
   decode(stored: Found): Found {
     const type = this.#typeOf(stored);
-    if (!type) return stored;
+    if (!type) return this.#passUndeclared(stored);
     const event: Found & { commandId?: string } = { ...without(stored, "metadata"), type: type.name };
-    const commandTag = markedTag(stored);
+    const commandTag = commandTagOf(stored);
     if (commandTag !== undefined) {
-      event.commandId = commandTag.slice(COMMAND_PREFIX.length);
+      if (commandTag !== NO_COMMAND) event.commandId = commandTag.slice(COMMAND_PREFIX.length);
       event.tags = stored.tags.filter((tag) => tag !== commandTag);
+    } else if (presumedTag(stored) !== undefined) {
+      const fact = `${titleOf(stored)} has a last tag that looks like that of a command.`;
+      this.#warnings.once("last tag", `${fact} Once the event is erased, it will show that tag as its commandId.`);
     }
     const metadata = without(stored.metadata, VERSION_KEY, ...(commandTag === undefined ? [] : COMMAND_KEYS));
     if (Object.keys(metadata).length > 0) event.metadata = metadata;
-    const isReference = stored.reference || stored.metadata?.["leat-type"] === "reference";
-    if (stored.erased || stored.lost || isReference) return event;
+    if (isBare(stored)) return event;
     const data = cast(type, stored);
     this.#checkTags(type, stored, data);
+    this.#checkOutput(type, stored, data);
     const parsed = parse(type, data);
     if (parsed.fault !== undefined) throw withIssues(badEvent(stored, parsed.fault), parsed.issues);
     if (parsed.value !== undefined) event.data = parsed.value;
@@ -164,6 +187,31 @@ export class Declarations {
     throw badEvent(stored, "has a name that its declaration lacks in storedAs");
   }
 
+  /** A record without a type, such as an event of a feed itself, cannot be declared. */
+  #passUndeclared(stored: Found): Found {
+    notePresumedTag(stored);
+    if (this.#undeclared === "deliver" || !stored.type) return stored;
+    const fact = `${titleOf(stored)} has a type that this release does not declare.`;
+    if (this.#undeclared === "error") {
+      const remedy = "Deploy a release that declares it.";
+      throw new LeatError("unknown_version", `${fact} ${remedy}`, { position: stored.position });
+    }
+    const remedy = 'To stop at such events, pass undeclared: "error". If your code expects them, pass "deliver".';
+    this.#warnings.once("undeclared type", `${fact} Your code gets it unchecked. ${remedy}`);
+    return stored;
+  }
+
+  /** It only warns, because the event is stored already, and its other fields are right. */
+  #checkOutput(type: EventType, stored: Found, data: unknown): void {
+    if (!type.schema || this.#testedForms.size >= TESTED_FORMS_MAX) return;
+    const form = `${type.name} ${data && typeof data === "object" ? Object.keys(data) : typeof data}`;
+    if (this.#testedForms.has(form)) return;
+    this.#testedForms.add(form);
+    if (!varies(type, data)) return;
+    const fact = `${titleOf(stored)} gets a random value or the time from its schema, so each read gets another.`;
+    this.#warnings.once(`output of ${type.name}`, `${fact} Make that field optional, or give it a constant default.`);
+  }
+
   /** It only warns. The function `tags` gets an output of its own, because it may change that, as `sort` does. */
   #checkTags(type: EventType, event: Found, data: unknown): void {
     const { name, tags } = type;
@@ -209,35 +257,6 @@ function cast({ schema, version, upcast, downcast }: EventType, stored: Found): 
   return data;
 }
 
-function parse({ schema }: EventType, data: unknown): Parsed {
-  if (!schema) return { value: data };
-  let result: ReturnType<(typeof schema)["~standard"]["validate"]>;
-  try {
-    result = schema["~standard"].validate(data);
-  } catch (error) {
-    return { fault: "makes its schema throw", issues: [{ message: String(error) }] };
-  }
-  if ("then" in result) {
-    // Zod also returns a promise if a transform throws. Nobody awaits it.
-    result.then(undefined, () => undefined);
-    return { fault: "makes its schema throw, or that is asynchronous" };
-  }
-  if (!result.issues) return { value: result.value };
-  // The messages of a schema can quote the data.
-  const paths = result.issues.map(({ path = [] }) => path.map((part) => (typeof part === "object" ? part.key : part)));
-  const places = [...new Set(paths.map((path) => pathText(path)))].slice(0, 3);
-  return { fault: `does not fit its schema in ${places.join(", ")}`, issues: result.issues };
-}
-
-/** Whether two outputs of a schema are known to differ. One with a `bigint` or a circle cannot be compared. */
-function differ(one: Parsed, other: Parsed): boolean {
-  try {
-    return JSON.stringify(one) !== JSON.stringify(other);
-  } catch {
-    return false;
-  }
-}
-
 /** Only the tags of an erased event say whose it was. Another release can have given more of them, or fewer. */
 function mayBeSameEntity(decided: readonly string[], stored: readonly string[]): boolean {
   return decided.every((tag) => stored.includes(tag)) || stored.every((tag) => decided.includes(tag));
@@ -258,10 +277,6 @@ function titleOf({ type, position }: Found): string {
 /** The field is not enumerable, so that logs do not show it. */
 function withIssues(error: Error, issues: readonly SchemaIssue[] | undefined): Error {
   return Object.defineProperty(error, "issues", { value: issues });
-}
-
-function copyOf(data: unknown): unknown {
-  return data === undefined ? undefined : JSON.parse(JSON.stringify(data));
 }
 
 function without<Fields extends object>(object: Fields | undefined, ...names: string[]): Fields {

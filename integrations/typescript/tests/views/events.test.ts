@@ -5,6 +5,7 @@ import { existsSync } from "node:fs";
 import { beforeEach, mock } from "node:test";
 import { BadEventError, defineEvents } from "leat-events";
 import type { Options } from "leat-events";
+import { z } from "zod";
 import { range } from "../support.js";
 import { pool, sql } from "./places.js";
 import { barrier, changing, follow, inEachPlace, names, pagesOf, PEOPLE, schemaOf, setUpView } from "./support.js";
@@ -191,6 +192,33 @@ inEachPlace(
       await forget("new");
       assert.deepEqual(await names(client, view), ["bob"]);
       assert.deepEqual([applied, erased.at(-1)], [["ann", "bob"], 2]);
+    });
+
+    test("erase gets the tags that apply has got, also from a command with an id", async () => {
+      const { open, view, forget } = await setUpView(place, {
+        apply: (db, { position, tags }) => sql(db, "INSERT INTO people VALUES ($1, $2)", position, tags.join()),
+        erase: (db, { tags }) => sql(db, "DELETE FROM people WHERE name = $1", tags.join()),
+      });
+      const client = open(undefined, declaring({}));
+      await client.decide([], () => [{ type: "joined", tags: ["name:ann"], data: "ann" }], { commandId: "c" });
+      assert.deepEqual(await names(client, view), ["name:ann"]);
+      await forget("ann");
+      assert.deepEqual(await names(client, view), []);
+    });
+
+    test("a release with a further choice gets the event that the former one has set aside", async () => {
+      const { open, view, add } = await setUpView(place, { badEvents: "set-aside" });
+      await add("ann", "bob");
+      for (const choices of [["ann"], ["ann", "bob"]]) {
+        assert.deepEqual(await names(open(undefined, declaring({ schema: z.enum(choices) })), view), choices);
+      }
+    });
+
+    test("an undeclared type can fail the read, and is not set aside", async () => {
+      const { open, view, client } = await setUpView(place, { query: [], badEvents: "set-aside" });
+      await client.append([{ type: "other", data: "ann" }]);
+      const former = open(undefined, { ...declaring({}), undeclared: "error" });
+      await assert.rejects(names(former, view), { code: "unknown_version", position: 0 });
     });
 
     test("an erased event stops no view, also if its declaration lacks its stored name", async () => {
