@@ -11,7 +11,7 @@ from reactions import Mail
 url = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")
 token = os.environ.get("LEAT_TOKEN") or os.environ.get("LEAT_ROOT_TOKEN")
 
-shop = AsyncEventStream(url, "python-ticket-shop", "shop", token=token, events=SHOP, erased="skip")
+shop = AsyncEventStream(url, "python-ticket-shop", "shop", token=token, events=SHOP, undeclared="error", erased="skip")
 
 
 async def send_mail(mail: Mail) -> None:

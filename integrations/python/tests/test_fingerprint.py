@@ -82,6 +82,25 @@ EDITS = [
     (DOES_NOT, "seen = {$}\ndef apply(total, event):\n    global seen\n    seen |= {event.type}"),
     (DOES_NOT, "calls = $\ndef apply(total, event):\n    global calls\n    calls += 1\n    print(calls)"),
     (DOES_NOT, "@dataclass\nclass S:\n    fee: int\n    pid: int\nS1 = S(0, $)\napply = lambda n, _: n + S1.fee"),
+    # Objects of libraries
+    (FOLDS_AGAIN, "V = library.Period($)\napply = lambda: V"),
+    (FOLDS_AGAIN, "V = {'a': [library.Period({$, 'b', 'c'})]}\napply = lambda: V"),
+    (FOLDS_AGAIN, "V = library.Rule($)\napply = lambda: V"),
+    (FOLDS_AGAIN, "V = library.adder($)\napply = lambda: V"),
+    (FOLDS_AGAIN, "class Term(library.Period): ...\nV = Term($)\napply = lambda: V"),
+    (FOLDS_AGAIN, "import pathlib\nV = pathlib.Path('$')\napply = lambda: V"),
+    (FOLDS_AGAIN, "import ipaddress\nV = ipaddress.ip_network('10.$.0.0/16')\napply = lambda: V"),
+    (FOLDS_AGAIN, "import array\nV = array.array('i', [$])\napply = lambda: V"),
+    (FOLDS_AGAIN, "import collections\nV = collections.ChainMap({'a': $})\napply = lambda: V"),
+    (FOLDS_AGAIN, "V = bytearray($)\napply = lambda: V"),
+    (FOLDS_AGAIN, "V = {$: 0}.keys()\napply = lambda: V"),
+    (DOES_NOT, "V = library.Period(1)\nV.days\napply = lambda: V"),
+    (DOES_NOT, "V = library.Logger($)\napply = lambda: V"),
+    (DOES_NOT, "from os import environ\nV = environ\napply = lambda: V"),
+    (DOES_NOT, "from random import random\nV = random\napply = lambda: V"),
+    (DOES_NOT, "import itertools\nV = itertools.count($)\napply = lambda: V"),
+    (DOES_NOT, "import queue\nV = queue.Queue($)\napply = lambda: V"),
+    (DOES_NOT, "import collections\nlog = collections.UserList([$])\ndef apply(total, event): log.append(event)"),
     # Classes
     (FOLDS_AGAIN, "class Base:\n    def __add__(self, other): return $\nclass Data(Base): ..."),
     (FOLDS_AGAIN, "FEE = $\n@dataclass\nclass Data:\n    cents: int = FEE"),
@@ -119,6 +138,7 @@ EDITS = [
         "class Data(BaseModel):\n    n: int\n    @model_validator(mode='after')\n    def fix(self): return self",
     ),
     # Libraries, of which the edit installs another release
+    (FOLDS_AGAIN, "@dataclass\nclass Data:\n    address: library.Address"),
     (DOES_NOT, "apply = lambda total, _: library.fee(total) + library.RELEASE"),
     (DOES_NOT, "from library import fee\nclass Data(library.Base): ...\napply = lambda total, _: fee(total)"),
     (DOES_NOT, "import space.tracing\napply = lambda total, _: space.tracing.span().key"),
@@ -139,12 +159,26 @@ apply = Data = None
 """
 LIBRARIES = {
     "library/__init__.py": """
-import functools
+import dataclasses, functools
 RELEASE = $
 def fee(total): return $
 def traced(function): return functools.wraps(function)(lambda *all: function(*all))
 class Base:
     def check(self): return $
+def adder(fee): return lambda total: total + fee
+class Period:
+    def __init__(self, months): self._months = months
+    def __eq__(self, other): return self._months == other._months
+    @functools.cached_property
+    def days(self): return $
+class Logger(Period):
+    def debug(self): ...
+class Rule:
+    def __init__(self, days): self._days = days
+    def __str__(self): return f"every {self._days} days"
+@dataclasses.dataclass
+class Address:
+    line_$: str = ""
 """,
     "space/tracing.py": "import os\nKEY = os.urandom(8)\nclass span:\n    def __init__(self): self.key = KEY",
 }

@@ -1,7 +1,8 @@
 """Hashes functions and classes, with the code and values that they name."""
 
+import logging
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, MutableMapping, MutableSequence, MutableSet
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import blake2b
@@ -10,11 +11,11 @@ from itertools import chain
 from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, get_type_hints
 
+from .library_values import content_of, definer_of, role_of
 from .sources import distribution_of, source_of
 
 SCALARS = frozenset([type(None), type(...), bool, int, float, complex, str, bytes, range])
-MUTABLE = (dict, list, set, deque, defaultdict, Counter, OrderedDict)
-COLLECTIONS = (*MUTABLE, tuple, frozenset, MappingProxyType)
+COLLECTIONS = (dict, list, set, deque, defaultdict, Counter, OrderedDict, tuple, frozenset, MappingProxyType)
 MODULES_OF_VALUES = frozenset(["datetime", "decimal", "fractions", "operator", "uuid", "zoneinfo"])
 # In these attributes, libraries keep what the program gives them: wrapped functions, annotations and fields.
 PARTS = frozenset(
@@ -32,14 +33,36 @@ LOOKUPS = frozenset(["getattr", "methodcaller", "vars", "__dict__"])
 ELEMENTS_MAX = 1_000
 
 
-def fingerprint(values: Iterable[Any]) -> str:
-    """The program is all code outside of installed distributions, and the distributions that define these values."""
+def fingerprint(values: Iterable[Any], model: tuple[str, str] | None = None) -> str:
+    """The program is all code outside of installed distributions, and the distributions that define these values.
+
+    `model` is the name and the query of the model that they belong to.
+    """
     roots = list(values)
     program = {""}
     for root in filter(callable, roots):
         with suppress(Exception):
             program.add(distribution_of(getattr(root, "func", root).__module__))
-    return Walk(frozenset(program - {"python", "pydantic"}), is_whole=False).digest(roots)
+    walk = Walk(frozenset(program - {"python", "pydantic"}), is_whole=False)
+    digest = walk.digest(roots)
+    if model and walk.opaque:
+        first = first_opaque_objects(model, digest)
+        for index, value in enumerate(walk.opaque):
+            if first.setdefault(index, value) is not value:
+                warn_about_opaque(model[0], type(value).__qualname__)
+    return digest
+
+
+@lru_cache(maxsize=256)
+def first_opaque_objects(model: tuple[str, str], digest: str) -> dict[int, object]:
+    """A place for the objects without visible content that the first such model had."""
+    return {}
+
+
+@lru_cache(maxsize=256)
+def warn_about_opaque(name: str, class_name: str) -> None:
+    fact = f"Two models {name!r} share a state, but use different {class_name} objects, which cannot be compared"
+    logging.getLogger("leat_events").warning("%s. If those change the result, give the models different names", fact)
 
 
 def digest_of(parts: Iterable[str]) -> str:
@@ -58,6 +81,8 @@ class Walk:
         self._holders: list[tuple[Any, set[str]]] = []
         self._attributes = {"__call__", "_value_"}
         self._filled: set[str] = set()
+        self.opaque: list[object] = []
+        """The objects of libraries that hide some of their content, and are no known tools."""
 
     def digest(self, values: list[Any]) -> str:
         parts = []
@@ -95,8 +120,28 @@ class Walk:
             yield from [kind, value.__getnewargs__()] if issubclass(kind, (int, float, str)) else [kind]
             # A class of an extension, such as a decorator of wrapt, can name a module that does not exist.
             yield from [value.__wrapped__] if "__wrapped__" in parts_in(kind) else []
-        elif not issubclass(kind, type):
+            if self._extends_library_value(kind):
+                yield from self._content_of(value)
+        elif issubclass(kind, type):
+            # A shared library can define a part of an event.
+            fields = fields_of(value) if distribution_of(value.__module__) not in ("python", "pydantic") else {}
+            for name, field in fields.items():
+                yield from (name, getattr(field, "type", None), field)
+        else:
             yield from self._parts_of_library_object(value, kind)
+
+    def _extends_library_value(self, kind: Any) -> bool:
+        if kind is SimpleNamespace or issubclass(kind, (*COLLECTIONS, int, float, str)) or fields_of(kind):
+            return False
+        return role_of(kind) == "value" and not self._is_own(definer_of("__eq__", kind))
+
+    def _content_of(self, value: Any) -> list[object]:
+        if not self._is_whole and hasattr(type(value), "__array__") and getattr(value, "size", 0) > ELEMENTS_MAX:
+            return [self._digest_once(value)]
+        content = content_of(value)
+        if not content.is_whole:
+            self.opaque.append(value)
+        return content.parts
 
     def _parts_of_collection(self, collection: Any) -> Iterator[object]:
         is_large = len(collection) > ELEMENTS_MAX
@@ -139,8 +184,12 @@ class Walk:
         # A wrapper holds what it calls, such as the instance of a `singledispatchmethod`.
         held = [value_of(name, value) for name in value.__code__.co_freevars] if kind is FunctionType else []
         yield from (one for one in held if self._is_own(one) or self._is_own(type(one)))
+        if "__wrapped__" not in names:
+            yield from (one for one in held if type(one) in SCALARS or type(one).__module__ in MODULES_OF_VALUES)
         if "default" in names:
             self._attributes.update(fields_of(type(value.default)))
+        if role_of(kind) != "tool" and not issubclass(kind, COLLECTIONS) and not hasattr(kind, "__get__"):
+            yield from self._content_of(value)
 
     def _named_attributes(self) -> Iterator[object]:
         for found, done in self._holders:
@@ -156,9 +205,10 @@ class Walk:
 
     def _before_filling(self, value: object, *, is_read: bool) -> object:
         """A collection that the code fills is a cache, or a log if the code does not read it."""
-        if type(value) not in MUTABLE:
+        if not issubclass(type(value), MutableMapping | MutableSequence | MutableSet):
             return value
-        return self._digest_once(value) if is_read and not self._is_whole else None
+        content = self._digest_once(value) if is_read and not self._is_whole else None
+        return (type(value), content) if self._is_own(type(value)) else content
 
     def _digest_once(self, value: object) -> object:
         memory = memory_for(id(value), self._program)
@@ -195,8 +245,8 @@ def parts_in(kind: type) -> frozenset[str]:
     return PARTS.intersection(dir(kind)).union(fields) - {"cls_ref"}
 
 
-def fields_of(kind: type) -> Iterable[str]:
-    return getattr(kind, "__dataclass_fields__", None) or getattr(kind, "__pydantic_fields__", ())
+def fields_of(kind: type) -> dict[str, Any]:
+    return getattr(kind, "__dataclass_fields__", None) or getattr(kind, "__pydantic_fields__", {})
 
 
 def value_of(name: str, function: FunctionType) -> object:

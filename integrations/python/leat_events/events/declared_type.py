@@ -15,10 +15,12 @@ from ..common.types import Event, StoredEvent
 from ..errors import ErrorCode, LeatError
 from .command_tag import COMMAND_PREFIX
 from .conversion import changed_path, conversion_of
-from .event_json import check_keys
+from .defaults import Completed, lacks_computed_scalar, with_computed
+from .event_json import check_keys, has_data
 
 VERSION_KEY = "client-event-version"
 VERSION = re.compile("[1-9][0-9]{0,8}")
+TESTED_FORMS_MAX = 100
 
 Casts = Mapping[int, Callable[[Any], Any]]
 """For each version, the function that turns its JSON into that of the neighbouring one."""
@@ -68,6 +70,9 @@ class Declared:
         self.signature = name, version, sorted(names)
         self.code = kind, *self._upcast.values(), *self._downcast.values()
         self._has_warned = False
+        self._has_warned_about_defaults = False
+        # The fields of the stored events that were tested for varying defaults.
+        self._tested_forms: set[tuple[str, ...]] = set()
 
     def to_json(self, instance: Any) -> Any:
         """Refuses an instance that readers would get back changed, or not at all."""
@@ -94,6 +99,7 @@ class Declared:
             except (TypeError, ValueError) as error:
                 fact = f"The new event {self.name!r} does not fit the class {self.kind.__name__}"
                 raise TypeError(f"{fact}: {error}") from error
+            data = self._completed(data, instance)
         own = check_names(self._tags(instance), f"The tags of the type {self.name!r}")
         tags = list(dict.fromkeys([*own, *event.tags]))
         return Event(self._written, tags, data, id=event.id, metadata=self.with_version(event.metadata))
@@ -123,18 +129,51 @@ class Declared:
         if stored.erased:
             # Only its tags say whose it was. Another deployment can have given more of them, or fewer.
             return tags <= stored_tags or stored_tags <= tags
-        # A default such as the time makes two instances of the same JSON differ.
-        is_identical = event.data == stored.data and event.metadata.get(VERSION_KEY) == stored.metadata.get(VERSION_KEY)
+        data = event.data
+        if isinstance(data, Completed):
+            # A default such as the time differs in each attempt, and that of the first one holds.
+            data = with_computed(instance, data.given, lambda: stored.data)
+        is_identical = data == stored.data and event.metadata.get(VERSION_KEY) == stored.metadata.get(VERSION_KEY)
         return is_identical or changed_path(instance, self._instance_of(stored), "data") is None
 
     def _instance_of(self, event: StoredEvent) -> Any:
         found = self._version_of(event)
         data = event.data if found == self.version else self._cast(event, found)
         try:
-            return self._load(data)
+            instance = self._load(data)
         except (TypeError, ValueError) as error:
             fact = f"has version {found} of {event.type!r}, and does not fit the class {self.kind.__name__}"
             raise refusal("bad_event", event, f"{fact}: {error}") from error
+        self._warn_about_defaults(event, data, instance)
+        return instance
+
+    def _completed(self, given: Any, instance: Any) -> Any:
+        """Adds the defaults that the class has computed, such as the time, because each read would get others."""
+        with suppress(TypeError, ValueError):
+            fields = {} if given is None else given
+            data = with_computed(instance, fields, lambda: through_json(self._conversion.dump(instance, "data")))
+            if data != fields and not self._varying_path(data, instance):
+                return Completed(data, fields)
+        if path := self._varying_path(given, instance):
+            fact = f"The new event {self.name!r} gets a random value or the time from its class in {path}"
+            raise TypeError(f"{fact}, and each read would get another")
+        return given
+
+    def _varying_path(self, data: Any, instance: Any) -> str | None:
+        return changed_path(instance, self._load(deepcopy(data)), "data")
+
+    def _warn_about_defaults(self, event: StoredEvent, data: Any, instance: Any) -> None:
+        """It only warns, because the event is stored already, and its other fields are right."""
+        form = tuple(data) if isinstance(data, dict) else ()
+        if self._has_warned_about_defaults or form in self._tested_forms or len(self._tested_forms) >= TESTED_FORMS_MAX:
+            return
+        self._tested_forms.add(form)
+        with suppress(Exception):
+            if lacks_computed_scalar(instance, form) or self._varying_path(data, instance):
+                self._has_warned_about_defaults = True
+                fact = f"The event at position {event.position} lacks a field that {self.kind.__name__} computes"
+                remedy = "Give that field a constant default, such as None"
+                logging.getLogger("leat_events").warning("%s, so each read can get another value. %s", fact, remedy)
 
     def _version_of(self, event: StoredEvent) -> int:
         text = event.metadata.get(VERSION_KEY, "1")
@@ -201,11 +240,6 @@ def through_json(data: Any) -> Any:
         return json.loads(text.encode())
     except UnicodeEncodeError:
         raise ValueError("a text has half of a character, which is a lone surrogate") from None
-
-
-def has_data(event: StoredEvent) -> bool:
-    """A feed has only a reference for a record that it has not copied."""
-    return not event.erased and event.metadata.get("leat-type") != "reference"
 
 
 def without_version(metadata: Mapping[str, str]) -> dict[str, str]:

@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from ..common.types import Event, QueryItem, StoredEvent, TypedQuery
-from .declared_type import Casts, Declared, has_data, refusal
+from .declared_type import Casts, Declared, refusal
+from .event_json import has_data
 from .stored_form import Declarations, read_as
 
 E = TypeVar("E")

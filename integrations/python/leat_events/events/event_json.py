@@ -7,7 +7,7 @@ from typing import Any
 
 from ..common.surrogates import mended
 from ..common.types import Event, StoredEvent
-from .command_tag import unmarked
+from .command_tag import note_presumed_tag, unmarked
 
 # Leat takes no data that is nested more deeply.
 DEPTH_MAX = 100
@@ -54,7 +54,14 @@ def decode_event(found: dict[str, Any]) -> StoredEvent:
         "stream": found.get("stream"),
     }
     object.__setattr__(event, "__dict__", fields)
+    if not has_data(event):
+        note_presumed_tag(found["tags"])
     return event
+
+
+def has_data(event: StoredEvent) -> bool:
+    """A feed has only a reference for a record that it has not copied."""
+    return not event.erased and event.metadata.get("leat-type") != "reference"
 
 
 def data_of(body: bytes) -> Any:

@@ -25,19 +25,26 @@ class BoundQuery(Generic[D]):
 
     def decode(self, stored: StoredEvent) -> StoredEvent[D]:
         """The event as the code of a user gets it. Raises `LeatError` with `unknown_version` or `bad_event`."""
-        event = self._of_client.read(stored)
+        event = self.decode_for_client(stored)
         return self._typed.decode(event) if self._typed else event
+
+    def decode_for_client(self, stored: StoredEvent) -> StoredEvent:
+        """Applies only the declarations of the client. A type that the query declares is not undeclared."""
+        is_of_query = self._types and self.declarations.named(stored.type) and not self._of_client.named(stored.type)
+        return stored if is_of_query else self._of_client.read(stored)
 
     def types(self) -> str:
         """The names and versions of the declared types that can match. They belong to the identity of each state."""
-        return " ".join(repr(declared.signature) for declared in self.declarations.matching(self.items))
+        types = [repr(declared.signature) for declared in self.declarations.matching(self.items)]
+        # The result of a client that delivers undeclared events can contain some.
+        return " ".join([*types, "no others"] if self.declarations.may_refuse(self.items) else types)
 
     def code(self) -> list[object]:
         """The classes and functions that decode the events, for the hash of the code."""
         code: list[object] = []
         for declared in self.declarations.matching(self.items):
             # Only the declarations of a client hide the tag of a command.
-            code += [*declared.code, self._of_client.named(declared.name) is not None]
+            code += [*declared.code, "hides tag" if self._of_client.named(declared.name) else False]
         if self._typed and not self._types:
             code += [self._typed.decode, *self._typed.classes]
         return code

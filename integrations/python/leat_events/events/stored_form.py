@@ -1,17 +1,21 @@
 """The declared types of a client or a query, through which its events pass."""
 
+import logging
 from collections.abc import Iterable
 from dataclasses import replace
 
+from ..common.checks import check_choice
 from ..common.types import Event, Query, QueryItem, StoredEvent
-from .command_tag import COMMAND_PREFIX, is_from_event
+from .command_tag import COMMAND_PREFIX, ends_like_command, is_from_event, with_clear_last_tag
 from .declared_type import Declared, StoredName, refusal
 
 
 class Declarations:
-    """Events of other types pass in their stored form, in both directions."""
+    """Events of other types pass in their stored form, in both directions, unless `undeclared` is "error"."""
 
-    def __init__(self, declared: Iterable[Declared] = ()) -> None:
+    def __init__(self, declared: Iterable[Declared] = (), undeclared: str = "deliver") -> None:
+        self._undeclared = undeclared
+        self._warned: set[str] = set()
         self.all = list(dict.fromkeys(declared))
         # It has the names in the code, and the stored ones.
         self._by_name: dict[str, Declared] = {}
@@ -19,6 +23,14 @@ class Declarations:
             for name in [one.name, *one.stored_names]:
                 if self._by_name.setdefault(name, one) is not one:
                     raise ValueError(f"The type {name!r} is declared twice")
+
+    def for_client(self, undeclared: str | None) -> "Declarations":
+        """A copy with the option `undeclared` of a client, and with warnings of its own."""
+        if undeclared is None:
+            return Declarations(self.all, "warn" if self.all else "deliver")
+        if undeclared == "error" and not self.all:
+            raise TypeError('undeclared="error" needs the option events')
+        return Declarations(self.all, check_choice(undeclared, ("error", "deliver"), "undeclared"))
 
     def named(self, name: str) -> Declared | None:
         return self._by_name.get(name)
@@ -33,7 +45,7 @@ class Declarations:
         if not self.all:
             return other
         further = [declared for declared in other.all if not self._has(declared)]
-        return Declarations([*self.all, *further]) if further else self
+        return Declarations([*self.all, *further], self._undeclared) if further else self
 
     def expand(self, item: QueryItem) -> QueryItem:
         """Each name of a type stands for all its stored names. They stay in one item, or tolerances would multiply."""
@@ -53,8 +65,16 @@ class Declarations:
         names = self._by_name if is_by_tags else [name for item in query for name in item["types"]]
         return sorted({self._by_name[name] for name in names if name in self._by_name}, key=lambda one: one.name)
 
+    def may_refuse(self, query: Query) -> bool:
+        """Whether a query can match an undeclared type, and fails at it."""
+        if self._undeclared != "error":
+            return False
+        return not all(item.get("types") and all(map(self.named, item["types"])) for item in query)
+
     def write(self, event: Event) -> Event:
         """The stored form of a new event. Raises `TypeError` if it does not fit its declaration."""
+        if self._undeclared == "error" and not self.named(event.type):
+            raise TypeError(f"The new event {event.type!r} has a type that the option events does not declare")
         if isinstance(event.type, StoredName) and not self._has(event.type.declared):
             # `EventTypes.event` has checked it, but the program may have replaced its metadata since.
             return replace(event, metadata=event.type.declared.with_version(event.metadata))
@@ -63,17 +83,37 @@ class Declarations:
             return event
         if event.type != declared.name and not isinstance(event.type, StoredName):
             raise TypeError(f"{event.type!r} is a stored name. A new event must have the type {declared.name!r}")
-        return declared.write(event)
+        return with_clear_last_tag(declared.write(event))
 
     def read(self, stored: StoredEvent) -> StoredEvent:
         """The event as the client returns it: a declared one shows the id of its command as a field."""
         declared = self._by_name.get(stored.type)
         if declared is None:
+            self._check_undeclared(stored)
             return stored
         event = read_as(declared, stored)
-        if not event.tags or not is_from_event(event.tags[-1]):
+        if not ends_like_command(event.tags):
             return event
-        return replace(event, tags=event.tags[:-1], command_id=event.tags[-1].removeprefix(COMMAND_PREFIX))
+        if is_from_event(event.tags[-1]):
+            return replace(event, tags=event.tags[:-1], command_id=event.tags[-1].removeprefix(COMMAND_PREFIX) or None)
+        fact = "has a last tag that looks like that of a command"
+        self._warn_once("last tag", stored, f"{fact}. Once it is erased, it will show that tag as its command_id")
+        return event
+
+    def _check_undeclared(self, stored: StoredEvent) -> None:
+        """A record without a type, such as an event of a feed itself, cannot be declared."""
+        if self._undeclared == "deliver" or not stored.type:
+            return
+        fact = f"has the type {stored.type!r}, which this release does not declare"
+        if self._undeclared == "error":
+            raise refusal("unknown_version", stored, f"{fact}. Deploy a release that declares it")
+        remedy = 'To stop at such events, pass undeclared="error". If your code expects them, pass "deliver"'
+        self._warn_once("undeclared type", stored, f"{fact}. Your code gets it unchecked. {remedy}")
+
+    def _warn_once(self, kind: str, stored: StoredEvent, fact: str) -> None:
+        if kind not in self._warned:
+            self._warned.add(kind)
+            logging.getLogger("leat_events").warning("The event at position %s %s", stored.position, fact)
 
     def _has(self, declared: Declared) -> bool:
         """Raises `TypeError` if one of its names is declared in another way here."""

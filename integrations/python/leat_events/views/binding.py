@@ -24,7 +24,6 @@ class BoundView:
         self.identity = identify(view, routes, code_version)
         """It is that for a token without a prefix."""
         self.code = self.identity.code
-        self._routes = routes
         self._events = routes.bind(view.given_query)
         self._has_classes = is_typed or bool(routes.declarations.all)
         self.query = sent_query(self._events.items)
@@ -39,7 +38,7 @@ class BoundView:
         return self._events.decode(event) if self._has_classes else event
 
     def decode_without_data(self, found: Json) -> StoredEvent[Any]:
-        event = self._routes.declarations.read(decode_event(found))
+        event = self._events.decode_for_client(decode_event(found))
         return replace(event, type=self.type_of(found))
 
     def type_of(self, found: Json) -> str:

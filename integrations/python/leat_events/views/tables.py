@@ -299,7 +299,9 @@ class Tables:
             return False
         try:
             event = self._view.decode_without_data(found)
-        except LeatError:
+        except LeatError as error:
+            if error.code == "unknown_version":
+                raise
             # The declarations refuse its type, so `apply` has never got it.
             return True
         outcome = await transaction.result(erase(db, event))

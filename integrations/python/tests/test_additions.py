@@ -1,0 +1,207 @@
+"""Changes that raise no version: a further field, type or tag, a default, and an erasure. Also mistakes with times."""
+
+import logging
+import textwrap
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from unittest.mock import patch
+from uuid import UUID, uuid4
+
+from pydantic import BaseModel, Field
+from support import ClientCase, InMemory
+
+from leat_events import Event, Model, event_type
+from leat_events.sqlite import view
+
+
+@dataclass
+class Paid:
+    cents: int = 0
+
+
+class Refunded(Paid):
+    pass
+
+
+@dataclass
+class Line:
+    id: UUID = field(default_factory=uuid4)
+
+
+@dataclass
+class Lent:
+    lines: list[Line] = field(default_factory=list)
+    day: date = field(default_factory=date.today)
+    note: str | None = None
+
+
+class Returned(BaseModel):
+    lines: list[Line] = []
+    on: date = Field(default_factory=date.today, alias="day")
+    note: str | None = None
+
+
+PAID = event_type("paid", Paid)
+REFUNDED = event_type("refunded", Refunded)
+COUNT = Model("count", [], 0, lambda count, _: count + 1)
+LAST_TAGS = view(
+    "tags",
+    version=1,
+    query=[{"tags": ["a"]}],
+    schema="CREATE TABLE tags (tag TEXT)",
+    apply=lambda db, event: db.execute("INSERT INTO tags VALUES (?)", event.tags[-1:]),
+    erase=lambda db, event: db.execute("DELETE FROM tags WHERE tag = ?", event.tags[-1:]),
+    bad_events="set-aside",
+)
+
+
+def rows(db):
+    return [tag for (tag,) in db.execute("SELECT tag FROM tags ORDER BY 1")]
+
+
+class WarningCase(ClientCase):
+    def setUp(self):
+        super().setUp()
+        self.log = self.enterContext(patch.object(logging.getLogger("leat_events"), "handle"))
+
+    def assert_warnings(self, *patterns):
+        """Checks those since its last call."""
+        messages = [logged.args[0].getMessage() for logged in self.log.call_args_list]
+        self.log.reset_mock()
+        self.assertEqual(len(messages), len(patterns), messages)
+        for message, pattern in zip(messages, patterns, strict=True):
+            self.assertRegex(message, pattern)
+
+
+class Erasures(WarningCase):
+    def test_an_event_has_the_same_tags_and_command_before_and_after_its_erasure(self):
+        bank = self.new_stream(events=PAID, erased="deliver")
+        expected = [(["a", "b"], "c1"), (["a", "command:halt"], "c2"), (["a", "command:reboot"], None)]
+        for tags, command_id in expected:
+            bank.decide(COUNT, lambda _, tags=tags: [Event("paid", tags)], command_id=command_id)
+        self.assertEqual([(event.tags, event.command_id) for event in bank.read().events], expected)
+        self.assertEqual(bank.select(LAST_TAGS, rows), ["b", "command:halt", "command:reboot"])
+        bank.erase([{"tags": ["a"]}])
+        self.assertEqual([(event.tags, event.command_id) for event in bank.read().events], expected)
+        self.assertEqual(bank.select(LAST_TAGS, rows), [])
+        self.assert_warnings()
+
+    def test_a_last_tag_of_another_writer_that_an_erasure_would_hide_is_shown_with_a_warning(self):
+        self.stream.append([Event("paid", ["a", "command:halt"])])
+        self.assertEqual(self.new_stream(events=PAID).last().tags, ["a", "command:halt"])
+        self.assert_warnings("Once it is erased")
+
+    def test_the_copied_tags_of_an_erased_undeclared_event_tie_nothing_to_its_command(self):
+        shop = self.new_stream(erased="deliver")
+        shop.append([Event("joined", ["a", "command:gone"], metadata={"client-tag": "command:gone"})])
+        shop.erase([{"tags": ["a"]}])
+        tags = shop.last().tags
+        shop.append([Event("left", tags), Event("sent", ["a", "command:gone"])])
+        self.assertEqual([event.tags for event in shop.read([{"tags": tags}]).events], [tags, ["a"], tags])
+        self.assertEqual(shop.state(Model("count", [{"tags": tags}], 0, COUNT.apply)), 3)
+
+    def test_an_erasure_gets_the_stored_names_although_only_one_of_its_items_needs_them(self):
+        bank = self.new_stream(events=PAID | event_type("refunded", Refunded, stored_as=["repaid"]))
+        bank.append([Event("paid", ["a"]), Event("refunded")])
+        self.assertEqual(bank.erase([{"tags": ["a"]}, {"types": ["refunded"]}]).events, 2)
+
+
+class Additions(InMemory, WarningCase):
+    def test_the_downcasters_of_a_type_count_in_any_item_of_a_query(self):
+        self.stream.append([Event("refunded", metadata={"client-event-version": "2"})] * 12)
+        total = Model("total", [PAID.item(), REFUNDED.item()], 0, lambda cents, event: cents + event.data.cents)
+        for downcast, cents in [(lambda _: {"cents": 1}, 12), (lambda _: {"cents": 2}, 24)]:
+            events = PAID | event_type("refunded", Refunded, downcast={2: downcast})
+            self.assertEqual(self.new_stream(events=events).state(total), cents)
+
+    def test_a_refund_is_no_repeat_of_a_payment_with_the_same_data(self):
+        bank = self.new_stream(events=PAID | REFUNDED)
+        bank.decide(COUNT, lambda _: [PAID.event(Paid(5))], command_id="c")
+        self.assert_fails("id_in_use", bank.decide, COUNT, lambda _: [REFUNDED.event(Refunded(5))], command_id="c")
+
+    def test_one_missing_tag_among_several_is_reported(self):
+        self.stream.append([Event("paid", ["a"], metadata={"client-event-version": "1"})])
+        self.new_stream(events=event_type("paid", Paid, lambda _: ["a", "b"])).read()
+        self.assert_warnings("lacks a tag")
+
+    def test_an_undeclared_type_is_reported_once_unless_the_client_or_the_query_expects_it(self):
+        self.stream.append([Event("refunded"), Event("closed")])
+        self.stream.read()
+        self.new_stream(events=PAID, undeclared="deliver").read()
+        self.new_stream(events=PAID, undeclared="error").read(REFUNDED.query())
+        self.assert_warnings()
+        self.assertEqual(len(self.new_stream(events=PAID).read().events), 2)
+        self.assert_warnings("position 0 has the type 'refunded'.*undeclared=")
+        self.assertRaisesRegex(ValueError, "undeclared must be", self.new_stream, events=PAID, undeclared="skip")
+        self.assertRaisesRegex(TypeError, "needs the option events", self.new_stream, undeclared="error")
+
+    def test_a_client_can_stop_at_an_undeclared_type_which_then_waits_for_the_next_release(self):
+        former = self.new_stream(events=PAID, undeclared="error")
+        later = self.new_stream(events=PAID | REFUNDED, undeclared="error")
+        self.assertRaisesRegex(TypeError, "does not declare", former.append, [Event("refunded")])
+        later.subscribe("bank", url="https://shop.example/", query=REFUNDED.query())
+        later.append([Event("paid")] * 12 + [Event("refunded", ["a"])])
+        self.assertEqual(self.new_stream(events=PAID).state(COUNT), 13)
+        self.assert_fails("unknown_version", former.read)
+        self.assert_fails("unknown_version", former.state, COUNT)
+        self.assert_fails("unknown_version", former.select, LAST_TAGS, rows)
+        seen = []
+        reactions = {"bank": lambda event, _: seen.append(event.type)}
+        self.assertRaisesRegex(RuntimeError, "503", self.store.deliver, "bank", former.wsgi_handler(reactions))
+        self.store.deliver("bank", later.wsgi_handler(reactions))
+        self.assertEqual((seen, self.store.parked("bank")), (["refunded"], []))
+        later.erase([{"tags": ["a"]}])
+        self.assert_fails("unknown_version", former.select, LAST_TAGS, rows)
+
+    def test_computed_defaults_of_a_dict_are_stored_and_its_command_can_be_repeated(self):
+        tools = self.new_stream(events=event_type("lent", Lent) | event_type("returned", Returned))
+
+        def decide(name, lines):
+            return tools.decide(COUNT, lambda _: [Event(name, data={"lines": lines})], command_id=name)
+
+        for name in ["lent", "returned"]:
+            decide(name, [{}])
+            self.assertEqual(self.stream.last().data.keys(), {"lines", "day"})
+            self.assertEqual(tools.last(), tools.last())
+            self.assertTrue(decide(name, [{}]).is_repeat)
+            self.assert_fails("id_in_use", decide, name, [{}, {}])
+        self.assert_warnings()
+
+    def test_a_computed_value_that_cannot_be_stored_is_refused(self):
+        @dataclass
+        class Stamped:
+            id: UUID = field(default_factory=uuid4, init=False)
+
+        tools = self.new_stream(events=event_type("stamped", Stamped))
+        self.assertRaisesRegex(TypeError, "or the time .* data.id", tools.append, [Event("stamped")])
+
+    def test_a_stored_event_that_lacks_a_computed_field_is_reported_once(self):
+        for data in [{}, {"day": "2026-03-31", "lines": [{}]}]:
+            self.stream.append([Event("lent", data=data)] * 2)
+            for kind in [Lent, Returned]:
+                self.new_stream(events=event_type("lent", kind)).read(backwards=True, limit=2)
+                self.assert_warnings("each read can get another value")
+
+    def test_models_that_differ_only_in_an_object_without_visible_content_are_reported(self):
+        def model(name, wrapper):
+            return Model(name, [], 0, lambda lines, event: lines + len(wrapper.wrap(event.type)))
+
+        narrow, wide = textwrap.TextWrapper(10), textwrap.TextWrapper(80)
+        for name, wrapper in [("narrow", narrow), ("narrow", narrow), ("wide", wide)]:
+            self.stream.state(model(name, wrapper))
+        self.assert_warnings()
+        self.stream.state(model("narrow", wide))
+        self.assert_warnings("'narrow' share a state.*TextWrapper")
+
+    def test_a_time_in_another_unit_or_place_is_refused_or_reported(self):
+        now = datetime(2026, 3, 31, tzinfo=UTC)
+        seconds = int(now.timestamp())
+        self.assertRaises(TypeError, self.stream.state, COUNT, now)
+        self.assertRaisesRegex(TypeError, "as_of", self.stream.read, before=now)
+        self.assert_fails("beyond_end", self.stream.state, COUNT, as_of=seconds)
+        self.stream.read(as_of=now, before=7)
+        self.assert_warnings()
+        self.stream.state(COUNT, as_of=datetime.fromtimestamp(seconds / 1_000, UTC))
+        self.stream.read(before=seconds)
+        self.new_stream().read(before=1_000 * seconds)
+        self.assert_warnings("1970", "looks like a time", "looks like a time")
