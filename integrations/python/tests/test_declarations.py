@@ -290,7 +290,7 @@ class Clients(InMemory, ClientCase):
         self.stream.append([V1.event(InEuros("a", 1)), V2.event(InCents("a", 2))])
         self.assertRaisesRegex(RuntimeError, "503.*version 2", self.store.deliver, "mails", self.handler_of(V1, react))
         self.store.deliver("mails", self.handler_of(V3, react))
-        self.assertEqual((seen, self.store.parked("mails")), ([credit(100), credit(2)], []))
+        self.assertEqual((seen, self.store.parked("mails")), ([InEuros("a", 1), credit(2)], []))
         self.stream.append([Event("deposited", data={"wallet": "a"})])
         self.assertRaisesRegex(RuntimeError, "500.*KeyError", self.store.deliver, "mails", self.handler_of(V3, react))
 
