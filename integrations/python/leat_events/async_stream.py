@@ -30,7 +30,7 @@ from .common.types import (
 from .errors import UnknownOutcomeError
 from .events.append import MetadataOption, check_events, common_metadata, prepared, with_first_id
 from .events.define import EventTypes
-from .events.past import AsOf, cursor_at
+from .events.past import AsOf, check_before, cursor_at
 from .events.queries import check_cursor, without_copied_tag
 from .events.read import Batches, Following, Reader, check_tags
 from .events.routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of, count_up_to, explaining_denial
@@ -75,6 +75,7 @@ class AsyncEventStream(Handlers):
         *,
         token: str | None = None,
         events: EventTypes[Any] | None = None,
+        undeclared: Literal["error", "deliver"] | None = None,
         metadata: MetadataOption = None,
         timeout: float = 30,
         erased: Literal["error", "deliver", "skip"] = "error",
@@ -98,6 +99,7 @@ class AsyncEventStream(Handlers):
             raise TypeError(f"code_version must be a string, but is {code_version!r}")
         if events is not None and not isinstance(events, EventTypes):
             raise TypeError(f"events must be the result of event_type, or several joined by |, but is {events!r}")
+        declarations = (UNDECLARED if events is None else events.declarations).for_client(undeclared)
         self._metadata = metadata if callable(metadata) else common_metadata(metadata)
         runtime = self._new_runtime()
         sender: Sender
@@ -106,7 +108,6 @@ class AsyncEventStream(Handlers):
         else:
             sender = Connections(url, timeout / 2, runtime, http)
         api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
-        declarations = UNDECLARED if events is None else events.declarations
         self._routes = Routes(api, basin, stream, erased=erased, lost=lost, declarations=declarations)
         self._receiver = Receiver(self._routes, Signatures(api))
         self._states = States(self._routes, code_version)
@@ -206,6 +207,7 @@ class AsyncEventStream(Handlers):
         """
         if limit is not None and (not isinstance(limit, int) or limit < 1):
             raise ValueError(f"limit must be an int of at least 1, but is {limit!r}")
+        check_before(self._routes, before)
         reader = Reader(self._routes, query)
         start = check_cursor(after)
         if as_of is not None:

@@ -59,6 +59,7 @@ class EventStream(Handlers):
         *,
         token: str | None = None,
         events: EventTypes[Any] | None = None,
+        undeclared: Literal["error", "deliver"] | None = None,
         metadata: MetadataOption = None,
         timeout: float = 30,
         erased: Literal["error", "deliver", "skip"] = "error",
@@ -70,7 +71,10 @@ class EventStream(Handlers):
 
         One attempt may be silent for half of that time.
 
-        `events` are declared types, which the client checks in each new event, and upcasts in each stored one.
+        `events` are declared types, which the client checks in each new event, and upcasts in each stored one. With
+        `undeclared="error"`, a stored event of another type fails with `unknown_version`, and a new one is refused. By
+        default it is delivered, and the client warns once.
+
         `metadata` is added to each new event. It can be a function, which is called once for each append or command.
 
         Clients share the states of models only if they have the same `code_version`, such as the id of a deployment.
@@ -89,6 +93,7 @@ class EventStream(Handlers):
             stream,
             token=token,
             events=events,
+            undeclared=undeclared,
             metadata=metadata,
             timeout=timeout,
             erased=erased,

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ..common.types import START, Appended, Cursor, Event, QueryItem, StoredEvent
 from ..errors import LeatError
-from ..events.command_tag import COMMAND_PREFIX, MARK
+from ..events.command_tag import COMMAND_PREFIX, with_command_tag
 from ..events.declared_type import StoredName
 from ..events.event_json import decode_event, is_same_event
 from ..events.routes import Routes, cursor_of
@@ -31,7 +31,7 @@ class CommandId:
         self.item: QueryItem = {"tags": [self._tag]}
 
     def tagged(self, event: Event) -> Event:
-        return replace(event, tags=[*event.tags, self._tag], metadata={**event.metadata, MARK: self._tag})
+        return with_command_tag(event, self._tag)
 
     async def search(self, after: Cursor = START, *, waited: float, max_age_ms: int | None = None) -> Search:
         """Each model knows whether it may miss events that are gone, so this read does not ask."""

@@ -19,8 +19,8 @@ class Identity:
         # A capacity needs no data, so an erased event is no error for it.
         self.erased = model.erased or ("deliver" if erased == "error" and model.is_capacity else erased)
         settings = model.initial_json, code_version, self.erased, lost, model.from_
-        self.saved_name = f"{model.name};{fingerprint([settings, *model.code])}"
         self.query_json = compact(model.query)
+        self.saved_name = f"{model.name};{fingerprint([settings, *model.code], (model.name, self.query_json))}"
         self.key = self.saved_name + self.query_json
         """Identifies the state among those of the stream."""
 
