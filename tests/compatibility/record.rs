@@ -28,6 +28,8 @@ const WITHOUT_EVENTS: &str = "67c712e";
 const WITHOUT_STATES: [&str; 2] = [WITHOUT_EVENTS, "b62a749"];
 /// The later releases that have no marks and no `only_events`.
 const WITHOUT_MARKS: [&str; 3] = [WITHOUT_EVENTS, "b62a749", "ac5da25"];
+/// The later releases whose states end at each erasure.
+const WITHOUT_LASTING_STATES: [&str; 4] = [WITHOUT_EVENTS, "b62a749", "ac5da25", "f79ee431"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -127,6 +129,9 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
         }
         if !WITHOUT_MARKS.contains(&release) {
             recorder.save_state_of_tenant().await;
+        }
+        if !WITHOUT_LASTING_STATES.contains(&release) {
+            recorder.erase_beside_states().await;
         }
         recorder.write_feeds().await;
         recorder.write_busy_basin().await;
@@ -500,6 +505,28 @@ impl Recorder {
         let state = json!({"name": "balance-1", "query": [], "position": page["head"], "edition": page["edition"], "data": 7});
         send(call("PUT", "/v1/streams/wallets/state").json(&state)).await;
         self.fixture.tenant_token = Some(token.to_owned());
+    }
+
+    /// Leaves events with a version, a state that has outlived an erasure, and one that has not.
+    async fn erase_beside_states(&self) {
+        let call = |method, route: &str| {
+            let path = format!("/v1/streams/people/{route}");
+            in_basin(self.client.root(method, &path), WALLETS_BASIN)
+        };
+        for name in ["ann", "bob"] {
+            let event = json!({"type": "registered", "tags": [name], "data": name, "metadata": {"client-event-version": "2"}});
+            send(call("POST", "events").json(&json!({"events": [event]}))).await;
+        }
+        let page: Value = serde_json::from_str(&send(call("GET", "events")).await).unwrap();
+        for name in ["ann", "bob"] {
+            let state = json!({"name": "name-1", "query": [{"tags": [name]}], "position": page["head"], "edition": page["edition"], "data": name});
+            send(call("PUT", "state").json(&state)).await;
+        }
+        eventually("the erasure is complete", async || {
+            let erase = call("POST", "erase").json(&json!({"query": [{"tags": ["bob"]}]}));
+            send(erase).await.contains(r#""is_complete":true"#)
+        })
+        .await;
     }
 
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.

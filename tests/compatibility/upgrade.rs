@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 10] = [
+const RELEASES: [&str; 12] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -32,6 +32,8 @@ const RELEASES: [&str; 10] = [
     "ac5da25-folder",
     "f79ee431",
     "f79ee431-folder",
+    "37e94525",
+    "37e94525-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -53,6 +55,11 @@ pub(crate) fn releases_with_states() -> &'static [&'static str] {
 /// The fixtures that also have a list of erased positions, and a token with `only_events`.
 pub(crate) fn releases_with_marks() -> &'static [&'static str] {
     &RELEASES[8..]
+}
+
+/// The fixtures that also have a state that has outlived an erasure.
+pub(crate) fn releases_with_lasting_states() -> &'static [&'static str] {
+    &RELEASES[10..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.

@@ -7,6 +7,7 @@ use crate::feeds::deliver;
 use crate::fixture::{BALANCE, DELAYED, LARGE_EVENTS, OWN_BALANCE, WALLETS_BASIN, in_basin};
 use crate::fixture::{ERASED, EVENTS_BASIN};
 use crate::support::client::{Answer, Client};
+use crate::upgrade::releases_with_lasting_states;
 use crate::upgrade::{DAY_MS, Upgraded, releases_with_marks, releases_with_states};
 
 async fn get(client: &Client, path: &str) -> Answer {
@@ -137,5 +138,23 @@ async fn the_events_that_wait_for_a_delay_are_sent_when_it_has_passed() {
             deliver(&store, WALLETS_BASIN).await,
             expected.collect::<Value>()
         );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn only_the_state_that_has_outlived_an_erasure_in_the_release_is_served() {
+    for release in releases_with_lasting_states() {
+        let store = Upgraded::open(release).await;
+        let read = async |parameters: &str| {
+            let path = format!("/v1/streams/people/events?{parameters}");
+            get(&store.client(), &path).await.is(200).json()
+        };
+        for sweeps_every_ms in [0, 2 * DAY_MS] {
+            store.sweep(sweeps_every_ms).await;
+            assert_eq!(read("tag=ann&state=name-1").await["state"]["data"], "ann");
+            assert_eq!(read("tag=bob&state=name-1").await["state"], Value::Null);
+            let metadata = &read("tag=ann").await["events"][0]["metadata"];
+            assert_eq!(metadata["client-event-version"], "2");
+        }
     }
 }
