@@ -47,6 +47,7 @@ async fn run_action(config: &EventsConfig, reached: &mut Reached) -> Result<(), 
         }
         Action::Append(args) => {
             let append = Append::new(args)?;
+            append.check_versions(client).await?;
             let mut signals = serve::signals()?;
             tokio::select! {
                 outcome = append.send(client) => outcome,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::types::error::{Invalid, check_length};
+use crate::types::event_version::{VERSION, version_in};
 use crate::types::id::parse_hex_id;
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::mark::{Mark, Positions};
@@ -58,6 +59,18 @@ impl NewEvent {
     pub fn with_id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self
+    }
+
+    /// Sets the version of the data, by which the clients for TypeScript and Python upcast it. Without it, they assume 1.
+    ///
+    /// # Panics
+    ///
+    /// If the version is 0.
+    #[must_use]
+    pub fn with_version(mut self, version: u32) -> Self {
+        assert!(version > 0, "the versions of events begin at 1");
+        self.metadata.retain(|header| header.name != VERSION);
+        self.with_metadata(VERSION, version.to_string())
     }
 
     /// Adds a header.
@@ -150,6 +163,15 @@ pub struct StoredEvent {
 }
 
 impl StoredEvent {
+    /// The [version](NewEvent::with_version) of its data; `None` if the data is erased or lost, or the version is malformed.
+    #[must_use]
+    pub fn version(&self) -> Option<u32> {
+        if self.is_erased || self.is_lost {
+            return None;
+        }
+        version_in(&self.metadata)
+    }
+
     pub(crate) fn new(
         SequencedRecord {
             seq_num,

@@ -34,6 +34,7 @@ pub mod erasure;
 pub mod error;
 pub mod event;
 pub(crate) mod event_json;
+pub(crate) mod event_version;
 pub mod feed;
 pub mod id;
 pub mod limits;

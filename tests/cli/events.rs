@@ -551,3 +551,28 @@ async fn dropping_the_states_begins_another_edition() {
     user.ok("drop-states", "");
     assert_ne!(edition().await, before);
 }
+
+#[tokio::test]
+async fn an_event_without_the_version_of_its_type_stops_a_person_and_warns_a_script() {
+    let (_server, _, user) = start().await;
+    let warning = |words, input| stderr(&user.run(words, input));
+    let append = "append --type billed --data 5";
+    assert_eq!(warning(append, ""), "");
+    let first = user.ok("read", "");
+    assert_eq!(
+        warning("append --type billed --data 6 --event-version 2", ""),
+        ""
+    );
+    let second = parse(&user.ok("read --after 0", ""));
+    assert_eq!(second["metadata"], json!({"client-event-version": "2"}));
+
+    #[cfg(target_os = "linux")]
+    assert!(user.in_terminal(append, "").contains("nothing was stored"));
+    assert_eq!(user.positions("read"), [0, 1]);
+    let line = r#"{"type":"billed","data":7}"#;
+    assert!(warning(append, "").contains("have the version 2"));
+    assert!(warning("append", line).contains("--event-version"));
+    assert_eq!(warning("append --event-version 1", line), "");
+    assert!(!warning("append", &first).contains("version"));
+    assert_eq!(user.positions("read").len(), 5);
+}

@@ -5,6 +5,7 @@ import { button, check, count, dialog, field, h, select } from "./dom.js"
 import { parseJson, parseNames } from "./query.js"
 import { encode } from "./record.js"
 import { eventsBody, showAppend, showEventAppend } from "./snippets.js"
+import { checkVersion, metadataOf } from "./versions.js"
 
 const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" }
 
@@ -53,8 +54,10 @@ export function appendTo(stream, { found, key, kind }, done) {
     showPrograms(given)
   }
   async function submit(data) {
-    const { input, send, repeatAdvice } = forms[choice.value]
-    done(await outcomeOf(send(input(data)), repeatAdvice))
+    const { input, verify, send, repeatAdvice } = forms[choice.value]
+    const given = input(data)
+    await verify?.(given)
+    done(await outcomeOf(send(given), repeatAdvice))
   }
   const box = dialog("Append", [!isEncrypted && choice, place], { label: "Append", extra: button("Copy as…", copyAs), submit })
   place.querySelector("input, textarea").focus()
@@ -65,7 +68,7 @@ function eventForm(stream, found) {
   const input = (form) => {
     const data = form.get("data").trim()
     if (data !== "") parseJson(data, "The data")
-    return { type: form.get("type").trim(), tags: parseNames(form.get("tags")), id: form.get("id"), data }
+    return { type: form.get("type").trim(), tags: parseNames(form.get("tags")), id: form.get("id"), data, metadata: metadataOf(form.get("version")) }
   }
   const expires = found?.config.retention_policy.age !== undefined
   return {
@@ -73,11 +76,13 @@ function eventForm(stream, found) {
       field("Type", h("input", { name: "type", required: true, placeholder: "paid", ...plain })),
       field("Tags", h("input", { name: "tags", placeholder: "order:42 customer:7", ...plain }), "A tag with spaces or commas needs double quotes."),
       field("Data as JSON", h("textarea", { name: "data", rows: 5, placeholder: '{"cents": 900}', class: "code", ...plain })),
+      field("Version", h("input", { name: "version", type: "number", min: 1, max: 1_000_000, placeholder: "1" }), "Clients upcast the data from this version."),
       field("Id", h("input", { name: "id", required: true, value: randomId(), ...plain }), "An event with this id is stored only once, however often you send it."),
       expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen its retention."),
     ],
     repeatAdvice: "Press “Append” again: with the same id, the event is stored only once.",
     input,
+    verify: (event) => checkVersion(stream, event),
     showPrograms: (event) => showEventAppend(stream, event),
     async send(event) {
       const { first, isRepeat } = await appendEvents(stream, eventsBody(event))

@@ -225,8 +225,9 @@ for event in stream.read(query, backwards=True, limit=${limit}).events:
 }
 
 /** The body of a request that appends an event. Its `data` is a text of JSON, or empty. */
-export function eventsBody({ type, tags, id, data }) {
-  return `{"events":[{"type":${json(type)},"tags":${json(tags)},"id":${json(id)}${data && `,"data":${data}`}}]}`
+export function eventsBody({ type, tags, id, data, metadata }) {
+  const described = metadata ? `,"metadata":${json(metadata)}` : ""
+  return `{"events":[{"type":${json(type)},"tags":${json(tags)},"id":${json(id)}${described}${data && `,"data":${data}`}}]}`
 }
 
 /** JSON that a program could change if it were a value there: it rounds numbers, takes a field for the prototype, or `null` for no data. */
@@ -234,9 +235,13 @@ const FRAGILE = /[\d.]{16}|\d[eE][+-]?\d{3}|__proto__|^null$/
 
 /** An append of an event. */
 export function showEventAppend(stream, event) {
-  const { type, tags, id, data } = event
+  const { type, tags, id, data, metadata } = event
   const fields = [`type: ${json(type)}`, `tags: ${json(tags)}`, `id: ${json(id)}`]
   const given = [json(type), json(tags), `id=${json(id)}`]
+  if (metadata) {
+    fields.push(`metadata: ${json(metadata)}`)
+    given.push(`metadata=${json(metadata)}`)
+  }
   if (FRAGILE.test(data)) {
     fields.push(`data_base64: ${json(encode(data))}`)
     given.push(`data=${json(data)}.encode()`)

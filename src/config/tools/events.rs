@@ -111,6 +111,10 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "JSON", value_parser = parse_data, requires = "event_type", allow_negative_numbers = true)]
     pub(crate) data: Option<Data>,
 
+    /// Version of the data, by which clients upcast it; for stdin, of the events that name none [default: 1]
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
+    pub(crate) event_version: Option<u32>,
+
     /// Id of the first event, by which a repeat is recognized [default: that of the first line, or a random one]
     #[arg(long)]
     pub(crate) id: Option<String>,

@@ -1,6 +1,6 @@
 //! `leat events append`: one atomic append that is safe to repeat.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::os::{fd::AsFd, unix::fs::FileTypeExt};
@@ -13,6 +13,8 @@ use crate::config::stores::BoxError;
 use crate::config::tools::events::{AppendArgs, Data};
 use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
+use crate::tools::events::versions::newest_version;
+use crate::types::event_version::VERSION;
 use crate::types::text::{any_value, explain_json, parse_json, without_bom};
 use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
 
@@ -29,8 +31,8 @@ struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
     data_base64: Option<String>,
-    #[serde(rename = "position", skip_serializing)]
-    _position: Option<u64>,
+    #[serde(skip_serializing)]
+    position: Option<u64>,
     #[serde(rename = "timestamp", skip_serializing)]
     _timestamp: Option<u64>,
     #[serde(rename = "commands_before", skip_serializing)]
@@ -41,6 +43,20 @@ struct Event {
     stream: Option<String>,
     #[serde(default, skip_serializing, alias = "lost")]
     erased: bool,
+}
+
+impl Event {
+    fn names_version(&self) -> bool {
+        self.metadata
+            .as_ref()
+            .is_some_and(|metadata| metadata.contains_key(VERSION))
+    }
+
+    /// An event that a read has printed has its position, and lacks a version only if that is 1.
+    fn may_lack_version(&self) -> bool {
+        let has_data = self.data.is_some() || self.data_base64.is_some();
+        has_data && self.position.is_none() && !self.names_version()
+    }
 }
 
 /// A request whose first event has an id.
@@ -76,6 +92,12 @@ impl<'a> Append<'a> {
             None if io::stdin().is_terminal() => Vec::new(),
             None => parse_events(&read_stdin()?)?,
         };
+        if let Some(version) = args.event_version {
+            for event in events.iter_mut().filter(|event| !event.names_version()) {
+                let metadata = event.metadata.get_or_insert_default();
+                metadata.insert(VERSION.to_owned(), version.to_string());
+            }
+        }
         let Some(first) = events.first_mut() else {
             return Err(
                 "there is no event: use --type, or pipe JSON Lines or an array into the command"
@@ -101,6 +123,28 @@ impl<'a> Append<'a> {
             condition: args.condition.as_deref(),
             random_id,
         })
+    }
+
+    /// Stops a person whose events would be upcast by mistake. A script gets a warning, because it may be older than the version.
+    pub(crate) async fn check_versions(&self, client: &mut Client<'_>) -> Result<(), BoxError> {
+        let doubtful = self.events.iter().filter(|event| event.may_lack_version());
+        let types: BTreeSet<_> = doubtful.flat_map(|event| &event.event_type).collect();
+        for event_type in types {
+            let version = match newest_version(client, event_type).await {
+                Some(version @ 2..) => version,
+                Some(_) => continue,
+                None => break,
+            };
+            let problem = format!(
+                "the newest events of type {event_type:?} have the version {version}, but readers take one without a version \
+                 for 1, and upcast it: name the version of your data with --event-version"
+            );
+            if io::stderr().is_terminal() {
+                return Err(format!("nothing was stored, because {problem}").into());
+            }
+            note(&format!("warning: {problem}"));
+        }
+        Ok(())
     }
 
     pub(crate) async fn send(&self, client: &mut Client<'_>) -> Result<(), BoxError> {

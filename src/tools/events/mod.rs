@@ -6,3 +6,4 @@ pub(crate) mod erase;
 pub(crate) mod output;
 pub(crate) mod read;
 pub(crate) mod states;
+mod versions;

@@ -323,6 +323,22 @@ await step("an event is appended once, also if its answer is lost", async () => 
   await seen("Appended record 7")
 })
 
+await step("an event must name its version if the newest ones of its type have one", async () => {
+  const metadata = { "client-event-version": "2" }
+  const { first } = await append("shop", [{ type: "billed", data: 1, metadata }])
+  await press("Append")
+  await dialog.getByLabel("What to append").selectOption("event")
+  await dialog.getByLabel(/^Type/).fill("billed")
+  await dialog.getByLabel(/^Data/).fill("2")
+  await press("Append", dialog)
+  await dialog.getByText("The newest events of this type have the version 2.").waitFor()
+  await dialog.getByLabel(/^Version/).fill("2")
+  await press("Append", dialog)
+  await seen(`Appended event ${first + 1}`)
+  const { events } = await ask("GET", `/v1/streams/shop/events?after=${first}`, undefined, IN_BASIN)
+  assert.deepEqual(events[0].metadata, metadata)
+})
+
 await step("a feed has queries, too", async () => {
   await ask("POST", "/v1/basins", { ...BASIN, basin: "with-feed" })
   await ask("PUT", "/v1/basins/with-feed/feed", {})

@@ -1,0 +1,29 @@
+//! Finds the version that the newest events of a type have.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::tools::events::client::{Client, Patience, encode};
+use crate::types::event_version::{SAMPLE_EVENTS, VERSION};
+
+#[derive(Deserialize)]
+struct Page {
+    events: Vec<Event>,
+}
+
+#[derive(Deserialize)]
+struct Event {
+    #[serde(default)]
+    metadata: BTreeMap<String, String>,
+}
+
+/// Returns `None` if the read fails, because a token may permit only appends.
+pub(super) async fn newest_version(client: &mut Client<'_>, event_type: &str) -> Option<u32> {
+    let event_type = encode(event_type);
+    let parameters = format!("&type={event_type}&backwards=true&limit={SAMPLE_EVENTS}");
+    let read = client.call::<Page>("events", &parameters, None, Patience::Short);
+    let events = read.await.ok()?.body.events;
+    let version_of = |event: &Event| event.metadata.get(VERSION)?.parse().ok();
+    Some(events.iter().filter_map(version_of).max().unwrap_or(1))
+}

@@ -1,0 +1,24 @@
+//! The version of an event's data, as the clients store it.
+
+use std::num::NonZeroU32;
+
+use crate::types::record::Header;
+
+/// Name of the metadata with the version. An event without it has the version 1.
+pub(crate) const VERSION: &str = "client-event-version";
+/// The newest events of a type that show its present version. The last one alone may be erased, or from an earlier release.
+pub(crate) const SAMPLE_EVENTS: usize = 10;
+
+/// Whether the writer has named a version.
+pub(crate) fn is_named(headers: &[Header]) -> bool {
+    headers.iter().any(|header| header.name == VERSION)
+}
+
+/// The version in these headers, or `None` if it is malformed.
+pub(crate) fn version_in(headers: &[Header]) -> Option<u32> {
+    let Some(header) = headers.iter().find(|header| header.name == VERSION) else {
+        return Some(1);
+    };
+    let version: NonZeroU32 = str::from_utf8(&header.value).ok()?.parse().ok()?;
+    Some(version.get())
+}
