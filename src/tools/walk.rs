@@ -18,6 +18,7 @@ use crate::storage::format::{
 };
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::storage::{self, Error, frame::Damaged, placement::is_lost};
+use crate::storage::{format::subscription::Subscription, subscriptions};
 use crate::store::{self, ListQuery, Listed, Pages, Store};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
@@ -90,6 +91,23 @@ impl Container {
             Self::Basin(basin) => &basin.header,
             Self::Bucket(bucket) => &bucket.header,
         }
+    }
+
+    /// Loads its subscriptions, except for damaged ones.
+    pub(crate) async fn subscriptions(
+        &self,
+        store: &dyn Store,
+    ) -> Result<Vec<Subscription>, Error> {
+        let feed = self.header().feed_link().map(|link| link.feed.id);
+        let mut intact = Vec::new();
+        for entry in subscriptions::entries(store, &self.name()).await? {
+            match subscriptions::load_listed(store, &entry, feed).await {
+                Ok(doc) => intact.extend(doc),
+                Err(error) if error.is_damaged() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(intact)
     }
 
     pub(crate) fn created_at_ms(&self) -> u64 {

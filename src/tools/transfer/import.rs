@@ -21,8 +21,10 @@ use crate::tools::progress::Progress;
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
 use crate::tools::transfer::repeat::{has_erased_mark, has_other_time, is_erased, is_same};
+use crate::tools::transfer::subscribers::Subscriber;
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Latest, Timeline};
+use crate::tools::transfer::versions::lines_without_version;
 use crate::tools::transfer::{BoxError, Failure, at_line, explain};
 use crate::tools::walk::Container;
 use crate::types::config::TimestampingMode;
@@ -64,10 +66,12 @@ pub(crate) async fn run(
             return Ok(());
         }
         let container = open_container(service, config, &summary).await?;
+        let subscriptions = container.subscriptions(&**service.engine().store()).await?;
         let import = Import {
             service,
             config,
             container,
+            subscribers: subscriptions.into_iter().map(Subscriber::new).collect(),
             summary: &summary,
             progress,
             notice: Once::new(),
@@ -88,6 +92,7 @@ struct Import<'a> {
     service: &'a Service,
     config: &'a ImportConfig,
     container: Container,
+    subscribers: Vec<Subscriber>,
     summary: &'a Mutex<Summary>,
     progress: Progress,
     /// Says that keeping the order takes time.
@@ -125,10 +130,13 @@ impl Import<'_> {
         for stream in prepared {
             let entries = part.entry(stream.name).or_default();
             entries.drain(..stream.stored);
-            if self.config.adjusts_times {
-                for line in stream.timeline.adjust(entries) {
-                    self.summary.lock().note(Note::Adjusted, line);
-                }
+            let (note, lines) = if self.config.adjusts_times {
+                (Note::Adjusted, stream.timeline.adjust(entries))
+            } else {
+                (Note::Redated, stream.timeline.keep_replaced(entries))
+            };
+            for line in lines {
+                self.summary.lock().note(note, line);
             }
         }
         let rest = by_stream(&part);
@@ -192,6 +200,15 @@ impl Import<'_> {
             let latest = timeline.check(entries, earlier)?;
             if latest.is_ahead() {
                 self.ahead.lock().insert(name.clone(), latest);
+            }
+        }
+        // A stream to which a client has appended events has an index.
+        if let Container::Basin(basin) = &self.container
+            && target.version.doc.header.event_index().is_some()
+        {
+            let stream = StreamRef::new(basin.name.clone(), name.clone());
+            for line in lines_without_version(self.service, &stream, entries).await {
+                self.summary.lock().note(Note::Unversioned, line);
             }
         }
         Ok(Prepared {
@@ -382,7 +399,9 @@ impl Import<'_> {
         }
         let summary = self.summary.lock();
         if self.config.scope.stream.is_some() && summary.imported + summary.present == 0 {
-            format!("; to add all lines after its end, use --start-at {tail}")
+            format!(
+                "; to add all lines after its end, use --start-at {tail}; lines that are older than its last record keep their dates only in a new stream"
+            )
         } else {
             "; other lines may be stored already, so import only the rest of this stream with --start-at"
                     .to_owned()
@@ -457,6 +476,13 @@ impl Import<'_> {
         self.progress.add(batch.len() as u64);
         let mut summary = self.summary.lock();
         summary.imported += batch.len() as u64;
+        for subscriber in &self.subscribers {
+            let records = subscriber.count(&target.stream.identity.name, batch);
+            if records > 0 {
+                let name = subscriber.doc.name.clone();
+                *summary.deliveries.entry(name).or_default() += records;
+            }
+        }
         for Entry {
             line, record, kind, ..
         } in batch

@@ -60,6 +60,16 @@ impl Entry {
         };
         self.kind != Kind::Message && !self.record.headers.iter().any(forbids)
     }
+
+    /// Keeps the timestamp of its line in a header, if it can.
+    pub(super) fn keep_original_timestamp(&mut self, given: u64) {
+        if self.takes_original_timestamp() {
+            self.record.headers.push(Header {
+                name: ORIGINAL_TIMESTAMP.into(),
+                value: given.to_string().into(),
+            });
+        }
+    }
 }
 
 /// Consecutive lines, by stream.

@@ -11,9 +11,11 @@ mod lines;
 pub(crate) mod output;
 mod repeat;
 mod sorter;
+mod subscribers;
 mod summary;
 mod timeline;
 mod value;
+mod versions;
 
 use std::{error::Error, fmt::Display};
 

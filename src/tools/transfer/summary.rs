@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use crate::types::display::{count, duration};
-use crate::types::name::ContainerName;
+use crate::types::event_version::VERSION;
+use crate::types::{name::ContainerName, subscription::SubscriptionName};
 
 /// Something about a line that its author may not expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +21,8 @@ pub(super) enum Note {
     CommandLeftOut,
     Filled,
     Erased,
+    Redated,
+    Unversioned,
     OtherUnit,
     Exponent,
     FromOne,
@@ -42,6 +45,8 @@ pub(crate) struct Summary {
     pub(super) imported: u64,
     pub(super) present: u64,
     pub(super) indexed: u64,
+    /// Number of the imported records that each subscription selects.
+    pub(super) deliveries: BTreeMap<SubscriptionName, u64>,
     /// Whether a line has a backslash that was not doubled. Then those of the other lines are meant, too.
     pub(super) has_own_backslashes: bool,
     /// Number of lines, and the first of them.
@@ -80,6 +85,10 @@ impl fmt::Display for Summary {
                 "Completed the event index of {}.",
                 count(self.indexed, "stream")
             )?;
+        }
+        for (name, records) in &self.deliveries {
+            let records = count(*records, "imported record");
+            writeln!(f, "Subscription `{name}` will get {records}.")?;
         }
         for (note, (lines, first)) in &self.notes {
             let [records, timestamps, streams] =
@@ -125,6 +134,18 @@ impl fmt::Display for Summary {
                     count(*lines, "position")
                 ),
                 Note::Erased => write!(f, "Skipped {records} that the store has erased"),
+                Note::Redated => write!(
+                    f,
+                    "warning: changed {timestamps} by more than an hour, so that reads as of a time go by the new dates; \
+                     events and S2 records have the given ones in the header `original-timestamp`; \
+                     to keep the dates, import the lines into a new stream, in the order of time"
+                ),
+                Note::Unversioned => write!(
+                    f,
+                    "warning: found {} without the metadata `{VERSION}`, which the newest ones of the same type have; \
+                     readers take such data for version 1, and upcast it",
+                    count(*lines, "event")
+                ),
                 Note::OtherUnit => {
                     write!(
                         f,

@@ -5,7 +5,7 @@
 use crate::tools::transfer::Failure;
 use crate::tools::transfer::input::{Entry, ORIGINAL_TIMESTAMP};
 use crate::types::config::{Timestamping, TimestampingMode};
-use crate::types::{record::Header, time::rfc3339};
+use crate::types::time::rfc3339;
 
 /// A timestamp that is less far ahead comes from an inexact clock.
 pub(super) const FUTURE_MS_MIN: u64 = 60_000;
@@ -100,15 +100,30 @@ impl Timeline {
                 continue;
             };
             entry.record.timestamp = Some(self.last_ms);
-            if entry.takes_original_timestamp() {
-                entry.record.headers.push(Header {
-                    name: ORIGINAL_TIMESTAMP.into(),
-                    value: given.to_string().into(),
-                });
-            }
+            entry.keep_original_timestamp(given);
             adjusted.push(entry.line);
         }
         adjusted
+    }
+
+    /// Copies each timestamp that the stream will change by more than an hour to a header. Returns the numbers of these lines.
+    pub(super) fn keep_replaced(mut self, entries: &mut [Entry]) -> Vec<u64> {
+        let mut replaced = Vec::new();
+        let mut next = 0;
+        for entry in entries {
+            if entry.seq_num < next {
+                continue;
+            }
+            next = entry.seq_num + 1;
+            self.last_ms = self.stamp(entry.record.timestamp);
+            if let Some(given) = entry.record.timestamp
+                && given.abs_diff(self.last_ms) > DISORDER_MS_MAX
+            {
+                entry.keep_original_timestamp(given);
+                replaced.push(entry.line);
+            }
+        }
+        replaced
     }
 
     /// What is wrong with the timestamp of the next line.

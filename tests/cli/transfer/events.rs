@@ -3,12 +3,13 @@
 use std::{fs, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use leat::FeedConfig;
+use leat::{FeedConfig, NewEvent, Query};
 use serde_json::{Value, json};
 
 use crate::migration::{events, lines};
 use crate::support::client::Client;
 use crate::support::process::Process;
+use crate::support::server::ServerOptions;
 use crate::transfer::{Folder, with_events};
 use crate::{stderr, stdout};
 
@@ -325,5 +326,85 @@ fn a_line_that_was_erased_since_its_import_asks_for_the_same_erasure() {
         "import demo-basin s",
         &lines([erased]),
         "erase that position",
+    );
+}
+
+#[tokio::test]
+async fn lines_after_the_events_of_an_application_keep_their_dates_and_are_checked_for_versions() {
+    let folder = Folder::new();
+    let (_leat, basin) = folder.open().await;
+    let bills = basin.stream("bills").unwrap();
+    let billed = NewEvent::new("billed", "1").with_version(2);
+    bills.append_events([billed], None).await.unwrap();
+    let input = lines([
+        json!({"type": "opened", "data": 1, "timestamp": 1_700_000_000_000_u64}),
+        json!({"type": "billed", "data": 2}),
+        json!({"type": "billed", "data": 3, "metadata": {"client-event-version": 2}}),
+    ]);
+    let import = "import demo-basin bills --start-at 1";
+    let summary = folder.ok(import, &input);
+    for part in [
+        "warning: changed 1 timestamp by more than an hour",
+        "warning: found 1 event without the metadata `client-event-version`",
+        "upcast it (first in line 2)",
+    ] {
+        assert!(summary.contains(part), "{summary}");
+    }
+    let metadata = folder.column("export demo-basin bills --events", "metadata");
+    assert_eq!(metadata[1], json!({"original-timestamp": "1700000000000"}));
+    let mut read = bills.read_events(Query::all()).await.unwrap();
+    let stored = read.collect().await.unwrap();
+    let versions: Vec<_> = stored.iter().map(|event| event.version()).collect();
+    assert_eq!(versions, [2, 1, 1, 2].map(Some));
+    let repeated = folder.ok(import, &input);
+    assert!(
+        repeated.ends_with("Skipped 3 records that the store already has.\n"),
+        "{repeated}"
+    );
+}
+
+#[tokio::test]
+async fn the_summary_names_the_subscriptions_that_will_get_the_imported_events() {
+    let folder = Folder::new();
+    let options = ServerOptions::on_folder(&folder.0.path().join("leat-data"));
+    let server = options.flag("--webhook-hosts", "127.0.0.1").start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    client.stream_with("shop", json!({})).await;
+    client.put("/basins/demo-basin/feed").send().await.is(200);
+    for (name, mut settings) in [
+        ("all", json!({})),
+        ("elsewhere", json!({"prefix": "bank"})),
+        (
+            "mails",
+            json!({"stream": "shop", "query": [{"types": ["paid"]}]}),
+        ),
+        (
+            "refunds",
+            json!({"stream": "shop", "query": [{"types": ["refunded"]}]}),
+        ),
+    ] {
+        settings["url"] = json!(format!("{}/health", server.url));
+        let subscribe = client.put(&format!("/basins/demo-basin/subscriptions/{name}"));
+        subscribe.json(&settings).send().await.is(201);
+    }
+    drop(server);
+    let events = [("shop", "placed"), ("shop", "paid"), ("other", "paid")];
+    let input = lines(events.map(|(stream, name)| json!({"stream": stream, "type": name})));
+    let summary = folder.ok("import demo-basin", &input);
+    let named: Vec<_> = summary
+        .lines()
+        .filter(|line| line.starts_with("Subscription"))
+        .collect();
+    assert_eq!(
+        named,
+        [
+            "Subscription `all` will get 3 imported records.",
+            "Subscription `mails` will get 1 imported record.",
+        ]
+    );
+    assert!(
+        !folder
+            .ok("import demo-basin", &input)
+            .contains("Subscription")
     );
 }

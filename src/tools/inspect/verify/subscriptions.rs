@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use crate::engine::Engine;
 use crate::storage::Error;
 use crate::storage::format::subscription::Subscription;
-use crate::storage::subscriptions::{entries, load_listed};
 use crate::tools::inspect::verify::finding::{Damage, Verification};
 use crate::tools::walk::{self, Container};
 use crate::types::name::StreamName;
@@ -58,13 +57,7 @@ async fn by_followed_name(
     let store = &**engine.store();
     let link = container.header().feed_link();
     let mut found = BTreeMap::<_, Vec<_>>::new();
-    for entry in entries(store, &container.name()).await? {
-        let doc = match load_listed(store, &entry, link.map(|link| link.feed.id)).await {
-            Ok(Some(doc)) => doc,
-            Ok(None) => continue,
-            Err(error) if error.is_damaged() => continue,
-            Err(error) => return Err(error),
-        };
+    for doc in container.subscriptions(store).await? {
         let name = match &doc.settings.stream {
             Some(name) => StreamName::try_from(name.as_str()).ok(),
             None => link.map(|link| link.config.name.clone()),

@@ -1,0 +1,48 @@
+//! Finds the lines that name no version, although the stored events of their type have one.
+
+use std::collections::BTreeMap;
+
+use crate::service::{Service, s2::StreamRef};
+use crate::tools::transfer::input::Entry;
+use crate::types::event::{EventRead, StoredEvent};
+use crate::types::event_version::{SAMPLE_EVENTS, is_named};
+use crate::types::query::{QueryItem, Source};
+use crate::types::record::Header;
+
+/// Each type needs a search.
+const TYPES_MAX: usize = 100;
+
+/// Returns the numbers of these lines. One that names its position comes from an export, which has kept its version.
+pub(super) async fn lines_without_version(
+    service: &Service,
+    stream: &StreamRef,
+    entries: &[Entry],
+) -> Vec<u64> {
+    let mut by_type = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries {
+        let headers = &entry.record.headers;
+        if entry.is_place_given || entry.record.body.is_empty() || is_named(headers) {
+            continue;
+        }
+        let terms = Header::terms(headers, Source::Stream).unwrap_or_default();
+        if let Some(event_type) = terms.event_type {
+            by_type.entry(event_type).or_default().push(entry.line);
+        }
+    }
+    let mut found = Vec::new();
+    for (event_type, lines) in by_type.into_iter().take(TYPES_MAX) {
+        if newest_version(service, stream, event_type).await > Some(1) {
+            found.extend(lines);
+        }
+    }
+    found
+}
+
+/// A read that fails must not stop the import.
+async fn newest_version(service: &Service, stream: &StreamRef, event_type: &[u8]) -> Option<u32> {
+    let item = QueryItem::of_type(str::from_utf8(event_type).ok()?);
+    let read = EventRead::from(item).backwards();
+    let mut reader = Box::pin(service.events().read(stream, read)).await.ok()?;
+    let page = Box::pin(reader.next_page(SAMPLE_EVENTS)).await.ok()?;
+    page.events.iter().filter_map(StoredEvent::version).max()
+}
