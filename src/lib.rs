@@ -58,8 +58,8 @@ pub mod types;
 #[doc(hidden)]
 pub use crate::compat::root::*;
 pub use library::{
-    AppendError, Basin, Builder, Event, Events, Feed, FeedError, Leat, Matches, Model, OpenError,
-    Records, Stream,
+    AppendError, Basin, Builder, CommandInput, Event, Events, Feed, FeedError, Leat, Matches,
+    Model, OpenError, Records, Stream,
 };
 #[doc(inline)]
 pub use service::{Error, Result};

@@ -54,14 +54,18 @@ pub(super) struct Command<'a, S> {
 }
 
 impl<'a, S> Command<'a, S> {
-    pub(super) fn new(stream: &'a Stream, model: &'a Model<S>, id: Option<&str>) -> Result<Self> {
+    pub(super) fn new(
+        stream: &'a Stream,
+        model: &'a Model<S>,
+        id: Option<CommandId>,
+    ) -> Result<Self> {
         let deadline = Deadline::after(RETRY_TIME_MAX);
         let parts = model.parts.iter();
         let foldings = parts.map(|part| Folding::new(stream, part, deadline));
         Ok(Self {
             stream,
             model,
-            id: id.map(CommandId::new).transpose()?,
+            id,
             foldings: foldings.collect::<Result<_>>()?,
             deadline,
         })
@@ -129,13 +133,27 @@ impl<'a, S> Command<'a, S> {
         max_age: Duration,
         decide: &mut impl FnMut(&S) -> Decided<E>,
     ) -> std::result::Result<Attempt<E>, AppendError> {
-        let before = None;
-        let parts = self.fold(Bounds { max_age, before }).await;
+        let mut bounds = Bounds {
+            max_age,
+            before: None,
+        };
+        if let Some(id) = self.id.as_ref().filter(|id| id.has_input()) {
+            let earlier = id.find(self.stream, max_age).await?;
+            if let Some(same) = earlier.filter(|earlier| id.has_input_of(earlier)) {
+                return Ok(Attempt::Appended(same.appended));
+            }
+            // The search has just loaded the stream, so the fold need not ask the store again.
+            bounds.max_age = AGE_AFTER_WAIT;
+        }
+        let parts = self.fold(bounds).await;
         // The search comes last, so that it covers all events of the states. A repeat does not need those.
         if let Some(id) = &self.id
             && let Some(earlier) = id.find(self.stream, max_age).await?
         {
             drop(turn);
+            if id.has_input_of(&earlier) {
+                return Ok(Attempt::Appended(earlier.appended));
+            }
             return Ok(Attempt::Appended(self.repeat(&earlier, decide).await?));
         }
         let mut parts = parts?;

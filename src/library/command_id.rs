@@ -11,7 +11,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::library::Stream;
+use crate::library::{CommandInput, Stream};
 use crate::service::{Error, Result};
 use crate::types::event::{Appended, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
@@ -19,6 +19,7 @@ use crate::types::query::{Query, QueryItem};
 
 const PREFIX: &str = "command:";
 const MARK: &str = "client-tag";
+const INPUT_HASH: &str = "client-input-hash";
 /// A process remembers at least this many tags, and at most twice as many.
 const REMEMBERED_TAGS: usize = 10_000;
 
@@ -34,6 +35,7 @@ struct Remembered {
 /// The id of a command, which its events have as a tag. The id of an event would not do, because a repeat may be refused.
 pub(super) struct CommandId {
     tag: String,
+    input_hash: Option<String>,
 }
 
 /// A command that has stored events under an id.
@@ -44,7 +46,7 @@ pub(super) struct Earlier {
 }
 
 impl CommandId {
-    pub(super) fn new(id: &str) -> Result<Self> {
+    pub(super) fn new(id: &str, input: Option<&CommandInput>) -> Result<Self> {
         if id.is_empty() {
             return Err(Error::Invalid(
                 "the id of a command must not be empty".to_owned(),
@@ -52,7 +54,28 @@ impl CommandId {
         }
         Ok(Self {
             tag: format!("{PREFIX}{id}"),
+            input_hash: input.map(|input| input.hash(id)),
         })
+    }
+
+    pub(super) fn has_input(&self) -> bool {
+        self.input_hash.is_some()
+    }
+
+    /// Whether the earlier command is known to have had the same name and input. An erased event has lost its hash.
+    pub(super) fn has_input_of(&self, earlier: &Earlier) -> bool {
+        let Some(hash) = &self.input_hash else {
+            return false;
+        };
+        let has_hash = |event: &StoredEvent| {
+            let mut metadata = event.metadata.iter();
+            metadata.any(|header| header.name == INPUT_HASH && header.value == hash)
+        };
+        let events = &earlier.events;
+        events.iter().any(has_hash)
+            && events
+                .iter()
+                .all(|event| event.is_erased || has_hash(event))
     }
 
     /// Matches the events of the command.
@@ -60,8 +83,12 @@ impl CommandId {
         QueryItem::tag(&self.tag)
     }
 
-    /// Adds the tag after those of the program.
-    pub(super) fn tag(&self, event: NewEvent) -> NewEvent {
+    /// Adds the tag after those of the program, and the hash of the input.
+    pub(super) fn tag(&self, mut event: NewEvent) -> NewEvent {
+        event.metadata.retain(|header| header.name != INPUT_HASH);
+        if let Some(hash) = &self.input_hash {
+            event = event.with_metadata(INPUT_HASH, hash.clone());
+        }
         event
             .with_tag(&self.tag)
             .with_metadata(MARK, self.tag.clone())
@@ -137,7 +164,7 @@ pub(super) fn unmark(event: &mut StoredEvent) {
         if let Some(tag) = marked {
             remember(tag);
         }
-        marked.is_none()
+        marked.is_none() && header.name != INPUT_HASH
     });
 }
 

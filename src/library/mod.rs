@@ -6,6 +6,7 @@ mod basin;
 mod builder;
 mod command;
 mod command_id;
+mod command_input;
 mod feed;
 mod folding;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 pub use basin::Basin;
 pub use builder::{Builder, OpenError};
+pub use command_input::CommandInput;
 pub use feed::{Event, Events, Feed, FeedError};
 pub use matches::Matches;
 pub use model::Model;

@@ -5,10 +5,10 @@ use std::{task::Poll, vec};
 use futures::FutureExt;
 
 use crate::library::command::Command;
-use crate::library::command_id::{query_without_copied_tags, without_copied_tags};
+use crate::library::command_id::{CommandId, query_without_copied_tags, without_copied_tags};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
-use crate::library::{Leat, closed, invalid};
+use crate::library::{CommandInput, Leat, closed, invalid};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{Error, Result};
 use crate::types::erasure::{Erase, Erased};
@@ -283,7 +283,38 @@ impl Stream {
         model: &Model<S>,
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
     ) -> std::result::Result<Option<Appended>, E> {
-        let command = Command::new(self, model, Some(command_id)).map_err(AppendError::from)?;
+        let id = CommandId::new(command_id, None).map_err(AppendError::from)?;
+        let command = Command::new(self, model, Some(id)).map_err(AppendError::from)?;
+        command.decide(decide).await
+    }
+
+    /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a repeat without a fold or a decision.
+    /// So the input must have all that the caller has chosen.
+    ///
+    /// ```
+    /// # use leat::{AppendError, BasinConfig, CommandInput, Leat, Model, NewEvent, QueryItem};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-cinema")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let cinema = basin.stream("events")?;
+    /// let seats = Model::capacity(QueryItem::of_type("booked"), 1);
+    /// let book = |free: &u64| Ok::<_, AppendError>(Vec::from_iter((*free >= 1).then(|| NewEvent::new("booked", "7"))));
+    /// let input = CommandInput::new("book", serde_json::json!({"customer": 7}))?;
+    /// cinema.decide_with_input("order-7", &input, &seats, book).await?;
+    ///
+    /// let again = cinema.decide_with_input("order-7", &input, &seats, book).await?;
+    /// assert!(again.is_some_and(|appended| appended.is_repeat));
+    /// # Ok(()) }
+    /// ```
+    pub async fn decide_with_input<S, E: From<AppendError>>(
+        &self,
+        command_id: &str,
+        input: &CommandInput,
+        model: &Model<S>,
+        decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
+    ) -> std::result::Result<Option<Appended>, E> {
+        let id = CommandId::new(command_id, Some(input)).map_err(AppendError::from)?;
+        let command = Command::new(self, model, Some(id)).map_err(AppendError::from)?;
         command.decide(decide).await
     }
 

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use leat::{
-    AppendError, BasinConfig, Condition, Declined, Erase, Error, Leat, Model, NewEvent, Query,
-    QueryItem, Record, Stream,
+    AppendError, BasinConfig, CommandInput, Condition, Declined, Erase, Error, Leat, Model,
+    NewEvent, Query, QueryItem, Record, Stream,
 };
+use serde_json::{Value, json};
 
 async fn open(url: &str) -> (Leat, Stream) {
     let leat = Leat::open(url).await.expect("opened");
@@ -330,4 +331,60 @@ async fn any_finite_number_survives_in_a_state() {
         roots.push((event.position as f64).sqrt() / 7.0);
     });
     assert_eq!(stream.state(&model).await.expect("folded").len(), 500);
+}
+
+#[tokio::test]
+async fn a_repeat_with_the_same_input_needs_no_fold_and_any_other_is_compared() {
+    let (_leat, stream) = open("memory:").await;
+    sell(&stream, 30).await;
+    let calls = Arc::default();
+    let model = sold(&calls);
+    let run = async |code: &str, name: &str, seats: usize| {
+        let input = CommandInput::new(name, seats).unwrap();
+        let stream = stream.clone().with_code_version(code);
+        let buy = |_: &u64| Ok::<_, AppendError>(vec![sale(); seats]);
+        let outcome = stream.decide_with_input("7", &input, &model, buy).await;
+        let has_folded = calls.swap(0, Ordering::Relaxed) > 0;
+        outcome.map(|appended| (appended.unwrap().is_repeat, has_folded))
+    };
+    assert_eq!(run("1", "buy", 2).await.unwrap(), (false, true));
+    assert_eq!(run("2", "buy", 2).await.unwrap(), (true, false));
+    assert_eq!(run("2", "order", 2).await.unwrap(), (true, true));
+    let other = run("2", "buy", 3).await;
+    assert!(matches!(
+        other,
+        Err(AppendError::Declined(Declined::IdInUse { position: 30 }))
+    ));
+    let last = stream.last_event(sales()).await.unwrap().unwrap();
+    assert_eq!(last.metadata, []);
+
+    stream.erase(Erase::positions([30])).await.unwrap();
+    assert_eq!(run("3", "buy", 2).await.unwrap(), (true, false));
+    stream.erase(Erase::positions([31])).await.unwrap();
+    assert_eq!(run("3", "buy", 2).await.unwrap(), (true, true));
+    assert!(run("3", "buy", 3).await.is_err());
+}
+
+#[tokio::test]
+async fn an_input_has_the_same_hash_as_in_the_other_clients() {
+    let vectors = include_str!("../../integrations/scenarios/vectors/input-hashes.json");
+    for vector in serde_json::from_str::<Vec<Value>>(vectors).unwrap() {
+        let text = |field: &str| vector[field].as_str().unwrap();
+        let value: Value = serde_json::from_str(text("input")).unwrap();
+        let mut input = CommandInput::new(text("name"), value).unwrap();
+        if let Some(key) = vector["key"].as_str() {
+            input = input.with_key(key).unwrap();
+        }
+        let (_leat, stream) = open("memory:").await;
+        let model = sold(&Arc::default());
+        let buy = |_: &u64| Ok::<_, AppendError>(vec![sale()]);
+        let command = stream.decide_with_input(text("id"), &input, &model, buy);
+        command.await.unwrap();
+        let records = stream.read(0).await.unwrap().collect().await.unwrap();
+        let mut headers = records[0].headers.iter();
+        let hash = headers.find(|header| header.name == "client-input-hash");
+        assert_eq!(hash.unwrap().value, text("hash"), "{vector}");
+    }
+    assert!(CommandInput::new("", 1).is_err());
+    assert!(CommandInput::new("buy", json!({"ids": [1_u64 << 53]})).is_err());
 }
