@@ -73,6 +73,11 @@ class World:
 
     def run(self):
         choice = self.random.choice
+        # A state is saved only if it has enough events, so each type keeps some in both versions.
+        for name in TYPES * 2:
+            self.deploy(("version", name))
+            for card in CARDS * 2:
+                self.write(name, [card], {"cents": 5, "kind": "cash"}, None)
         for step in range(STEPS):
             query = [self.item() for _ in range(choice([2, 3]))]
             self.command(step)
@@ -106,20 +111,24 @@ class World:
         data = {"cents": self.random.randrange(99), "kind": "voucher" if is_voucher else "cash"}
         if ("field", name) in self.changes:
             data["note"] = f"note {step}"
-        tags = [self.random.choice(CARDS), *self.random.choice([[], [], ["command:block"]])]
+        tags = [self.random.choice(CARDS), "erasable", *self.random.choice([[], [], ["command:block"]])]
         command_id = self.random.choice([f"c{step}", None])
-
-        def decide(decided):
-            return self.client.decide(NOTHING, lambda _: [Event(decided, tags, data)], command_id=command_id).is_repeat
-
-        decide(name)
-        version = 2 if ("version", name) in self.changes else 1
-        self.facts.append(Fact(name, self.tags_of(name) + tags, data, version, command_id))
+        self.write(name, tags, data, command_id)
         if command_id and not is_voucher:
             again = self.random.choice(self.types)
-            self.case.assertEqual(outcome_of(lambda: decide(again)), True if again == name else "id_in_use")
+            outcome = outcome_of(lambda: self.decide(Event(again, tags, data), command_id).is_repeat)
+            self.case.assertEqual(outcome, True if again == name else "id_in_use")
 
-    def erase(self, query):
+    def write(self, name, tags, data, command_id):
+        self.decide(Event(name, tags, data), command_id)
+        version = 2 if ("version", name) in self.changes else 1
+        self.facts.append(Fact(name, self.tags_of(name) + tags, data, version, command_id))
+
+    def decide(self, event, command_id):
+        return self.client.decide(NOTHING, lambda _: [event], command_id=command_id)
+
+    def erase(self, items):
+        query = [item | {"tags": [*item.get("tags", []), "erasable"]} for item in items]
         victims = [fact for fact in self.matching(query) if fact.data]
         self.case.assertEqual(self.client.erase(query).events, len(victims))
         for victim in victims:
