@@ -47,7 +47,8 @@ async def order(shop: AsyncEventStream, ticket: Ticket) -> None:
             raise RefusalError(f"{ticket.show} is sold out")
         return [SHOP.event(Ordered(**vars(ticket), price=seats.price))]
 
-    await shop.decide((seats_of(ticket.show), buyer_of(ticket)), decision, command_id=ticket.order)
+    models = seats_of(ticket.show), buyer_of(ticket)
+    await shop.decide(models, decision, command_id=ticket.order, command_name="order", input=ticket)
 
 
 async def pay(shop: AsyncEventStream, order: str) -> None:

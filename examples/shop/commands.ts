@@ -37,7 +37,7 @@ export async function order(shop: Shop, ticket: Ticket): Promise<void> {
       if (seats.free < 1) throw new Refusal(`${ticket.show} is sold out`);
       return [{ type: "ordered", data: { ...ticket, price: seats.price } }];
     },
-    { commandId: ticket.order },
+    { commandId: ticket.order, commandName: "order", input: ticket },
   );
 }
 

@@ -1,12 +1,16 @@
 """Simulated time for both clients, so that a seed repeats a run exactly."""
 
 import asyncio
+import math
 import random
 import selectors
 import threading
 from contextlib import suppress
 from queue import SimpleQueue
 from unittest.mock import patch
+
+from leat_events.common.runtime import CANCEL_SECONDS_MAX
+from leat_events.http.throttling import THROTTLING
 
 # In a thread of `in_lockstep`, the queues that lead to the loop and back.
 bridge = threading.local()
@@ -30,6 +34,8 @@ def simulate(main, seed):
         patch("time.monotonic", lambda: clock.now),
         patch("leat_events.http.api.random", random.Random(seed)),
         patch("leat_events.common.runtime.ThreadSignal", LockstepSignal),
+        patch("leat_events.common.runtime.InThread", lambda work, _: LockstepWork(runner.get_loop(), work)),
+        patch.object(THROTTLING, "_noted_at", -math.inf),
         asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(clock)) as runner,
     ):
         runner.run(main)
@@ -73,6 +79,21 @@ async def wait_for(awaitable):
     if error:
         raise error
     return result
+
+
+class LockstepWork:
+    """Runs the work of a further thread as a task. Like a thread, it cannot be interrupted."""
+
+    def __init__(self, loop, work):
+        self._task = loop.create_task(work)
+        self._seconds_max = None
+        self.result = self._task.result
+
+    async def wait(self, seconds):
+        await wait_for(asyncio.wait([self._task], timeout=self._seconds_max or seconds))
+
+    def cancel(self):
+        self._seconds_max = CANCEL_SECONDS_MAX
 
 
 class LockstepSignal:

@@ -9,6 +9,7 @@ from enum import Enum
 from threading import Barrier
 from unittest.mock import patch
 
+from pages import reads_alone
 from support import WAIT_SECONDS, ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests, slow
 
 from leat_events import Appended, Event, Model, capacity
@@ -178,7 +179,7 @@ class Models(ClientCase):
         self.stream.append(add(1))
         rival = [add(2)]
         overtake = lambda request: "%22b%22" in request.target and rival and self.stream.append(rival.pop())
-        with recorded_requests(overtake):
+        with reads_alone(), recorded_requests(overtake):
             self.stream.decide((self.total, self.total_of("b")), lambda a, b: add(a + b, tag="b"))
         self.assertEqual(self.stream.state(self.total_of("b")), 3)
 
@@ -297,13 +298,13 @@ class Models(ClientCase):
         self.stream.decide(amounts, lambda state: state.clear() or add(2))
         self.assertEqual((self.stream.state(amounts), initial), ([1, 2], []))
 
-    def test_a_command_id_appends_once_and_costs_one_read(self):
+    def test_a_command_id_appends_once_and_costs_no_further_request(self):
         self.stream.append(add(*[1] * 20))
         self.stream.state(self.total)
         self.applied.clear()
         with recorded_requests() as requests:
             first = self.stream.decide(self.total, add, command_id="c")
-        self.assertEqual((first, first.is_repeat, methods(requests)), (Appended(20, 20), False, ["GET", "GET", "POST"]))
+        self.assertEqual((first, first.is_repeat, methods(requests)), (Appended(20, 20), False, ["POST", "POST"]))
         self.assertTrue(self.new_stream().decide(self.total, add, command_id="c").is_repeat)
         self.assertNotIn(0, self.applied)
         # From here on, the saved state has the events of the command.

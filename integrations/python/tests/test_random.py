@@ -16,6 +16,7 @@ from typing import NamedTuple
 from unittest import TestCase
 from unittest.mock import patch
 
+from pages import with_short_pages
 from simulation import in_lockstep, simulate, wait_for
 
 from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, event_type, unknown_outcome
@@ -240,11 +241,30 @@ class World:
 
         models = [fold.model for fold in call.folds]
         chosen = decision if self.client_class is AsyncEventStream else blocking_decision
-        if await self.perform(stream.decide, models, chosen, command_id=f"{number}" if self.chance(0.2) else None):
+        options = {"command_id": f"{number}"} if self.chance(0.3) else {}
+        if options and self.chance(0.6):
+            options |= {"command_name": "change", "input": call.event.data}
+        if appended := await self.perform(stream.decide, models, chosen, **options):
             call.copies = (1,)
+            if "input" in options:
+                self.tasks.append(asyncio.create_task(self.repeat(options, appended.first)))
         else:
             has_existed = any(self.states(call, moment) == seen[-1] for moment in self.moments_of(call))
             self.check(has_existed, f"call {number} is refused on {seen[-1]}, which has not existed during it")
+
+    async def repeat(self, options, position):
+        """Another deployment sends the same command, or another one with its id. Its decision has no events."""
+        await asyncio.sleep(self.random.uniform(0, 0.5))
+        stream, folds, *_ = self.open()
+        change = self.random.choice([{}, {}, {"command_name": "other"}, {"input": []}])
+        fact = f"call {options['command_id']} is sent again with {change}"
+        try:
+            appended = await self.perform(stream.decide, folds[-1].model, lambda _: [], **options | change)
+        except LeatError as error:
+            may_be_in_use = change or position in self.moments[-1].erased
+            self.check(error.code != "id_in_use" or may_be_in_use, f"{fact}, and fails with {error}")
+        else:
+            self.check(not change and appended.first == position, f"{fact}, and gets {appended}")
 
     async def send(self, message):
         """A request can still arrive when its call has given up."""
@@ -262,9 +282,13 @@ class World:
             return Response(503, "{}", {})
         if self.chance(0.02):
             return None
-        target = f"{message.target}&limit={PAGE_EVENTS}" if message.method == "GET" else message.target
-        response = self.store.answer(message.method, target, message.body)
-        if message.method == "POST" and response.status == 200 and "leat-repeat" not in response.headers:
+        if "/events/query" in message.target and self.chance(0.5):
+            # The client then sends each read alone, and they can see different heads.
+            return Response(200, json.dumps({"pages": [None] * len(json.loads(message.body)["reads"])}), {})
+        message = with_short_pages(message, PAGE_EVENTS)
+        response = self.store.answer(message.method, message.target, message.body)
+        is_append = message.method == "POST" and "/events/query" not in message.target
+        if is_append and response.status == 200 and "leat-repeat" not in response.headers:
             [event] = json.loads(message.body)["events"]
             self.record(event["data"]["call"])
             version = int(event.get("metadata", {}).get("client-event-version", 1))

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import patch
 
+from pages import reads_alone
 from support import WAIT_SECONDS, ClientCase, everywhere, needs_leat
 
 from leat_events import Event, LeatError, Model, capacity
@@ -97,13 +98,20 @@ class Scenarios(ClientCase):
             async def call(function, *arguments):
                 return await asyncio.to_thread(function, *arguments) if api.runtime.is_async else function(*arguments)
 
+            is_look_before_save = request.query.get("limit") == 1 and request.query.get("state")
+            if is_look_before_save:
+                return await exchange(api, request, stop)
             traffic = self.running[-1]
             await call(traffic.before, request)
             answer = await exchange(api, request, stop)
             await call(traffic.after, request, answer)
             return answer
 
-        with patch.object(Api, "exchange", watched), patch.object(logging.getLogger("leat_events"), "disabled", True):
+        with (
+            reads_alone(),
+            patch.object(Api, "exchange", watched),
+            patch.object(logging.getLogger("leat_events"), "disabled", True),
+        ):
             self.run_steps(scenario["steps"])
 
     def run_steps(self, steps):
@@ -131,6 +139,8 @@ class Scenarios(ClientCase):
                 code_version=options.get("codeVersion", ""),
                 erased=options.get("erased", "error"),
                 timeout=options.get("timeoutMs", 30_000) / 1_000,
+                # The steps happen between pages, so those must come one after the other.
+                extra_reads=0,
             )
         return self.clients[name]
 

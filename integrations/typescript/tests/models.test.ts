@@ -5,6 +5,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { capacity, EventStream } from "leat-events";
 import type { Model, NewEvent, Options } from "leat-events";
+import { sendAlone } from "./pages.js";
 import { added, gate, lose, MINE, numbers, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added } from "./support.js";
 
@@ -37,7 +38,7 @@ function watch(options: Options, intercept: Intercept = (_, forward) => forward(
     const response = await intercept(request, () => fetch(url, { ...init, signal: null }));
     // Reads run at the same time, so nothing is awaited within the addition.
     const page = request.kind === "read" && response.ok ? await response.clone().json() : { events: [] };
-    received.events += page.events.length;
+    for (const one of page.pages ?? [page]) received.events += one?.events.length ?? 0;
     return response;
   };
   const takeKinds = () => sent.splice(0).map(({ kind }) => kind);
@@ -154,7 +155,9 @@ test("a condition on several models begins at the lowest head", async () => {
   await stream.append([event(1, "a")]);
   const early = gate();
   let reads = 0;
-  const { client } = watch(options, async ({ kind }, forward) => {
+  const { client } = watch(options, async ({ kind, body }, forward) => {
+    const alone = sendAlone(body);
+    if (alone) return alone;
     const number = kind === "read" ? ++reads : 0;
     if (number === 1) return forward().finally(early.open);
     if (number === 2) await early.opened.then(() => stream.append([event(10, "a")]));
@@ -361,14 +364,14 @@ test("the cache drops its oldest states when it is full", async () => {
   );
 });
 
-test("a command id costs one more read, and its repeat decides on the earlier state", async () => {
+test("a command id costs no further request, and its repeat decides on the earlier state", async () => {
   const { stream, options } = await setUp();
   await stream.append(ones(20));
   await stream.state(sum);
   const command = (client: EventStream<Added>) => client.decide(sum, (total) => added(total), { commandId: "c1" });
   const first = watch(options);
   assert.equal((await command(first.client))?.isRepeat, false);
-  assert.deepEqual([first.takeKinds(), first.received.events], [["read", "read", "append"], 0]);
+  assert.deepEqual([first.takeKinds(), first.received.events], [["read", "append"], 0]);
   const soon = watch(options);
   assert.equal((await command(soon.client))?.isRepeat, true);
   assert.equal(soon.received.events, 3);
@@ -400,7 +403,9 @@ test("a command is not refused because its own first run has taken the last seat
   const command = (client: EventStream<Added>) => client.decide(seats(1), buy, { commandId: "c1" });
   const searched = gate();
   let reads = 0;
-  const { client } = watch(options, async ({ parameters }, forward) => {
+  const { client } = watch(options, async ({ parameters, body }, forward) => {
+    const alone = sendAlone(body);
+    if (alone) return alone;
     if (++reads > 2) return forward();
     if (parameters.get("query")?.includes("command:c1")) return forward().finally(searched.open);
     await searched.opened.then(() => command(stream));

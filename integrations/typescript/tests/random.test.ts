@@ -5,12 +5,14 @@
 // LEAT_TEST_SEEDS=100-200 runs other seeds.
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
 import { defineEvents, EventStream, LeatError, UnknownOutcomeError } from "leat-events";
-import type { DeclaredEvents, Model, NewEvent, StoredEvent } from "leat-events";
+import type { DecideOptions, DeclaredEvents, Model, NewEvent, StoredEvent } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import * as v from "valibot";
+import { sendAlone, withShortPages } from "./pages.js";
 import { Simulation } from "./simulation.js";
 import { range } from "./support.js";
 
@@ -229,11 +231,30 @@ class World {
       const events = call.events.map((event) => ({ ...event, data: scaled(event.data, version === 2 ? 100 : 1) }));
       return call.allows(states) ? events : [];
     };
-    const commandId = simulation.chance(0.2) ? `${number}` : undefined;
-    call.outcome = (await stream.decide(call.models, decision, { commandId, signal })) ? "stored" : "not stored";
-    if (call.outcome === "stored") return;
+    const id = simulation.chance(0.3) ? { commandId: `${number}` } : undefined;
+    const withInput = id && simulation.chance(0.6) ? { ...id, commandName: "change", input: call.events } : undefined;
+    const appended = await stream.decide(call.models, decision, { ...id, ...withInput, signal });
+    call.outcome = appended ? "stored" : "not stored";
+    if (appended && withInput) simulation.after(simulation.below(500), () => this.#repeat(withInput, appended.first));
+    if (appended) return;
     const hasExisted = this.#momentsOf(call).some((moment) => isDeepStrictEqual(this.#fold(call.models, moment), seen));
     this.#check(hasExisted, `call ${number} is refused on ${JSON.stringify(seen)}, which has not existed during it`);
+  }
+
+  /** Another deployment sends the same command, or another one with its id. Its decision has no events. */
+  async #repeat(options: DecideOptions, position: number): Promise<void> {
+    const { stream, models } = this.#open();
+    const change = [{ commandName: "other" }, { input: [] }][this.#simulation.below(4)];
+    const outcome = await stream
+      .decide(models.stock!, () => [], { ...options, ...change })
+      .then(
+        (appended) => appended?.first,
+        (error: LeatError) => error.code,
+      );
+    const mayBeInUse = change !== undefined || this.#moments.at(-1)!.erased.has(position);
+    const isRight =
+      typeof outcome === "string" ? outcome !== "id_in_use" || mayBeInUse : !change && outcome === position;
+    this.#check(isRight, `call ${options.commandId} is sent again with ${JSON.stringify(change)}, and gets ${outcome}`);
   }
 
   /** Delays a request and its answer, and loses some of both. Pages are short, so that folds need several. */
@@ -243,9 +264,11 @@ class World {
       await simulation.sleep(simulation.below(simulation.chance(0.1) ? 150 : 15));
       if (simulation.nowMs < this.#outageEndMs) return Response.json({ code: "unavailable" }, { status: 503 });
       if (simulation.chance(0.02)) throw new TypeError("the request is lost");
-      const target = method === "GET" ? `${url}&limit=${PAGE_EVENTS}` : url;
-      const response = await this.#store.fetch(target, { method, body });
-      if (method === "POST" && response.ok && !response.headers.has("leat-repeat")) this.#record(String(body));
+      const alone = simulation.chance(0.5) && sendAlone(body);
+      if (alone) return alone;
+      const response = await this.#store.fetch(...withShortPages(url, { method, body }, PAGE_EVENTS));
+      const isAppend = method === "POST" && !url.includes("/events/query");
+      if (isAppend && response.ok && !response.headers.has("leat-repeat")) this.#record(String(body));
       await simulation.sleep(simulation.chance(0.002) ? TIMEOUT_MS : simulation.below(15));
       if (simulation.chance(0.03)) throw new TypeError("the answer is lost");
       return response;
@@ -299,6 +322,10 @@ for (const [kind, seeds] of [
   for (let seed = firstSeed; seed <= lastSeed; seed++) {
     test(`random commands on ${kind} events give results of plain folds, with the seed ${seed}`, async (context) => {
       context.mock.method(console, "warn", () => {});
+      // The real one ends in another thread, for which simulated time would not wait.
+      context.mock.method(crypto.subtle, "digest", async (_: string, bytes: Uint8Array) =>
+        createHash("sha256").update(bytes).digest(),
+      );
       await new World(new Simulation(context, seed), kind).run();
     });
   }

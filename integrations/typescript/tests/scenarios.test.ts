@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { capacity, EventStream } from "leat-events";
 import type { Fold, LeatError, NewEvent, Options, Query, QueryItem } from "leat-events";
+import { sendAlone } from "./pages.js";
 import { range, setUp, testOfLeat } from "./support.js";
 
 type Event = { type: string; data: number };
@@ -76,9 +77,12 @@ class Traffic {
   ) {}
 
   async send(url: string, init: RequestInit): Promise<Response> {
+    const alone = sendAlone(init.body);
+    if (alone) return alone;
     if (init.method === "PUT") this.requests.saves++;
     if (init.method === "POST") this.requests.appends++;
-    if (init.method !== "GET") return fetch(url, init);
+    const isLookBeforeSave = url.includes("&limit=1&") && url.includes("&state=");
+    if (init.method !== "GET" || isLookBeforeSave) return fetch(url, init);
     if (this.requests.reads++ === this.step.abortAfterReads) this.stop.abort();
     if (this.#firstRead) await this.#firstRead;
     const read = this.#read(url, init);
@@ -104,7 +108,9 @@ async function play(scenario: Scenario): Promise<void> {
   function clientOf(name: string): EventStream<Event> {
     const traffic = () => running.findLast((step) => step.name === name)!.traffic;
     const fetch = (url: string, init: RequestInit) => traffic().send(url, init);
-    if (!clients.has(name)) clients.set(name, new EventStream({ ...options, ...scenario.clients?.[name], fetch }));
+    // The steps happen between pages, so those must come one after the other.
+    const settings = { ...options, ...scenario.clients?.[name], extraReads: 0, fetch };
+    if (!clients.has(name)) clients.set(name, new EventStream(settings));
     return clients.get(name)!;
   }
 

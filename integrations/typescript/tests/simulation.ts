@@ -3,24 +3,11 @@
 import type { TestContext } from "node:test";
 import { setImmediate as settle } from "node:timers/promises";
 
-export class Simulation {
-  nowMs = 0;
+export class Random {
   #state: number;
-  #timerCount = 0;
-  readonly #timers = new Map<number, { dueMs: number; action: () => void }>();
 
-  /** Replaces the timers, the monotonic clock and the random numbers of the process for one test. */
-  constructor(context: TestContext, seed: number) {
+  constructor(seed: number) {
     this.#state = seed;
-    const replace = (holder: object, name: string, replacement: unknown) => {
-      const original = Reflect.get(holder, name);
-      Reflect.set(holder, name, replacement);
-      context.after(() => Reflect.set(holder, name, original));
-    };
-    replace(globalThis, "setTimeout", (action: () => void, delayMs: number) => this.after(delayMs, action));
-    replace(globalThis, "clearTimeout", (timer: number) => this.#timers.delete(timer));
-    replace(performance, "now", () => this.nowMs);
-    replace(Math, "random", () => this.random());
   }
 
   /** A number from 0 up to 1, which is excluded. */
@@ -35,6 +22,26 @@ export class Simulation {
 
   chance(probability: number): boolean {
     return this.random() < probability;
+  }
+}
+
+export class Simulation extends Random {
+  nowMs = 0;
+  #timerCount = 0;
+  readonly #timers = new Map<number, { dueMs: number; action: () => void }>();
+
+  /** Replaces the timers, the monotonic clock and the random numbers of the process for one test. */
+  constructor(context: TestContext, seed: number) {
+    super(seed);
+    const replace = (holder: object, name: string, replacement: unknown) => {
+      const original = Reflect.get(holder, name);
+      Reflect.set(holder, name, replacement);
+      context.after(() => Reflect.set(holder, name, original));
+    };
+    replace(globalThis, "setTimeout", (action: () => void, delayMs: number) => this.after(delayMs, action));
+    replace(globalThis, "clearTimeout", (timer: number) => this.#timers.delete(timer));
+    replace(performance, "now", () => this.nowMs);
+    replace(Math, "random", () => this.random());
   }
 
   after(delayMs: number, action: () => void): number {

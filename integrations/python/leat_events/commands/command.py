@@ -14,8 +14,8 @@ from ..events.queries import matches
 from ..events.routes import Routes, condition_of, count_up_to
 from ..models.fold import Folded
 from ..models.model import Model
-from ..models.states import Bounds, States
-from .repeats import CommandId, Search
+from ..models.states import Bounds, Planned, States
+from .repeats import CommandId, Search, repeat_of
 from .trial import Conflict, try_events
 
 Decision = Callable[..., Sequence[Event]]
@@ -59,7 +59,7 @@ class Command:
         turns: Turns,
         models: Sequence[Model[Any]],
         decision: AsyncDecision,
-        command_id: str | None,
+        command_id: CommandId | None,
         metadata: Mapping[str, str],
     ) -> None:
         self._routes = routes
@@ -71,7 +71,7 @@ class Command:
         self._is_narrowed = any(model.is_narrowed for model in models)
         self._decision = decision
         self._metadata = metadata
-        self._id = None if command_id is None else CommandId(routes, command_id)
+        self._id = command_id
         self._waits_until = time.monotonic() + (1 - HOLD_SHARE) * routes.api.timeout
         self._waited = 0.0
         self._unsaved: list[Folded] = []
@@ -135,9 +135,25 @@ class Command:
         return await self._refuse(verdict, states, search)
 
     async def _read(self, max_age_ms: int | None) -> tuple[list[Folded], Search | None]:
+        bounds = Bounds(self._waited, max_age_ms)
+        plans = [self._states.plan(identity, bounds) for identity in self._identities]
+        reads = [self._id.first_read] if self._id else []
+        reads += map(self._states.first_read, plans)
+        answers = await self._routes.first_pages(reads, self._waited, max_age_ms)
+        searched = answers.pop(0) if self._id else None
+        plans = [plan._replace(answer=answer) for plan, answer in zip(plans, answers, strict=True)]
+        if self._id and (searched or self._id.input_hash):
+            search = await self._id.search(waited=self._waited, max_age_ms=max_age_ms, answer=searched)
+            states = [] if search.earlier else [await self._states.run(plan) for plan in plans]
+            return states, search
+        return await self._fold_and_search(plans, max_age_ms)
+
+    async def _fold_and_search(
+        self, plans: list[Planned], max_age_ms: int | None
+    ) -> tuple[list[Folded], Search | None]:
         """The search for the id comes last, so that it does not lower the head of the condition."""
         try:
-            states = await self._fold(Bounds(self._waited, max_age_ms))
+            states = [await self._states.run(plan) for plan in plans]
         except Exception as error:
             # A repeat does not need the current states, which can fail at a later event that was erased.
             is_outage = isinstance(error, LeatError) and error.is_temporary()
@@ -149,9 +165,6 @@ class Command:
 
     async def _search(self, max_age_ms: int | None) -> Search | None:
         return await self._id.search(waited=self._waited, max_age_ms=max_age_ms) if self._id else None
-
-    async def _fold(self, bounds: Bounds) -> list[Folded]:
-        return [await self._states.read(identity, bounds) for identity in self._identities]
 
     async def _align(self, states: list[Folded]) -> list[Folded]:
         """Brings states to the highest of their heads, so that they have existed at the same moment."""
@@ -207,7 +220,10 @@ class Command:
     async def _repeat(self, search: Search) -> Appended:
         """Decides on the states from before the earlier command, and compares the events."""
         assert self._id, "only a command with an id searches"
-        states = await self._fold(Bounds(self._waited, before=search.earlier[0].position))
+        if search.has_same_input:
+            return repeat_of(search.earlier)
+        bounds = Bounds(self._waited, before=search.earlier[0].position)
+        states = [await self._states.read(identity, bounds) for identity in self._identities]
         self._check_one_history(states, [search.cursor])
         try:
             decided = await self._call_decision(states)

@@ -6,16 +6,19 @@ from typing import NamedTuple
 
 from ..common.types import START, Appended, Cursor, Event, QueryItem, StoredEvent
 from ..errors import LeatError
-from ..events.command_tag import COMMAND_PREFIX, with_command_tag
+from ..events.command_tag import COMMAND_PREFIX, INPUT_HASH, with_command_tag
 from ..events.declared_type import StoredName
 from ..events.event_json import decode_event, is_same_event
-from ..events.routes import Routes, cursor_of
+from ..events.routes import FirstRead, Routes, cursor_of
+from ..http.api import Json
 
 
 class Search(NamedTuple):
     earlier: list[StoredEvent]
     """The events of the command that has used the id, if there is one."""
     cursor: Cursor
+    has_same_input: bool
+    """Such a repeat needs no decision."""
 
 
 class CommandId:
@@ -24,30 +27,42 @@ class CommandId:
     The id of an event would not do: Leat looks for it only after the cursor, and a later call has a later cursor.
     """
 
-    def __init__(self, routes: Routes, command_id: str) -> None:
+    def __init__(self, routes: Routes, command_id: str, input_hash: str | None) -> None:
         self._routes = routes
         self._id = command_id
         self._tag = COMMAND_PREFIX + command_id
         self.item: QueryItem = {"tags": [self._tag]}
+        self.first_read = FirstRead([self.item], START)
+        self.input_hash = input_hash
 
     def tagged(self, event: Event) -> Event:
+        if self.input_hash:
+            event = replace(event, metadata={**event.metadata, INPUT_HASH: self.input_hash})
         return with_command_tag(event, self._tag)
 
-    async def search(self, after: Cursor = START, *, waited: float, max_age_ms: int | None = None) -> Search:
+    async def search(
+        self, after: Cursor = START, *, waited: float, max_age_ms: int | None = None, answer: Json | None = None
+    ) -> Search:
         """Each model knows whether it may miss events that are gone, so this read does not ask."""
-        tagged: list[StoredEvent] = []
-        while True:
-            page = await self._routes.page([self.item], after, waited=waited, max_age_ms=max_age_ms)
-            tagged += [decode_event(found) for found in page["events"] if self._tag in found["tags"]]
+        tagged: list[Json] = []
+        has_more = True
+        while has_more:
+            page = answer or await self._routes.page([self.item], after, waited=waited, max_age_ms=max_age_ms)
+            answer = None
+            tagged += [found for found in page["events"] if self._tag in found["tags"]]
             after = cursor_of(page)
-            if not page["has_more"]:
-                return Search(first_append(tagged), after)
+            has_more = page["has_more"]
+        earlier = first_append(tagged)
+        # An erasure removes the hash with the other metadata.
+        hashes = {found.get("metadata", {}).get(INPUT_HASH) for found in earlier if not found.get("erased")}
+        has_same_input = self.input_hash is not None and hashes == {self.input_hash}
+        return Search(list(map(decode_event, earlier)), after, has_same_input)
 
     def confirm(self, decided: Sequence[Event], earlier: Sequence[StoredEvent]) -> Appended:
         """Returns the positions of the earlier command if the decision has the same events."""
         if len(decided) != len(earlier) or not all(map(self._is_stored_as, decided, earlier)):
             raise self.in_use(earlier)
-        return Appended(earlier[0].position, earlier[-1].position, is_repeat=True)
+        return repeat_of(earlier)
 
     def in_use(self, earlier: Sequence[StoredEvent]) -> LeatError:
         position = earlier[0].position
@@ -68,10 +83,14 @@ class CommandId:
         return is_same_event(event, stored)
 
 
-def first_append(tagged: Sequence[StoredEvent]) -> list[StoredEvent]:
+def repeat_of(earlier: Sequence[StoredEvent]) -> Appended:
+    return Appended(earlier[0].position, earlier[-1].position, is_repeat=True)
+
+
+def first_append(tagged: Sequence[Json]) -> list[Json]:
     """The events of the first append with a tag. A later one can have copied it from an event."""
     return [
         event
         for index, event in enumerate(tagged)
-        if event.position == tagged[0].position + index and event.timestamp == tagged[0].timestamp
+        if event["position"] == tagged[0]["position"] + index and event["timestamp"] == tagged[0]["timestamp"]
     ]

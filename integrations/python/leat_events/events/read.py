@@ -10,6 +10,7 @@ from ..errors import LeatError
 from ..http.api import RECORDS_MAX, Json, Transmit
 from ..http.read_ahead import ReadAhead
 from .command_tag import is_from_event
+from .long_read import LongRead
 from .queries import without_copied_tag
 from .routes import Routes, cursor_of
 
@@ -77,13 +78,26 @@ class Reader(Generic[D]):
         return list(map(self._decode, islice(self.routes.accepted(page["events"]), count_max)))
 
     async def forwards(self, after: Cursor, before: int | None, limit: int | None) -> Batch[D]:
+        if limit is None:
+            return await self._all(after, before)
         events: list[StoredEvent[D]] = []
         rest = Span(self.query, after, before)
         while True:
-            page, rest = await rest.next_page(self.routes, limit=None if limit is None else limit - len(events))
+            page, rest = await rest.next_page(self.routes, limit=limit - len(events))
             events += self.events_of(page)
             if len(events) == limit or not page["has_more"]:
                 return Batch(events, rest.after)
+
+    async def _all(self, after: Cursor, before: int | None) -> Batch[D]:
+        events: list[StoredEvent[D]] = []
+        async with LongRead(self.routes, self.query) as read:
+            while True:
+                page = await read.page(after, before=before)
+                self.routes.check_kept(page, after)
+                events += self.events_of(page)
+                after = cursor_of(page)
+                if not page["has_more"]:
+                    return Batch(events, after)
 
     async def backwards(self, after: Cursor, before: int | None, limit: int | None) -> Batch[D]:
         events: list[StoredEvent[D]] = []

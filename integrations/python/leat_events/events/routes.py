@@ -1,10 +1,13 @@
 """The requests for one stream of events, and checks of their answers."""
 
 import logging
+import math
 import threading
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ..common.runtime import finish
@@ -32,6 +35,21 @@ log = logging.getLogger("leat_events")
 
 ERASED_CHOICES = ("error", "deliver", "skip")
 LOST_CHOICES = ("error", "skip")
+READS_PER_REQUEST_MAX = 8
+# Time for which reads are sent alone, after an earlier release or a gateway has refused several in one request.
+ALONE_SECONDS = 600
+# A new account of AWS can run ten functions at a time.
+DEFAULT_EXTRA_READS = 3
+# Only a feed that a restore or repair has built has such positions.
+REBUILT_FEED_POSITION_MIN = 2**50
+
+
+class FirstRead(NamedTuple):
+    """The first request of a read."""
+
+    query: Query
+    after: Cursor
+    state: str | None = None
 
 
 class Routes:
@@ -45,6 +63,7 @@ class Routes:
         lost: str,
         warnings: logging.Logger | None = log,
         declarations: Declarations = UNDECLARED,
+        extra_reads: int = DEFAULT_EXTRA_READS,
     ) -> None:
         self.api = api
         self.name = name
@@ -52,6 +71,8 @@ class Routes:
         self.lost = lost
         self.basin = basin
         self.declarations = declarations
+        self.extra_reads = extra_reads
+        self._alone_until = -math.inf
         self._path = f"streams/{quote(name, safe='')}"
         self._warnings = warnings
         self._warned: set[str] = set()
@@ -81,6 +102,33 @@ class Routes:
             return error
         return None
 
+    async def first_pages(self, reads: Sequence[FirstRead], waited: float, max_age_ms: int | None) -> list[Json | None]:
+        """Begins several reads in one request. One that gets no page must be sent alone, which also shows its error."""
+        pages: list[Json | None] = []
+        while group := reads[len(pages) : len(pages) + READS_PER_REQUEST_MAX]:
+            pages += await self._together(group, waited, max_age_ms) or [None] * len(group)
+        return pages
+
+    async def _together(self, group: Sequence[FirstRead], waited: float, max_age_ms: int | None) -> list[Json | None]:
+        if len(group) == 1 or time.monotonic() < self._alone_until:
+            return []
+        reads = [
+            {"query": query, "after": after.position, "history": after.history, "state": state}
+            for query, after, state in group
+        ]
+        parameters = {"basin": self.basin, "max_age_ms": max_age_ms}
+        path = f"{self._path}/events/query"
+        try:
+            answer = await self.api.call(
+                Request("POST", path, parameters, {"reads": reads}, expects="pages", waited=waited)
+            )
+        except LeatError as error:
+            if error.is_temporary() or error.code == "closed":
+                raise
+            self._alone_until = time.monotonic() + ALONE_SECONDS
+            return []
+        return [page and page | {"bytes": answer["bytes"]} for page in answer["pages"]]
+
     async def page(
         self,
         query: Query,
@@ -89,13 +137,19 @@ class Routes:
         waited: float = 0,
         stop: threading.Event | None = None,
         transmit: Transmit | None = None,
+        is_single_attempt: bool = False,
+        answer: Json | None = None,
         **options: object,
     ) -> Json:
-        """Reads one page. `stop` ends a wait, the options are parameters, and the rest is that of a `Request`."""
+        """Reads one page. `stop` ends a wait, the options are parameters, and the rest is that of a `Request`.
+
+        `answer` is the page that `first_pages` has brought for this very read.
+        """
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
         request = read_request(f"{self._path}/events", parameters, query, waited)
+        send = self.api.send if is_single_attempt else self.api.call
         try:
-            page = await self.api.call(replace(request, transmit=transmit) if transmit else request, stop)
+            page = answer or await send(replace(request, transmit=transmit) if transmit else request, stop)
         except LeatError as error:
             # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
             if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
@@ -108,9 +162,9 @@ class Routes:
             raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")
         return page
 
-    async def kept_page(self, query: Query, after: Cursor, **options: object) -> Json:
+    async def kept_page(self, query: Query, after: Cursor, **options: Any) -> Json:
         """Reads one page forwards, and fails if events before it are gone."""
-        page = await self.page(query, after, waited=0, stop=None, transmit=None, **options)
+        page = await self.page(query, after, **options)
         self.check_kept(page, after)
         return page
 
@@ -119,10 +173,20 @@ class Routes:
         oldest = page["oldest"]
         if oldest > count_up_to(after.position):
             remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
-            raise self.events_gone(oldest, remedy)
+            raise self.events_gone(oldest, remedy, page.get("warning"))
 
-    def events_gone(self, oldest: int, remedy: str) -> LeatError:
-        fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
+    def events_gone(self, oldest: int, remedy: str, warning: str | None = None) -> LeatError:
+        """`warning` is that of the page which has shown the gap."""
+        if warning and "--accept-feed" in warning:
+            fact = f"Leat warns about {self.name!r}: {warning}"
+        elif oldest < REBUILT_FEED_POSITION_MIN:
+            fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
+        else:
+            fact = (
+                f"{self.name!r} was built by a restore or repair. It lacks the positions before {oldest}, and may lack "
+                'events. Former positions apply in the stream $former-feed-<id>, and "leat repair BASIN --accept-feed" '
+                "accepts the feed as it is"
+            )
         return LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
 
     def event_lost(self, found: Json) -> LeatError:

@@ -16,6 +16,7 @@ from ..common.surrogates import mended
 from ..errors import LeatError, is_indefinite
 from .connections import Message, Response, Sender
 from .pools import is_loopback
+from .throttling import THROTTLING
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -226,6 +227,8 @@ class Api:
 
     def _answer_of(self, request: Request, response: Response) -> Answer:
         status, text, headers, _ = response
+        if status == 429:
+            THROTTLING.note()
         if 300 <= status < 400 and "location" in headers:
             fact = f"{self.url} has answered {status} with a redirect to {headers['location']}"
             raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")
@@ -240,6 +243,9 @@ class Api:
         if answer is None or (request.expects and request.expects not in answer):
             # A function that ends early can leave a part of its response, or an error of its platform with a 200.
             raise LeatError(f"The answer of {self.url} is incomplete, or not from Leat: {text[:200]!r}")
+        if request.expects in ("events", "pages"):
+            # Long reads limit the size of the pages that wait.
+            answer["bytes"] = len(text)
         return Answer(answer, headers)
 
 

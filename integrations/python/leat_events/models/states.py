@@ -11,7 +11,8 @@ from ..common.runtime import GUARD
 from ..common.types import START, Cursor
 from ..errors import LeatError
 from ..events.annotations import check_annotation
-from ..events.routes import Routes, count_up_to
+from ..events.long_read import LongRead
+from ..events.routes import FirstRead, Routes, count_up_to
 from ..http.api import Json
 from .fold import Fold, Folded, Identity, Snapshot
 from .model import Model
@@ -51,6 +52,30 @@ class Bounds(NamedTuple):
     """Only the events below this position are folded."""
     uses_states: bool = True
     """Otherwise, each attempt begins with the first event."""
+
+
+class Planned(NamedTuple):
+    """A fold that has not sent its first request, so that a command can send it with others."""
+
+    identity: Identity
+    start: Snapshot | Origin
+    bounds: Bounds
+    answer: Json | None = None
+    """The first page, if the caller has it already."""
+
+
+class Attempt(NamedTuple):
+    identity: Identity
+    bounds: Bounds
+    on_other_edition: OnOtherEdition
+    read: LongRead
+
+
+class Step(NamedTuple):
+    """A fold, and the page that it gets next."""
+
+    fold: Fold
+    page: Json
 
 
 class StateCache:
@@ -102,22 +127,27 @@ class States:
 
     async def read(self, identity: Identity, bounds: Bounds) -> Folded:
         """Folds the events that follow a cached state, a saved state, or the start of the stream."""
+        return await self.run(self.plan(identity, bounds))
+
+    def plan(self, identity: Identity, bounds: Bounds) -> Planned:
+        """Chooses where `read` begins."""
         cached = self._cache.get(identity.key)
         if cached and is_below(cached.cursor.position, bounds.before):
-            return await self._read(identity, cached, bounds)
-        return await self._read(identity, Origin.SAVED_STATE, bounds)
+            return Planned(identity, cached, bounds)
+        return Planned(identity, Origin.SAVED_STATE, bounds)
 
     async def read_past(self, identity: Identity, end: Cursor) -> Folded:
         """Folds from the first event up to a cursor. It neither uses nor keeps a state."""
         bounds = Bounds(before=count_up_to(end.position), uses_states=False)
-        folded = await self._read(identity, Origin.FIRST_EVENT, bounds)
+        folded = await self.run(Planned(identity, Origin.FIRST_EVENT, bounds))
         if folded.snapshot.cursor.history != end.history:
             raise LeatError(f"The history of {self._routes.name!r} has changed during the call", code="other_history")
         return folded
 
     async def advance(self, folded: Folded, bounds: Bounds) -> Folded:
         """Folds the events that follow a state of the same call."""
-        return await self._read(folded.identity, folded.snapshot if folded.can_continue else Origin.SAVED_STATE, bounds)
+        start = folded.snapshot if folded.can_continue else Origin.SAVED_STATE
+        return await self.run(Planned(folded.identity, start, bounds))
 
     async def keep(self, folded: Folded) -> None:
         """Caches a state, and saves it if that spares other processes enough events."""
@@ -146,13 +176,20 @@ class States:
         self._cache = StateCache()
         await self._routes.drop_states()
 
-    async def _read(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Folded:
+    async def run(self, planned: Planned) -> Folded:
         for _ in range(STRICT_ATTEMPTS):
-            outcome = await self._attempt(identity, start, OnOtherEdition.RESTART, bounds)
+            outcome = await self._attempt(planned, OnOtherEdition.RESTART)
             if isinstance(outcome, Fold):
                 return outcome.result()
-            start = outcome
-        return await self._read_across_editions(identity, bounds)
+            planned = planned._replace(start=outcome, answer=None)
+        return await self._read_across_editions(planned.identity, planned.bounds)
+
+    def first_read(self, planned: Planned) -> FirstRead:
+        identity, start, bounds, _ = planned
+        if isinstance(start, Snapshot):
+            return FirstRead(identity.model.query, start.cursor)
+        asks_for_state = start is Origin.SAVED_STATE and bounds.uses_states and self._server_has_states
+        return FirstRead(identity.model.query, START, identity.saved_name if asks_for_state else None)
 
     async def _read_across_editions(self, identity: Identity, bounds: Bounds) -> Folded:
         """Folds from the first event, whatever the editions are, until a fold confirms the one before it.
@@ -162,7 +199,7 @@ class States:
         earlier = None
         for seconds in self._routes.api.pauses_after_first(lambda: bounds.waited):
             await self._routes.api.pause(seconds)
-            fold = await self._attempt(identity, Origin.FIRST_EVENT, OnOtherEdition.GO_ON, bounds)
+            fold = await self._attempt(Planned(identity, Origin.FIRST_EVENT, bounds), OnOtherEdition.GO_ON)
             if not isinstance(fold, Fold):
                 continue
             if not fold.has_several_editions:
@@ -172,69 +209,94 @@ class States:
             earlier = fold
         raise self._routes.other_edition()
 
-    async def _attempt(
-        self, identity: Identity, start: Snapshot | Origin, on_other_edition: OnOtherEdition, bounds: Bounds
-    ) -> Fold | Origin:
+    async def _attempt(self, planned: Planned, on_other_edition: OnOtherEdition) -> Fold | Origin:
         """Returns the finished fold, or the origin of the next attempt."""
-        page = await self._first_page(identity, start, bounds)
-        if page is None:
-            return Origin.SAVED_STATE
-        fold = self._begin(identity, start, page, bounds)
-        if fold is None:
-            return Origin.FIRST_EVENT
-        unsaved_pages = 0
+        identity, start, bounds, _ = planned
+        async with LongRead(self._routes, identity.model.query) as read:
+            attempt = Attempt(identity, bounds, on_other_edition, read)
+            page = await self._first_page(attempt, planned)
+            if page is None:
+                return Origin.SAVED_STATE
+            fold = self._begin(identity, start, page, bounds)
+            return await self._finish(attempt, Step(fold, page)) if fold else Origin.FIRST_EVENT
+
+    async def _finish(self, attempt: Attempt, step: Step | None) -> Fold | Origin:
+        identity = attempt.identity
+        unsaved_pages = 0.0
         saved_at = time.monotonic()
-        while page is not None:
+        while step:
+            fold, page = step
             if not fold.has_edition_of(page):
                 self._cache.remove(identity.key)
-                if on_other_edition is OnOtherEdition.RESTART:
+                if attempt.on_other_edition is OnOtherEdition.RESTART:
                     break
             self._warn_about_skipped_units(identity, page)
             fold.apply(page, self._routes.accepted(page["events"], erased=identity.erased))
             if not page["has_more"]:
                 return fold
-            unsaved_pages += 1
+            unsaved_pages += attempt.read.weight_of_page
+            later = None
             if unsaved_pages >= SAVE_AFTER_PAGES or time.monotonic() - saved_at > SAVE_AFTER_SECONDS:
-                if progress := progress_of(fold, bounds):
-                    await self.keep(progress)
+                later = await self._save_progress(attempt, fold)
                 unsaved_pages = 0
                 saved_at = time.monotonic()
-            page = await self._next_page(identity, fold, bounds)
+            step = later or await self._next_step(attempt, fold)
         return Origin.SAVED_STATE
 
-    async def _first_page(self, identity: Identity, start: Snapshot | Origin, bounds: Bounds) -> Json | None:
-        if isinstance(start, Snapshot):
-            return await self._page(identity, start.cursor, bounds)
-        if start is Origin.SAVED_STATE and bounds.uses_states and self._server_has_states:
-            try:
-                return await self._page(identity, START, bounds, identity.saved_name)
-            except LeatError as error:
-                # Releases up to 0.1.3 refuse the parameter.
-                if error.status != 400 or "`state`" not in str(error):
-                    raise
-                self._server_has_states = False
-        page = await self._page(identity, START, bounds)
+    async def _save_progress(self, attempt: Attempt, fold: Fold) -> Step | None:
+        """A save replaces any state. So this looks for a later one first, and returns the step that continues it."""
+        identity, bounds, on_other_edition, _ = attempt
+        progress = progress_of(fold, bounds)
+        if progress is None or not self.cache(progress):
+            return None
+        try:
+            page = await self._routes.page(
+                identity.model.query, START, state=identity.saved_name, limit=1, is_single_attempt=True
+            )
+        except LeatError:
+            return None
+        self._check_oldest(identity.model, page)
+        is_later = "state" in page and page["state"]["position"] >= progress.end
+        later = self._begin(identity, Origin.SAVED_STATE, page, bounds) if is_later else None
+        if later is None:
+            await self.save(progress)
+        # A fold across editions must see each event itself.
+        return Step(later, page) if later and on_other_edition is OnOtherEdition.RESTART else None
+
+    async def _first_page(self, attempt: Attempt, planned: Planned) -> Json | None:
+        _, after, state = self.first_read(planned)
+        try:
+            page = await self._page(attempt, after, state, planned.answer)
+        except LeatError as error:
+            # Releases up to 0.1.3 refuse the parameter.
+            if state is None or error.status != 400 or "`state`" not in str(error):
+                raise
+            self._server_has_states = False
+            page = await self._page(attempt, START)
         if page and page.get("edition"):
             self._server_has_states = True
         return page
 
-    async def _next_page(self, identity: Identity, fold: Fold, bounds: Bounds) -> Json | None:
+    async def _next_step(self, attempt: Attempt, fold: Fold) -> Step | None:
         try:
-            return await self._page(identity, fold.cursor, bounds)
+            page = await self._page(attempt, fold.cursor)
         except BaseException:
             # A call that fails or is cancelled leaves its progress to the next one.
-            if progress := progress_of(fold, bounds):
+            if progress := progress_of(fold, attempt.bounds):
                 self._cache_if_sound(progress)
             raise
+        return Step(fold, page) if page else None
 
-    async def _page(self, identity: Identity, after: Cursor, bounds: Bounds, state: str | None = None) -> Json | None:
+    async def _page(
+        self, attempt: Attempt, after: Cursor, state: str | None = None, answer: Json | None = None
+    ) -> Json | None:
         """Returns `None` if the cursor is outdated. `state` is the name of a saved state."""
-        model = identity.model
+        identity, bounds, _, read = attempt
         # Leat returns a saved state only to a read without bounds.
         before = bounds.before if state is None else None
         try:
-            page = await self._routes.page(
-                model.query, after, waited=bounds.waited, max_age_ms=bounds.max_age_ms, state=state, before=before
+            page = await read.page(
+                after, answer=answer, waited=bounds.waited, max_age_ms=bounds.max_age_ms, state=state, before=before
             )
             if after.position is not None:
                 self._routes.check_kept(page, after)
@@ -243,10 +305,13 @@ class States:
                 raise
             self._cache.remove(identity.key)
             return None
+        self._check_oldest(identity.model, page)
+        return cut_before(page, bounds.before)
+
+    def _check_oldest(self, model: Model[Any], page: Json) -> None:
         if page["oldest"] > 0 and model.from_ != "oldest":
             remedy = f'If the model {model.name!r} is right without them, give it from_="oldest"'
-            raise self._routes.events_gone(page["oldest"], remedy)
-        return cut_before(page, bounds.before)
+            raise self._routes.events_gone(page["oldest"], remedy, page.get("warning"))
 
     def _begin(self, identity: Identity, start: Snapshot | Origin, page: Json, bounds: Bounds) -> Fold | None:
         """Begins a fold for its first page, unless the cached or saved state is of no use."""

@@ -31,9 +31,6 @@ export type Call = {
   signal: AbortSignal | undefined;
 };
 
-/** The result of a search for the id of the command. */
-type Search = { earlier: EarlierCommand | undefined; cursor: Cursor };
-
 /** Events that have passed their trial, and the items of their condition. */
 type Approval = { kind: "approval"; identified: Identified; items: ConditionItem[] };
 type Verdict = Approval | { kind: "no events" } | { kind: "error"; error: unknown };
@@ -106,13 +103,15 @@ export class Command {
   }
 
   async #decide(turn: Turn, maxAgeMs: number | undefined): Promise<Appended | undefined> {
-    const searching = this.#search({ maxAgeMs });
-    const folding = this.#fold({ maxAgeMs });
-    await Promise.allSettled([searching, folding]);
-    // A repeat does not need the current states, which may fail at a later event that was erased.
-    const search = await searching;
+    const { id } = this.#call;
+    const options = { ...this.#limits, maxAgeMs };
+    const folds = this.#models.map((model) => this.#client.states.plan(model, options));
+    const reads = [...(id ? [id.firstRead] : []), ...folds.map(({ first }) => first)];
+    const answers = await this.#client.reader.firstPages(reads, options);
+    // A repeat does not need the current states, which may take long, or fail at a later event that was erased.
+    const search = id && (await id.search({ ...options, answer: answers.shift() }));
     if (search?.earlier) return this.#repeat(turn, search.earlier, search.cursor);
-    let states = await folding;
+    let states = await all(folds.map((fold, index) => fold.run(answers[index])));
     const searched = search ? [search] : [];
     this.#checkOneHistory([...states, ...searched]);
     for (const folded of states) this.#saves.push(this.#client.states.keep(folded, this.#call.signal));
@@ -132,25 +131,11 @@ export class Command {
     turn.end();
     // The states must not have the events of a command with the same id.
     if (search && states.some((folded) => positionOf(folded) > positionOf(search))) {
-      const later = await this.#search({ after: search.cursor });
+      const later = await id?.search(this.#limits, search.cursor);
       if (later?.earlier) return this.#repeat(turn, later.earlier, later.cursor);
     }
     if (verdict.kind === "error") throw verdict.error;
     return undefined;
-  }
-
-  /** Looks for the events of a command with the same id, if this command has an id. */
-  async #search({ after, maxAgeMs }: { after?: Cursor; maxAgeMs?: number }): Promise<Search | undefined> {
-    const { id } = this.#call;
-    if (!id) return undefined;
-    // Each model knows whether it may miss events that are gone.
-    const options = { ...this.#limits, maxAgeMs, mayBeginLate: true };
-    const { events, cursor } = await this.#client.reader.all([id.item], after, options);
-    return { earlier: id.findIn(events), cursor };
-  }
-
-  #fold(options: { maxAgeMs?: number; before?: number }): Promise<Folded[]> {
-    return all(this.#models.map(async (model) => this.#client.states.read(model, { ...this.#limits, ...options })));
   }
 
   /** Brings states to the highest of their heads, so that they have existed at the same moment. */
@@ -188,7 +173,9 @@ export class Command {
   /** Decides on the states from before the earlier command. Its condition has allowed what it has not seen of them. */
   async #repeat(turn: Turn, earlier: EarlierCommand, cursor: Cursor): Promise<Appended> {
     turn.end();
-    const states = await this.#fold({ before: earlier.first });
+    if (earlier.withSameInput) return earlier.withSameInput;
+    const options = { ...this.#limits, before: earlier.first };
+    const states = await all(this.#models.map(async (model) => this.#client.states.read(model, options)));
     this.#checkOneHistory([{ cursor }, ...states]);
     return earlier.confirm(this.#callDecision(states), this.#call.signal);
   }

@@ -6,23 +6,27 @@ import { checkArray, hasCode } from "../errors.js";
 import type { LeatError } from "../errors.js";
 import { withFirstId } from "../events/append.js";
 import { withoutCopiedTag } from "../events/command-tag.js";
+import { readAll } from "../events/long-read.js";
 import { START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
 import { isModel } from "../models/model.js";
 import { Command } from "./command.js";
 import type { Call, CommandClient } from "./command.js";
+import { hashOfInput } from "./input.js";
 import { CommandId } from "./repeats.js";
 
 /** `subject` is a query, a model, or an object of models. */
-export function decide(
+export async function decide(
   client: CommandClient,
   subject: unknown,
   decision: Decision<never>,
-  { commandId, signal }: DecideOptions,
+  options: DecideOptions,
 ): Promise<Appended | undefined> {
-  const { declarations, options, writer } = client;
-  const id = commandId === undefined ? undefined : new CommandId(commandId, options.stream, declarations);
+  const { writer } = client;
+  const { commandId, signal } = options;
   const metadata = writer.metadataOfCall();
+  const hashing = hashOfInput(options);
+  const id = commandId === undefined ? undefined : new CommandId(client, commandId, hashing && (await hashing));
   const decideOn = async (input: unknown, query: Query) => {
     const decided = await untilAborted(decision(input as never), signal);
     checkArray(decided, "The result of a decision");
@@ -50,9 +54,17 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
     throw reader.eventsGone(oldest, 'To decide without them, use a model that has the field from: "oldest".');
   };
   const attempt = async () => {
-    const { events, cursor } = await reader.all(boundary, known.cursor, { signal }).catch(adviseModel);
-    known = { events: known.events.concat(events), cursor };
+    const options = { signal, keepsMarks: true };
+    const answer = reader.page(boundary, known.cursor, options);
+    const firstPage = await answer.catch(adviseModel);
+    // A repeat with an input does not need the rest of a long read.
+    const search = id?.inputHash && firstPage.has_more ? await id.search({ signal }) : undefined;
+    if (search?.earlier?.withSameInput) return search.earlier.withSameInput;
+    const { events, cursor } = await readAll(reader, boundary, known.cursor, { ...options, answer }).catch(adviseModel);
     const earlier = id?.findIn(events);
+    if (earlier?.withSameInput) return earlier.withSameInput;
+    for (const event of events) declarations.unmark(event);
+    known = { events: known.events.concat(events), cursor };
     if (earlier) {
       // The condition of the earlier command has ensured that it has seen exactly these events.
       const before = inputOf(known.events.filter(({ position }) => position < earlier.first));

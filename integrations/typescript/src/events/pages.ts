@@ -1,9 +1,9 @@
 // Reads pages of events, and checks that they leave no gap.
 
 import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
-import { LeatError } from "../errors.js";
-import { isAbort, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
-import type { Connection, Limits, Request } from "../http/connection.js";
+import { checkWholeNumber, LeatError } from "../errors.js";
+import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
+import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
 import { withWholeCharacters } from "./data.js";
 import type { Found } from "./found.js";
@@ -15,9 +15,16 @@ export const START: Cursor = { position: null, history: null };
 export const LARGE_PAGE_EVENTS = 10_000;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
+const READS_PER_REQUEST_MAX = 8;
+/** Time for which reads are sent alone, after an earlier release or a gateway has refused several in one request. */
+const ALONE_MS = 600_000;
+/** A new account of AWS can run ten functions at a time. */
+const DEFAULT_EXTRA_READS = 3;
+/** Only a feed that a restore or repair has built has such positions. */
+const REBUILT_FEED_POSITION_MIN = 2 ** 50;
 
 /** A batch with its erased and lost events. */
-type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
+export type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
 
 export type Page<E extends AnyEvent = AnyEvent> = {
   state?: { position: number; data: unknown };
@@ -35,6 +42,8 @@ export type Page<E extends AnyEvent = AnyEvent> = {
   warning?: string;
   /** Stands for the prefix that the token puts before the names of streams. */
   namespace?: string;
+  /** The length of the answer that has brought the page. */
+  bytes?: number;
 };
 
 export type PageOptions = Limits & {
@@ -53,10 +62,20 @@ export type PageOptions = Limits & {
   backwards?: true;
   limit?: number;
   ahead?: ReadAhead;
+  isSingleAttempt?: boolean;
+  /** Whether the events keep the metadata of their command. */
+  keepsMarks?: boolean;
+  /** The outcome of this very request, if the caller has it already. */
+  answer?: Promise<Page>;
 };
+
+/** The first request of a read. */
+export type FirstRead = Pick<PageOptions, "state" | "keepsMarks"> & { query: Query; cursor: Cursor };
+type SharedOptions = Limits & Pick<PageOptions, "maxAgeMs">;
 
 /** Its events are in their stored form, apart from those of `backwards` and `delivered`. */
 export class Reader<E extends AnyEvent = AnyEvent> {
+  readonly extraReads: number;
   readonly #connection: Connection;
   readonly #declarations: Declarations;
   readonly #options: Options<"deliver">;
@@ -64,8 +83,11 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #name: string;
   /** Stands for an empty query, because a server without a root token ignores links, and would send all events. */
   readonly #queryOfLink: Query;
+  #aloneUntilMs = -Infinity;
 
   constructor(connection: Connection, options: Options<"deliver">, path: string, declarations: Declarations) {
+    this.extraReads = options.extraReads ?? DEFAULT_EXTRA_READS;
+    checkWholeNumber("extraReads", this.extraReads, 0);
     this.#connection = connection;
     this.#declarations = declarations;
     this.#options = options;
@@ -74,15 +96,20 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     this.#queryOfLink = queryOfLink(options.link ?? "") ?? [];
   }
 
-  /** Returns all matches after a cursor. */
-  async all(query: Query, after: Cursor | undefined, options: PageOptions): Promise<FoundBatch<E>> {
-    const all: FoundBatch<E> = { events: [], cursor: checkCursor(after) };
-    for (;;) {
-      const page = await this.page(query, all.cursor, options);
-      all.events.push(...page.events);
-      all.cursor = { position: page.head, history: page.history };
-      if (!page.has_more) return all;
+  /** Begins several reads, in one request if Leat can. Returns the `answer` for each, once all have settled. */
+  async firstPages(reads: FirstRead[], options: SharedOptions): Promise<Promise<Page<E>>[]> {
+    const answers: Promise<Page<E>>[] = [];
+    while (answers.length < reads.length) {
+      const group = reads.slice(answers.length, answers.length + READS_PER_REQUEST_MAX);
+      const together = this.#fetchTogether(group, options);
+      const pageOf = async ({ query, cursor, ...own }: FirstRead, index: number) => {
+        const pages = await together;
+        return pages[index] ?? this.#fetchPage(query, cursor, { ...options, ...own });
+      };
+      answers.push(...group.map(pageOf));
     }
+    await Promise.allSettled(answers);
+    return answers;
   }
 
   /** Yields batches of up to 1,000 events, and at least one. With `waitSecs`, it does not end. */
@@ -110,7 +137,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   /** Returns the page that follows a cursor. */
   async page(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
-    const page = await this.#fetchPage(query, cursor, options);
+    const page = (await (options.answer ?? this.#fetchPage(query, cursor, options))) as Page<E>;
     if (!options.mayBeginLate || cursor.position !== null) this.#checkContinues(page, cursor);
     return page;
   }
@@ -158,27 +185,64 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   async #fetchPage(given: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
-    const query = this.#declarations.expand(given?.length === 0 ? this.#queryOfLink : given);
+    const query = this.#storedForm(given);
     const request = this.#request(query, cursor, options);
     const answer = await this.#connection.call<Page<E>>(request).catch((error: unknown) => {
       if (isAbort(error, options.signal)) throw error;
       throw this.#explain(this.#declarations.explainDenial(error, query), cursor);
     });
-    const page = answer.body;
+    return this.#received(answer, (body) => body, options);
+  }
+
+  /** A read that gets no page here must be sent alone, which also shows its error. */
+  async #fetchTogether(group: FirstRead[], { maxAgeMs, ...limits }: SharedOptions): Promise<(Page<E> | null)[]> {
+    if (group.length < 2 || performance.now() < this.#aloneUntilMs) return [];
+    const reads = group.map(({ query, cursor, state }) => ({
+      query: this.#storedForm(query),
+      after: cursor.position,
+      history: cursor.history,
+      state,
+    }));
+    const parameters = { basin: this.#options.basin, max_age_ms: maxAgeMs };
+    const body = JSON.stringify({ reads });
+    const request = { ...limits, path: `${this.#path}/events/query`, parameters, body, expects: "pages" };
+    try {
+      const answer = await this.#connection.call<{ pages: (Page<E> | null)[] }>(request);
+      return group.map((read, index) =>
+        answer.body.pages[index] ? this.#received(answer, ({ pages }) => pages[index]!, read) : null,
+      );
+    } catch (error) {
+      if (!(error instanceof LeatError) || isTemporary(error) || isAbort(error, limits.signal)) throw error;
+      this.#aloneUntilMs = performance.now() + ALONE_MS;
+      return [];
+    }
+  }
+
+  #storedForm(query: Query): Query {
+    return this.#declarations.expand(query?.length === 0 ? this.#queryOfLink : query);
+  }
+
+  /** Completes a page of an answer. */
+  #received<Body>(answer: Answer<Body>, pageIn: (body: Body) => Page<E>, { keepsMarks }: PageOptions): Page<E> {
+    const page = pageIn(answer.body);
     // A saved state stays as it is.
     const mended = withWholeCharacters(answer.text);
-    if (mended !== answer.text) page.events = JSON.parse(mended).events;
-    for (const event of page.events) this.#declarations.unmark(event);
+    if (mended !== answer.text) page.events = pageIn(JSON.parse(mended)).events;
+    if (!keepsMarks) {
+      for (const event of page.events) this.#declarations.unmark(event);
+    }
     page.namespace = namespaceOf(answer.headers);
+    page.bytes = answer.text.length;
     return page;
   }
 
   /** Only a long query goes into the body, because earlier releases of Leat lack that route. */
   #request(query: Query, { position, history }: Cursor, options: PageOptions): Request {
-    const { signal, waitedMs, waitSecs, maxAgeMs, state, since, before, until, backwards, limit, ahead } = options;
+    const { waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
+    const { signal, waitedMs, ahead, isSingleAttempt } = options;
     const range = { after: position, history, before, until, backwards: backwards && "true", limit };
     const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state, since };
-    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs, ahead };
+    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs, ahead, isSingleAttempt };
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
@@ -200,10 +264,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Leat accepts a read from the start although events are gone, and its earlier releases accept any position. */
-  #checkContinues({ head, oldest, history }: Page<E>, cursor: Cursor): void {
+  #checkContinues({ head, oldest, history, warning }: Page<E>, cursor: Cursor): void {
     const position = cursor.position ?? -1;
     if (position > (head ?? -1)) throw this.#beyondEnd(cursor);
-    if (oldest > position + 1) throw this.#gapBefore(oldest, history);
+    if (oldest > position + 1) throw this.#gapBefore(oldest, history, warning);
   }
 
   otherHistory(): LeatError {
@@ -218,18 +282,29 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return new LeatError("other_edition", `${fact} Repeat the call when that has ended, or raise timeoutMs.`);
   }
 
-  eventsGone(oldest: number, remedy: string): LeatError {
-    const fact = `The first ${oldest} events of ${this.#name} have expired or were trimmed.`;
-    return new LeatError("events_gone", `${fact} ${remedy}`, { oldest });
+  /** `warning` is that of the page which has shown the gap. */
+  eventsGone(oldest: number, remedy: string, warning?: string): LeatError {
+    return new LeatError("events_gone", `${this.#causeOfGap(oldest, warning)}. ${remedy}`, { oldest });
+  }
+
+  #causeOfGap(oldest: number, warning: string | undefined): string {
+    if (warning?.includes("--accept-feed")) return `Leat warns about ${this.#name}: ${warning}`;
+    if (oldest < REBUILT_FEED_POSITION_MIN)
+      return `The first ${oldest} events of ${this.#name} have expired or were trimmed`;
+    return (
+      `${this.#name} was built by a restore or repair. It lacks the positions before ${oldest}, and may lack events. ` +
+      'Former positions apply in the stream $former-feed-<id>, and "leat repair BASIN --accept-feed" accepts the ' +
+      "feed as it is"
+    );
   }
 
   #beyondEnd({ position }: Cursor): LeatError {
     return new LeatError("beyond_end", `Position ${position} is beyond the end of ${this.#name}.`);
   }
 
-  #gapBefore(oldest: number, history: string | null): LeatError {
+  #gapBefore(oldest: number, history: string | null, warning?: string): LeatError {
     const cursor = JSON.stringify({ position: oldest - 1, history });
-    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`);
+    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`, warning);
   }
 
   /** Throws for an event without its content, unless the user wants it delivered or skipped. */

@@ -5,6 +5,7 @@ import { checkWholeNumber, explainUnknownParameter, LeatError } from "../errors.
 import { PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { hasCopiedTag, itemForRead } from "./command-tag.js";
+import { LongRead } from "./long-read.js";
 import { checkCursor, START } from "./pages.js";
 import type { Found } from "./found.js";
 
@@ -23,13 +24,21 @@ export class Reads {
     const { after, before, limit = Infinity, signal } = await this.#rangeOf(query, options);
     const result: Result = { events: [], cursor: after };
     const isEmpty = before !== undefined && before <= (after.position ?? -1) + 1;
-    for (let hasMore = !isEmpty; hasMore && result.events.length < limit;) {
-      const missing = limit - result.events.length;
-      const range = { before, limit: missing < PAGE_EVENTS_MAX ? missing : undefined };
-      const page = await reader.page(query, result.cursor, { ...range, signal });
-      result.events.push(...reader.delivered(page.events));
-      result.cursor = { position: page.head, history: page.history };
-      hasMore = page.has_more;
+    const read = new LongRead(reader, query);
+    try {
+      for (let hasMore = !isEmpty; hasMore && result.events.length < limit;) {
+        const missing = limit - result.events.length;
+        const range = { before, limit: missing < PAGE_EVENTS_MAX ? missing : undefined, signal };
+        // A read with a limit may not need the pages ahead.
+        const page = await (limit === Infinity
+          ? read.page(result.cursor, range)
+          : reader.page(query, result.cursor, range));
+        result.events.push(...reader.delivered(page.events));
+        result.cursor = { position: page.head, history: page.history };
+        hasMore = page.has_more;
+      }
+    } finally {
+      read.close();
     }
     return result;
   }

@@ -4,6 +4,7 @@ import type { Options } from "../common/types.js";
 import { LeatError } from "../errors.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
 import { isRedirect, isTemporaryFailure, retry, withoutCache } from "./retries.js";
+import { noteThrottling } from "./throttling.js";
 
 /** What ends the requests of a call early. */
 export type Limits = {
@@ -24,6 +25,8 @@ export type Request = Limits & {
   expects?: string;
   /** Time for which Leat may hold the request. */
   waitMs?: number;
+  /** Whether the caller can do without the answer, so that a failure is not repeated. */
+  isSingleAttempt?: boolean;
   /** Gets each attempt, and the function that sends a request. */
   ahead?: { exchange(request: Request, send: Exchange): Promise<Exchanged> };
 };
@@ -31,7 +34,7 @@ export type Request = Limits & {
 export type Exchanged = [response: Response, text: string];
 export type Exchange = (request: Request) => Promise<Exchanged>;
 
-type Answer<Body> = { body: Body; text: string; headers: Headers };
+export type Answer<Body> = { body: Body; text: string; headers: Headers };
 
 const TIMEOUT_MS_MAX = 2 ** 31;
 /** Longest time for which a caller waits for a request that it does not need. */
@@ -91,6 +94,7 @@ export class Connection {
         throw error;
       }
     };
+    if (request.isSingleAttempt) return attempt();
     return this.retry(attempt, isTemporary, request.signal, () => request.waitedMs ?? 0);
   }
 
@@ -158,6 +162,7 @@ export class Connection {
       const headers = Number(parameters.limit) > PAGE_EVENTS_MAX ? this.#headersOfLargePage : this.#headers;
       const init = { method: method ?? (body ? "POST" : "GET"), headers, body, signal: attempt.signal };
       const response = await this.#fetchAsSent(url, { ...init, ...withoutCache() });
+      if (response.status === 429) noteThrottling();
       return [response, await response.text()];
     } catch (cause) {
       signal?.throwIfAborted();

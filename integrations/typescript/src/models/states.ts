@@ -3,9 +3,10 @@
 import type { Cursor } from "../common/types.js";
 import { hasCode, isUnknownField, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
+import { LongRead } from "../events/long-read.js";
 import { START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
-import type { Page } from "../events/pages.js";
+import type { FirstRead, Page } from "../events/pages.js";
 import type { Limits } from "../http/connection.js";
 import { Cache } from "./cache.js";
 import { Fold } from "./fold.js";
@@ -42,6 +43,15 @@ export type FoldOptions = Limits & {
   isPast?: boolean;
 };
 
+/** A fold that has not sent its first request, so that a command can send it with others. */
+export type Planned = { first: FirstRead; run(answer?: Promise<Page>): Promise<Folded> };
+
+/** One attempt to fold. `onChange` says what another edition causes. */
+type Attempt = { identity: Identity; onChange: "restart" | "go on"; options: FoldOptions };
+type Running = Attempt & { read: LongRead };
+/** A fold, and the page that it gets next. */
+type Step = { fold: Fold; page: Page };
+
 /** The states of the models of one client. */
 export class States {
   readonly #client: Client;
@@ -58,11 +68,17 @@ export class States {
 
   /** Folds the events that follow a cached state, a saved state, or the start of the stream. */
   read(model: AnyModel, options: FoldOptions): Promise<Folded> {
+    return this.plan(model, options).run();
+  }
+
+  /** Chooses where `read` begins. */
+  plan(model: AnyModel, options: FoldOptions): Planned {
     const identity = identify(model, this.#client.options, this.#client.declarations);
     const cached = this.#cache.get(identity.key);
     const isEarlyEnough = cached && (cached.cursor.position ?? -1) < (options.before ?? Infinity);
     const isUsable = isEarlyEnough && this.#reproduces(identity, cached.sample);
-    return this.#read(identity, isUsable ? cached : "saved state", options);
+    const start = isUsable ? cached : "saved state";
+    return { first: firstReadOf(identity, start), run: (answer) => this.#read(identity, start, options, answer) };
   }
 
   /** Folds the events from the first one up to a cursor. It neither uses nor keeps a state. */
@@ -82,18 +98,8 @@ export class States {
 
   /** Caches a state at once, and saves it if that spares other clients enough events. It does not fail. */
   async keep(folded: Folded, signal: AbortSignal | undefined): Promise<void> {
-    const { connection, options, path } = this.#client;
-    const { identity, json, sample, timestamp, cursor, edition, unsaved } = folded;
-    if (!this.#cacheIfSound(folded) || unsaved < SAVE_AFTER_EVENTS) return;
-    const data: Saved = { state: JSON.parse(json), sample, timestamp };
-    if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return;
-    this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
-    // A link can only read.
-    if (options.link) return;
-    const { savedName: name, model } = identity;
-    const body = JSON.stringify({ name, query: model.query, position: cursor.position, edition, data });
-    const parameters = { basin: options.basin };
-    await connection.sendOptional({ method: "PUT", path: `${path}/state`, parameters, body, signal });
+    const data = this.#cacheForSaving(folded);
+    if (data) await this.#save(folded, data, signal);
   }
 
   /** Drops the saved states of the stream. That changes its edition, so other clients drop their cached ones. */
@@ -109,10 +115,35 @@ export class States {
     }
   }
 
-  async #read(identity: Identity, first: Snapshot | Origin, options: FoldOptions): Promise<Folded> {
+  /** Caches a state, and returns its data if the caller must save it. Other calls then count it as saved. */
+  #cacheForSaving(folded: Folded): Saved | undefined {
+    const { identity, json, sample, timestamp, cursor, edition, unsaved } = folded;
+    if (!this.#cacheIfSound(folded) || unsaved < SAVE_AFTER_EVENTS) return undefined;
+    const data: Saved = { state: JSON.parse(json), sample, timestamp };
+    if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return undefined;
+    this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
+    // A link can only read.
+    return this.#client.options.link ? undefined : data;
+  }
+
+  async #save({ identity, cursor, edition }: Folded, data: Saved, signal: AbortSignal | undefined): Promise<void> {
+    const { connection, options, path } = this.#client;
+    const { savedName: name, model } = identity;
+    const body = JSON.stringify({ name, query: model.query, position: cursor.position, edition, data });
+    const parameters = { basin: options.basin };
+    await connection.sendOptional({ method: "PUT", path: `${path}/state`, parameters, body, signal });
+  }
+
+  async #read(
+    identity: Identity,
+    first: Snapshot | Origin,
+    options: FoldOptions,
+    answer?: Promise<Page>,
+  ): Promise<Folded> {
     let start = first;
     for (let attempts = 0; attempts < STRICT_ATTEMPTS; attempts++) {
-      const outcome = await this.#attempt(identity, start, "restart", options);
+      const attempt: Attempt = { identity, onChange: "restart", options };
+      const outcome = await this.#attempt(attempt, start, attempts === 0 ? answer : undefined);
       if (outcome instanceof Fold) return outcome.result();
       start = options.isPast ? "first event" : outcome;
     }
@@ -128,7 +159,7 @@ export class States {
     const { connection, reader } = this.#client;
     let earlier: Fold | undefined;
     const attempt = async () => {
-      const fold = await this.#attempt(identity, "first event", "go on", options);
+      const fold = await this.#attempt({ identity, onChange: "go on", options }, "first event");
       if (!(fold instanceof Fold)) throw reader.otherEdition();
       if (!fold.hasSeveralEditions) return fold.result();
       if (earlier && fold.confirms(earlier)) return earlier.result();
@@ -139,43 +170,67 @@ export class States {
     return connection.retry(attempt, isUnconfirmed, options.signal, () => options.waitedMs ?? 0);
   }
 
-  /** Returns the finished fold, or the origin of the next attempt. `onChange` says what another edition causes. */
-  async #attempt(
-    identity: Identity,
-    start: Snapshot | Origin,
-    onChange: "restart" | "go on",
-    options: FoldOptions,
-  ): Promise<Fold | Origin> {
-    const isCached = typeof start === "object";
-    const state = start === "saved state" ? identity.savedName : undefined;
-    let page = await this.#page(identity, isCached ? start.cursor : START, state, options);
-    if (typeof page === "string") return page;
-    const fold = this.#begin(identity, isCached ? start : undefined, page, options);
-    if (!fold) return "first event";
+  /** Returns the finished fold, or the origin of the next attempt. */
+  async #attempt(attempt: Attempt, start: Snapshot | Origin, answer?: Promise<Page>): Promise<Fold | Origin> {
+    const { identity, options } = attempt;
+    const running = { ...attempt, read: new LongRead(this.#client.reader, identity.model.query) };
+    try {
+      const page = await this.#page(running, firstReadOf(identity, start), answer);
+      if (typeof page === "string") return page;
+      const fold = this.#begin(identity, typeof start === "object" ? start : undefined, page, options);
+      return fold ? await this.#finish(running, { fold, page }) : "first event";
+    } finally {
+      running.read.close();
+    }
+  }
+
+  async #finish(running: Running, first: Step): Promise<Fold | Origin> {
+    const { identity, onChange } = running;
+    let step = first;
     let lastSave = { pages: 0, atMs: performance.now() };
-    for (let pages = 1; ; pages++) {
+    for (let pages = 1; ; pages += running.read.weightOfPage) {
+      const { fold, page } = step;
       if (!fold.hasEditionOf(page)) {
         this.#cache.delete(identity.key);
         if (onChange === "restart") return "saved state";
       }
       fold.apply(page, this.#accepted(identity, page.events));
       if (!page.has_more) return fold;
+      let later: Step | undefined;
       if (pages - lastSave.pages >= SAVE_AFTER_PAGES || performance.now() - lastSave.atMs > SAVE_AFTER_MS) {
-        const progress = progressOf(fold, options);
-        if (progress) await this.keep(progress, options.signal);
+        later = await this.#saveProgress(running, fold);
         lastSave = { pages, atMs: performance.now() };
       }
-      page = await this.#nextPage(identity, fold, options);
-      if (typeof page === "string") return page;
+      const next = later ?? (await this.#nextStep(running, fold));
+      if (typeof next === "string") return next;
+      step = next;
     }
   }
 
-  async #nextPage(identity: Identity, fold: Fold, options: FoldOptions): Promise<Page | Origin> {
+  /** A save replaces any state. So this looks for a later one first, and returns the step that continues from it. */
+  async #saveProgress({ identity, onChange, options }: Attempt, fold: Fold): Promise<Step | undefined> {
+    const progress = progressOf(fold, options);
+    const data = progress && this.#cacheForSaving(progress);
+    if (!data) return undefined;
+    const { model, savedName } = identity;
+    const mayBeginLate = model.from === "oldest";
+    const look = { ...options, state: savedName, limit: 1, mayBeginLate, isSingleAttempt: true };
+    const page = await this.#client.reader.page(model.query, START, look).catch(() => undefined);
+    if (!page) return undefined;
+    const isLater = page.state && page.state.position > (fold.cursor.position ?? -1);
+    const later = isLater && this.#begin(identity, undefined, page, options);
+    if (!later) await this.#save(progress, data, options.signal);
+    // A fold across editions must see each event itself.
+    return later && onChange === "restart" ? { fold: later, page } : undefined;
+  }
+
+  async #nextStep(running: Running, fold: Fold): Promise<Step | Origin> {
     try {
-      return await this.#page(identity, fold.cursor, undefined, options);
+      const page = await this.#page(running, { cursor: fold.cursor });
+      return typeof page === "string" ? page : { fold, page };
     } catch (error) {
       // A call that fails or is aborted leaves its progress to the next one.
-      const progress = progressOf(fold, options);
+      const progress = progressOf(fold, running.options);
       if (progress) this.#cacheIfSound(progress);
       throw error;
     }
@@ -183,16 +238,16 @@ export class States {
 
   /** Returns the page after a cursor, or the origin of the next attempt. `state` is the name of a saved state. */
   async #page(
-    { model, key }: Identity,
-    cursor: Snapshot["cursor"],
-    state: string | undefined,
-    options: FoldOptions,
+    { identity, options, read }: Running,
+    { cursor, state }: Omit<FirstRead, "query">,
+    answer?: Promise<Page>,
   ): Promise<Page | Origin> {
+    const { model, key } = identity;
     // Leat returns a saved state only to a read without bounds.
     const range = state === undefined ? {} : { state, before: undefined };
     try {
-      const page = await this.#client.reader.page(model.query, cursor, { ...options, ...range, mayBeginLate: true });
-      if (page.oldest > 0 && model.from !== "oldest") throw this.#eventsGone(model, page.oldest);
+      const page = await read.page(cursor, { ...options, ...range, answer, mayBeginLate: true });
+      if (page.oldest > 0 && model.from !== "oldest") throw this.#eventsGone(model, page);
       return cutBefore(page, options.before ?? Infinity);
     } catch (error) {
       if (state !== undefined && isUnknownField(error, "state")) return "first event";
@@ -265,10 +320,15 @@ export class States {
     this.#client.warnings.once(kind, `The model ${JSON.stringify(model.name)} ${text}`);
   }
 
-  #eventsGone({ name }: AnyModel, oldest: number): LeatError {
+  #eventsGone({ name }: AnyModel, { oldest, warning }: Page): LeatError {
     const remedy = `If the model ${JSON.stringify(name)} is right without them, give it the field from: "oldest".`;
-    return this.#client.reader.eventsGone(oldest, remedy);
+    return this.#client.reader.eventsGone(oldest, remedy, warning);
   }
+}
+
+function firstReadOf({ model, savedName }: Identity, start: Snapshot | Origin): FirstRead {
+  if (typeof start === "object") return { query: model.query, cursor: start.cursor };
+  return { query: model.query, cursor: START, state: start === "saved state" ? savedName : undefined };
 }
 
 /** The state so far, unless the fold is for the past. Only the last state of a fold must be JSON. */

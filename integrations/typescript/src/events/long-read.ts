@@ -1,0 +1,122 @@
+// Reads the pages of one query forwards, and fetches later ones ahead.
+
+import { untilAborted } from "../common/signals.js";
+import type { Cursor, Query } from "../common/types.js";
+import { PAGE_EVENTS_MAX } from "../http/connection.js";
+import type { FoundBatch, Page, PageOptions, Reader } from "./pages.js";
+import { endOf, positionsOf, Ranges } from "./ranges.js";
+import type { Range } from "./ranges.js";
+
+/** Each time that ranges have not paid, twice as many ordinary pages come before the next try, up to this number. */
+const PAUSE_PAGES_MAX = 16;
+/** A first page from fewer positions was cheap, so the second one is an ordinary page, too. */
+const COSTLY_PAGE_POSITIONS = 10_000;
+
+/** Takes the place of `Reader.page`. Its calls may have any cursor and `since`, but must have the same `before`. */
+export class LongRead {
+  readonly #reader: Reader;
+  readonly #query: Query;
+  /** The page that the caller has got last, and the position at which it began. */
+  #last: { page: Page; start: number } | undefined;
+  #since: string | undefined;
+  #ranges: Ranges | undefined;
+  #pausePages = 1;
+  #pagesUntilRanges = 0;
+  #isClosed = false;
+
+  constructor(reader: Reader, query: Query) {
+    this.#reader = reader;
+    this.#query = query;
+  }
+
+  /** How much the last page counts as progress. That of a range can be short, and has shared its time with others. */
+  get weightOfPage(): number {
+    if (!this.#ranges || !this.#last) return 1;
+    return Math.max(1 / (1 + this.#reader.extraReads), this.#last.page.events.length / PAGE_EVENTS_MAX);
+  }
+
+  /** Only a page that this very call has requested can end the read. */
+  async page(cursor: Cursor, options: PageOptions): Promise<Page> {
+    this.#since = options.since;
+    let page = await this.#pageAhead(cursor, options);
+    if (!page) {
+      this.#dropRanges();
+      this.#pagesUntilRanges--;
+      page = await this.#reader.page(this.#query, cursor, options);
+    }
+    const start = (cursor.position ?? -1) + 1;
+    if (!this.#last && positionsOf(page, start) < COSTLY_PAGE_POSITIONS) this.#pagesUntilRanges = 1;
+    this.#last = { page, start };
+    return page;
+  }
+
+  /** Ends the requests that are under way. */
+  close(): void {
+    this.#isClosed = true;
+    this.#dropRanges();
+  }
+
+  async #pageAhead(cursor: Cursor, options: PageOptions): Promise<Page | undefined> {
+    if (!this.#last) return undefined;
+    const { page: last, start } = this.#last;
+    if (!last.has_more || last.head !== cursor.position || last.history !== cursor.history) return undefined;
+    if (!this.#ranges && this.#pagesUntilRanges <= 0) await this.#planRanges(last, start, options);
+    const fetched = await untilAborted(this.#ranges?.take(endOf(last)), options.signal);
+    if (!fetched) return undefined;
+    const page = { ...fetched.page, has_more: true };
+    // An earlier page may have reported the erasure of an event that this one still has, and no later page would.
+    const mark = options.since ?? last.mark;
+    if (page.mark === mark) return { ...page, erased: [] };
+    return fetched.since === mark ? page : undefined;
+  }
+
+  /** Divides the positions up to the last match, unless one more page will probably have them all. */
+  async #planRanges(last: Page, start: number, options: PageOptions): Promise<void> {
+    const { extraReads } = this.#reader;
+    // A page with a state does not show how many positions fill a page.
+    if (last.state || endOf(last) <= start || !Ranges.hasCapacity(extraReads)) return;
+    this.#pausePages = Math.min(2 * this.#pausePages, PAUSE_PAGES_MAX);
+    this.#pagesUntilRanges = this.#pausePages;
+    const { history, bytes = 0 } = last;
+    const { limit, keepsMarks } = options;
+    const whole = { start: endOf(last), end: await this.#lastMatchAfter(last, options) };
+    const size = { positions: positionsOf(last, start), events: limit ?? PAGE_EVENTS_MAX, bytes };
+    const isOutdated = this.#isClosed || this.#ranges || this.#last?.page !== last;
+    if (isOutdated || whole.end - whole.start <= size.positions) return;
+    const fetch = async (range: Range, signal: AbortSignal) => {
+      const since = this.#since;
+      const bounded = { before: range.end, limit, since, keepsMarks, signal, isSingleAttempt: true };
+      const page = await this.#reader.page(this.#query, { position: range.start - 1, history }, bounded);
+      return { page, since, bytes: page.bytes ?? 0 };
+    };
+    this.#ranges = new Ranges({ whole, size, extraReads, fetch });
+  }
+
+  /** The position of the last match, or that at which the search for it has ended. It is 0 after a failure. */
+  async #lastMatchAfter({ head, history }: Page, { before, signal }: PageOptions): Promise<number> {
+    const options = { before, signal, backwards: true, limit: 1, isSingleAttempt: true } as const;
+    const page = await this.#reader.page(this.#query, { position: head, history }, options).catch(() => undefined);
+    return page?.events[0]?.position ?? page?.next ?? 0;
+  }
+
+  #dropRanges(): void {
+    this.#ranges?.close();
+    this.#ranges = undefined;
+  }
+}
+
+/** Returns all matches after a cursor, in their stored form. */
+export async function readAll(reader: Reader, query: Query, after: Cursor, options: PageOptions): Promise<FoundBatch> {
+  const read = new LongRead(reader, query);
+  const all: FoundBatch = { events: [], cursor: after };
+  try {
+    for (let { answer } = options; ; answer = undefined) {
+      const page = await read.page(all.cursor, { ...options, answer });
+      all.events.push(...page.events);
+      all.cursor = { position: page.head, history: page.history };
+      if (!page.has_more) return all;
+    }
+  } finally {
+    read.close();
+  }
+}
