@@ -10,6 +10,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from .commands.command import HOLD_SHARE, AsyncDecision, Command, Decided
+from .commands.input_hash import hash_of_input
+from .commands.repeats import CommandId
 from .common.checks import check_choice, check_whole_number, milliseconds
 from .common.runtime import Runtime
 from .common.turns import Turns
@@ -33,7 +35,15 @@ from .events.define import EventTypes
 from .events.past import AsOf, check_before, cursor_at
 from .events.queries import check_cursor, without_copied_tag
 from .events.read import Batches, Following, Reader, check_tags
-from .events.routes import ERASED_CHOICES, LOST_CHOICES, Routes, condition_of, count_up_to, explaining_denial
+from .events.routes import (
+    DEFAULT_EXTRA_READS,
+    ERASED_CHOICES,
+    LOST_CHOICES,
+    Routes,
+    condition_of,
+    count_up_to,
+    explaining_denial,
+)
 from .events.stored_form import UNDECLARED
 from .http.api import NAME_BYTES_MAX, URL, Api, Json
 from .http.connections import Connections, Sender
@@ -81,6 +91,7 @@ class AsyncEventStream(Handlers):
         erased: Literal["error", "deliver", "skip"] = "error",
         lost: Literal["error", "skip"] = "error",
         code_version: str = "",
+        extra_reads: int = DEFAULT_EXTRA_READS,
         http: "httpx2.AsyncClient | Callable[[], httpx2.AsyncClient] | None" = None,
     ) -> None:
         """Takes the options of `EventStream`.
@@ -95,6 +106,7 @@ class AsyncEventStream(Handlers):
             raise ValueError(f"timeout must be at least {TIMEOUT_SECONDS_MIN} seconds and finite, but is {timeout!r}")
         check_choice(erased, ERASED_CHOICES, "erased")
         check_choice(lost, LOST_CHOICES, "lost")
+        check_whole_number(extra_reads, "extra_reads")
         if not isinstance(code_version, str):
             raise TypeError(f"code_version must be a string, but is {code_version!r}")
         if events is not None and not isinstance(events, EventTypes):
@@ -108,7 +120,9 @@ class AsyncEventStream(Handlers):
         else:
             sender = Connections(url, timeout / 2, runtime, http)
         api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
-        self._routes = Routes(api, basin, stream, erased=erased, lost=lost, declarations=declarations)
+        self._routes = Routes(
+            api, basin, stream, erased=erased, lost=lost, declarations=declarations, extra_reads=extra_reads
+        )
         self._receiver = Receiver(self._routes, Signatures(api))
         self._states = States(self._routes, code_version)
         self._turns = Turns(runtime, HOLD_SHARE * timeout)
@@ -273,12 +287,26 @@ class AsyncEventStream(Handlers):
 
     @overload
     async def decide(
-        self, models: Model[A], decision: Callable[[A], Decided], *, command_id: str | None = None
+        self,
+        models: Model[A],
+        decision: Callable[[A], Decided],
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     @overload
     async def decide(
-        self, models: tuple[Model[A], Model[B]], decision: Callable[[A, B], Decided], *, command_id: str | None = None
+        self,
+        models: tuple[Model[A], Model[B]],
+        decision: Callable[[A, B], Decided],
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     @overload
@@ -288,15 +316,32 @@ class AsyncEventStream(Handlers):
         decision: Callable[[A, B, C], Decided],
         *,
         command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     @overload
     async def decide(
-        self, models: list[Model[Any]], decision: AsyncDecision, *, command_id: str | None = None
+        self,
+        models: list[Model[Any]],
+        decision: AsyncDecision,
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     async def decide(
-        self, models: Model[Any] | Sequence[Model[Any]], decision: AsyncDecision, *, command_id: str | None = None
+        self,
+        models: Model[Any] | Sequence[Model[Any]],
+        decision: AsyncDecision,
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None:
         """Appends the events that `decision` returns for the states of the models. It may be a coroutine function.
 
@@ -313,8 +358,10 @@ class AsyncEventStream(Handlers):
             raise TypeError(f"decide needs a Model, or a tuple or list of them, but got {models!r}")
         if command_id is not None and (not isinstance(command_id, str) or not command_id):
             raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
+        input_hash = hash_of_input(command_id, command_name, input, input_key)
+        identified = None if command_id is None else CommandId(self._routes, command_id, input_hash)
         metadata = common_metadata(self._metadata)
-        return await Command(self._routes, self._states, self._turns, checked, decision, command_id, metadata).run()
+        return await Command(self._routes, self._states, self._turns, checked, decision, identified, metadata).run()
 
     @overload
     async def select(

@@ -25,6 +25,7 @@ from .errors import UnknownOutcomeError
 from .events.append import MetadataOption
 from .events.define import EventTypes
 from .events.past import AsOf
+from .events.routes import DEFAULT_EXTRA_READS
 from .memory import MemoryStore
 from .models.model import Model
 from .reactions.deliveries import Body, Delivery, Headers, OnExpired
@@ -65,6 +66,7 @@ class EventStream(Handlers):
         erased: Literal["error", "deliver", "skip"] = "error",
         lost: Literal["error", "skip"] = "error",
         code_version: str = "",
+        extra_reads: int = DEFAULT_EXTRA_READS,
         http: "httpx2.Client | Callable[[], httpx2.Client] | None" = None,
     ) -> None:
         """A failing request or a conflicting decision is repeated for `timeout` seconds.
@@ -78,6 +80,8 @@ class EventStream(Handlers):
         `metadata` is added to each new event. It can be a function, which is called once for each append or command.
 
         Clients share the states of models only if they have the same `code_version`, such as the id of a deployment.
+
+        A long read fetches several ranges at once, while the process has fewer than `extra_reads` such requests.
 
         `http` is a client of httpx2 with your own signatures, certificates or tracing, which you close. It can also be
         a function that creates one, which is called for each process and event loop, and after a failed connection.
@@ -99,6 +103,7 @@ class EventStream(Handlers):
             erased=erased,
             lost=lost,
             code_version=code_version,
+            extra_reads=extra_reads,
             http=cast(Any, http),
         )
         self._receiver = self._core._receiver
@@ -214,7 +219,14 @@ class EventStream(Handlers):
 
     @overload
     def decide(
-        self, models: Model[A], decision: Callable[[A], Sequence[Event]], *, command_id: str | None = None
+        self,
+        models: Model[A],
+        decision: Callable[[A], Sequence[Event]],
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     @overload
@@ -224,6 +236,9 @@ class EventStream(Handlers):
         decision: Callable[[A, B], Sequence[Event]],
         *,
         command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     @overload
@@ -233,15 +248,32 @@ class EventStream(Handlers):
         decision: Callable[[A, B, C], Sequence[Event]],
         *,
         command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     @overload
     def decide(
-        self, models: list[Model[Any]], decision: Decision, *, command_id: str | None = None
+        self,
+        models: list[Model[Any]],
+        decision: Decision,
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None: ...
 
     def decide(
-        self, models: Model[Any] | Sequence[Model[Any]], decision: Decision, *, command_id: str | None = None
+        self,
+        models: Model[Any] | Sequence[Model[Any]],
+        decision: Decision,
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | None = None,
     ) -> Appended | None:
         """Calls `decision` with the state of each model, and appends the events that it returns.
 
@@ -251,13 +283,25 @@ class EventStream(Handlers):
         Of all commands with one `command_id`, only one appends. For the others, `decision` gets the states from before
         that command. It must then return the same types, tags and data, or the call fails with `id_in_use`.
 
+        `input` is what the caller has asked for, as JSON, a dataclass or a Pydantic model. A repeat with the same
+        `command_id`, `command_name` and `input` needs no fold and no decision. The events keep a hash of these three,
+        so an input with personal data needs the secret `input_key`.
+
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.
 
         Example:
             bank.decide(balance, lambda cents: [MONEY.event(Withdrawn("ann", 70))] if cents >= 70 else [])
         """
-        return finish(self._core.decide(cast(Any, models), decision, command_id=command_id))
+        deciding = self._core.decide(
+            cast(Any, models),
+            decision,
+            command_id=command_id,
+            command_name=command_name,
+            input=input,
+            input_key=input_key,
+        )
+        return finish(deciding)
 
     def select(self, view: "View[A]", read: Callable[[A], B], *, max_age: timedelta | float | None = None) -> B:
         """Brings a view up to date, calls `read` with a connection to one snapshot of it, and returns the result.

@@ -181,6 +181,11 @@ export type Options<OnErased extends "deliver" = never> = {
   /** Stands for the code that models call, such as the id of a deployment. States of another version are not used. */
   codeVersion?: string;
   /**
+   * A long read fetches several ranges at once, while the process has fewer than this number of such requests. The
+   * default is 3.
+   */
+  extraReads?: number;
+  /**
    * Whether a read throws at an erased event, delivers it, or skips it. `deliver` must also be a type argument.
    * Default: `error`.
    */

@@ -14,7 +14,7 @@ const PAST = ["after", "before", "asOf"];
 const KNOWN = {
   EventStream: [
     ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "events", "metadata"],
-    ...["timeoutMs", "codeVersion", "erased", "lost", "undeclared", "fetch"],
+    ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch"],
   ],
   setUp: [],
   read: [...PAST, "limit", "signal"],
