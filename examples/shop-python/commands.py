@@ -6,6 +6,7 @@ from leat_events import AsyncEventStream, Event
 
 from events import REGISTERED, SCHEDULED, SHOP, Cancelled, Ordered, Paid, Price, Registered, Scheduled, Ticket
 from models import Buyer, Order, Seats, buyer_of, exists, order_of, seats_of
+from views import CUSTOMERS
 
 TICKETS_MAX = 2
 
@@ -70,4 +71,4 @@ async def cancel_if_unpaid(shop: AsyncEventStream, order: str) -> None:
 
 
 async def forget(shop: AsyncEventStream, customer: str) -> None:
-    await shop.erase(REGISTERED.query(f"customer:{customer}"))
+    await shop.erase(REGISTERED.query(f"customer:{customer}"), views=[CUSTOMERS])

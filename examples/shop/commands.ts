@@ -3,6 +3,7 @@
 import { createHmac } from "node:crypto";
 import type { Price, Sale, Shop, Ticket } from "./events.ts";
 import { buyerOf, seatsOf } from "./models.ts";
+import { customers } from "./views.ts";
 
 const TICKETS_MAX = 2;
 
@@ -58,5 +59,5 @@ export async function cancelIfUnpaid(shop: Shop, sale: Sale): Promise<void> {
 }
 
 export async function forget(shop: Shop, customer: string): Promise<void> {
-  await shop.erase([{ types: ["registered"], tags: [`customer:${customer}`] }]);
+  await shop.erase([{ types: ["registered"], tags: [`customer:${customer}`] }], { views: [customers] });
 }
