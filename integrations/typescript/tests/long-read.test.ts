@@ -65,8 +65,9 @@ test("at most 16 MiB of pages wait for a slow one", async () => {
     return Response.json(ranges < 10 ? { ...page, padding } : page);
   });
   const reading = client.read();
-  for (let idleTicks = 0; idleTicks < 50; await tick())
+  for (let idleTicks = 0; idleTicks < 50; await tick()) {
     idleTicks = ranges > 0 && seen.running === 1 ? idleTicks + 1 : 0;
+  }
   assert.equal(ranges, 5);
   slow.open();
   assert.deepEqual(numbers(await reading), range(EVENTS));

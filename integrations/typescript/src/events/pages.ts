@@ -289,8 +289,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   #causeOfGap(oldest: number, warning: string | undefined): string {
     if (warning?.includes("--accept-feed")) return `Leat warns about ${this.#name}: ${warning}`;
-    if (oldest < REBUILT_FEED_POSITION_MIN)
+    if (oldest < REBUILT_FEED_POSITION_MIN) {
       return `The first ${oldest} events of ${this.#name} have expired or were trimmed`;
+    }
     return (
       `${this.#name} was built by a restore or repair. It lacks the positions before ${oldest}, and may lack events. ` +
       'Former positions apply in the stream $former-feed-<id>, and "leat repair BASIN --accept-feed" accepts the ' +
