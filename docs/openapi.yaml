@@ -710,7 +710,7 @@ paths:
         - $ref: '#/components/parameters/MaxAge'
         - $ref: '#/components/parameters/FeedPrefix'
         - $ref: '#/components/parameters/FeedTypes'
-      responses: &event_read_responses
+      responses:
         '200':
           description: A page of events
           content:
@@ -783,7 +783,11 @@ paths:
     post:
       operationId: queryEvents
       summary: Read or follow events, with a query that may be too long for a URL
-      description: The query in the body replaces the parameters `query`, `tag`, `type` and `stream`. All else is as in `GET …/events`.
+      description: |
+        The `query` in the body replaces the parameters `query`, `tag`, `type` and `stream`. All else is as in `GET …/events`.
+
+        With `reads` in its place, the answer has the first page of each read. Their fields mean what the parameters mean. The URL
+        then takes only `basin`, `link`, `max_age_ms` and the filter of a feed. Releases before 0.1.7 refuse `reads` with 400.
       tags: [Events]
       security: *reads
       parameters: *event_read_parameters
@@ -793,11 +797,55 @@ paths:
           application/json:
             schema:
               type: object
-              required: [query]
+              description: It has either `query` or `reads`
               properties:
                 query: { $ref: '#/components/schemas/EventQuery' }
+                reads:
+                  type: array
+                  minItems: 1
+                  maxItems: 8
+                  items:
+                    type: object
+                    required: [query]
+                    additionalProperties: false
+                    properties:
+                      query: { $ref: '#/components/schemas/EventQuery' }
+                      after: { type: [integer, 'null'], minimum: 0 }
+                      before: { type: [integer, 'null'], minimum: 0 }
+                      limit: { type: [integer, 'null'], minimum: 1, description: 'A page has at most 1,000 events' }
+                      history: { type: [string, 'null'] }
+                      state: { type: [string, 'null'] }
+                      since: { type: [string, 'null'] }
             example: { query: [{ tags: ['course:c1'] }] }
-      responses: *event_read_responses
+      responses:
+        '200':
+          description: A page of events, or one for each of the `reads`
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - $ref: '#/components/schemas/EventPage'
+                  - type: object
+                    required: [pages]
+                    properties:
+                      pages:
+                        type: array
+                        description: '`null` stands for a read that has failed, or has no room beside the others. Send it alone'
+                        items:
+                          oneOf:
+                            - $ref: '#/components/schemas/EventPage'
+                            - type: 'null'
+            text/event-stream:
+              schema: { type: string }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409':
+          description: The read cannot continue without a gap, or the basin is being deleted
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsDeclined' }
+        '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
 
   /v1/streams/{stream}/state:
     parameters:
