@@ -1,9 +1,9 @@
 """Changes that raise no version: a further field, type or tag, a default, and an erasure. Also mistakes with times."""
 
 import logging
-import textwrap
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
+from random import Random
 from unittest.mock import patch
 from uuid import UUID, uuid4
 
@@ -183,15 +183,15 @@ class Additions(InMemory, WarningCase):
                 self.assert_warnings("each read can get another value")
 
     def test_models_that_differ_only_in_an_object_without_visible_content_are_reported(self):
-        def model(name, wrapper):
-            return Model(name, [], 0, lambda lines, event: lines + len(wrapper.wrap(event.type)))
+        def model(name, dice):
+            return Model(name, [], 0, lambda total, _: total + dice.randrange(6))
 
-        narrow, wide = textwrap.TextWrapper(10), textwrap.TextWrapper(80)
-        for name, wrapper in [("narrow", narrow), ("narrow", narrow), ("wide", wide)]:
-            self.stream.state(model(name, wrapper))
+        one, other = Random(10), Random(80)
+        for name, dice in [("one", one), ("one", one), ("other", other)]:
+            self.stream.state(model(name, dice))
         self.assert_warnings()
-        self.stream.state(model("narrow", wide))
-        self.assert_warnings("'narrow' share a state.*TextWrapper")
+        self.stream.state(model("one", other))
+        self.assert_warnings("'one' share a state.*Random")
 
     def test_a_time_in_another_unit_or_place_is_refused_or_reported(self):
         now = datetime(2026, 3, 31, tzinfo=UTC)

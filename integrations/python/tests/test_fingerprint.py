@@ -83,6 +83,7 @@ EDITS = [
     (DOES_NOT, "calls = $\ndef apply(total, event):\n    global calls\n    calls += 1\n    print(calls)"),
     (DOES_NOT, "@dataclass\nclass S:\n    fee: int\n    pid: int\nS1 = S(0, $)\napply = lambda n, _: n + S1.fee"),
     # Objects of libraries
+    (FOLDS_AGAIN, "import calendar\nV = calendar.Calendar($)\napply = lambda: V"),
     (FOLDS_AGAIN, "V = library.Period($)\napply = lambda: V"),
     (FOLDS_AGAIN, "V = {'a': [library.Period({$, 'b', 'c'})]}\napply = lambda: V"),
     (FOLDS_AGAIN, "V = library.Rule($)\napply = lambda: V"),

@@ -87,9 +87,22 @@ const SCHEMAS: Record<string, (field: string, choice: string) => object> = {
       lines: z.array(z.object({ [field]: z.string().optional() }).transform((line) => line)),
       kind: z.enum(["a", choice]).describe(crypto.randomUUID()),
       at: z.coerce.date().max(new Date(Math.random() * 1e12)),
-      id: z.number().default(Math.random),
+      id: z
+        .number()
+        .max(1 + Math.random())
+        .default(Math.random),
     }),
   "Zod with preprocess": (field, choice) => z.preprocess((data) => data, z.object({ [field]: z.literal(choice) })),
+  "a pipe of Zod": (field, choice) =>
+    z
+      .unknown()
+      .pipe(z.object({ [field]: z.literal(choice) }))
+      .transform(String),
+  "a lazy union of Zod": (field, choice) =>
+    z.lazy(() => z.discriminatedUnion("kind", [z.object({ kind: z.literal("a"), [field]: z.literal(choice) })])),
+  "an endless schema of Valibot": function tree(field, choice): v.GenericSchema {
+    return v.lazy(() => v.object({ [field]: v.literal(choice), parent: v.optional(tree(field, choice)) }));
+  },
   "Zod Mini": (field, choice) =>
     mini.object({
       lines: mini.array(mini.object({ [field]: mini.optional(mini.string()) })),

@@ -7,15 +7,15 @@ from datetime import timedelta, tzinfo
 from functools import cached_property, lru_cache
 from typing import Any, Literal, NamedTuple
 
+from .sources import distribution_of
+
 # These modules describe code, or the process.
 MODULES_OF_TOOLS = re.compile(
     r"(os|re|types|typing|typing_extensions|functools|dataclasses|enum|weakref|logging|opentelemetry|tqdm|attr"
     r"|annotated_types|pydantic\.(fields|_internal))\b"
 )
-# Loggers, tracers, spans, connections and iterators have these.
-METHODS_OF_TOOLS = frozenset(
-    ["debug", "unbind", "start_span", "set_attribute", "set_tag", "connect", "close", "__next__"]
-)
+# Loggers, tracers, spans and iterators have these.
+METHODS_OF_TOOLS = frozenset(["debug", "unbind", "start_span", "set_attribute", "set_tag", "__next__"])
 # By convention, a text in angle brackets only describes its object.
 DESCRIPTION = re.compile(r"<.*>|0x[0-9a-f]{6}", re.DOTALL)
 
@@ -33,9 +33,12 @@ def role_of(kind: type) -> Literal["tool", "value", "unknown"]:
     # A proxy or a mock claims another class.
     is_proxy = definer_of("__class__", kind) is not object
     is_of_tools = kind.__module__ == "builtins" or MODULES_OF_TOOLS.match(kind.__module__)
-    if is_proxy or is_of_tools or not METHODS_OF_TOOLS.isdisjoint(dir(kind)):
+    if is_proxy or is_of_tools or any(callable(getattr(kind, name, None)) for name in METHODS_OF_TOOLS):
         return "tool"
-    return "unknown" if definer_of("__eq__", kind) is object else "value"
+    if definer_of("__eq__", kind) is not object:
+        return "value"
+    is_connection = hasattr(kind, "connect") or hasattr(kind, "close")
+    return "tool" if is_connection else "unknown"
 
 
 def definer_of(name: str, kind: type) -> type:
@@ -59,8 +62,15 @@ def content_of(value: Any) -> Content:
             return Content(pickled_parts(value))
     text = str(value)
     if DESCRIPTION.search(text):
-        return Content([], is_whole=False)
+        return Content(settings_of(value), is_whole=False)
     return Content([text], is_whole=role_of(kind) != "value")
+
+
+def settings_of(value: object) -> list[object]:
+    """Those of an object such as a `Calendar`. Outside of the standard library, they can be the ids of a trace."""
+    attributes = getattr(value, "__dict__", {})
+    is_plain = all(isinstance(part, str | int | float | None) for part in attributes.values())
+    return [attributes] if attributes and is_plain and distribution_of(type(value).__module__) == "python" else []
 
 
 def pickled_parts(value: Any) -> list[object]:

@@ -93,7 +93,8 @@ export class Declarations {
     const parsed = parse(type, copyOf(event.data));
     if (parsed.fault !== undefined) throw withIssues(refusal(parsed.fault), parsed.issues);
     if (varies(type, event.data)) {
-      throw refusal("gets a random value or the time from its schema, and each read would get another");
+      const { message } = refusal("gets a random value or the time from its schema, and each read would get another");
+      throw new TypeError(`${message} Put that value into the data, or compute it outside of the schema.`);
     }
     const tags = type.tags ? type.tags(parsed.value) : [];
     if (!Array.isArray(tags)) throw refusal("gets no array from the function tags of its declaration");
