@@ -34,6 +34,14 @@ from leat_events.reactions.calls import Call
 PAYMENTS = [Event("paid", data=number) for number in range(3)]
 
 
+class CarelessError(UnavailableError):
+    def __init__(self, **fields):
+        vars(self).update(fields)
+
+    def __str__(self):
+        return self.missing
+
+
 def remaining(seconds):
     return SimpleNamespace(get_remaining_time_in_millis=lambda: 1_000 * seconds)
 
@@ -151,6 +159,8 @@ class Handlers(TestCase):
     def test_each_platform_answers_each_outcome(self):
         outcomes = [
             (ValueError("bug"), 500, {}),
+            (CarelessError(), 503, {}),
+            (CarelessError(retry_after="soon"), 503, {}),
             (LeatError("", code="event_erased"), 500, {}),
             (LeatError("no answer"), 503, {}),
             (LeatError("the token has expired", 401), 503, {}),
@@ -297,7 +307,7 @@ class Handlers(TestCase):
             headers = of_old_leat(self.headers) | {"leat-timeout-ms": limit}
             return call_lambda(handler, headers, self.body, *context, **request_context)[0], self.take_tried()
 
-        self.assertEqual(outcome_of("50000"), (200, [0, 1, 2]))
+        self.assertEqual(outcome_of("50000"), (504, [0, 1, 2]))
         self.assertEqual(seen, [(False, 29), (False, 9), (True, 0)])
         self.assertEqual(outcome_of("10000"), (504, [0]))
         # Leat 0.1.4 names no limit, and waits for at most 30 seconds.
@@ -462,6 +472,18 @@ class Handlers(TestCase):
         for options in [{}, {"concurrency": 1}]:
             handler = self.stream.lambda_handler(self.failing(Interrupt()), **options)
             self.assertRaises(Interrupt, call_lambda, handler, self.headers, self.body)
+
+    def test_a_reaction_that_returns_because_its_call_has_ended_is_not_done(self):
+        pass_time = self.stop_clock()
+
+        def react(event, context):
+            while event.position == 2 and not context.has_ended:
+                pass_time(1)
+
+        status, headers, _ = call_wsgi(self.stream.wsgi_handler(self.logged(react)), self.headers, self.body)
+        self.assertEqual((status, headers["leat-next"]), (504, "2"))
+        handler = self.stream.sqs_handler(self.logged(react), report_batch_item_failures=True)
+        self.assertEqual(handler(records({}, {}, {}), remaining(10)), {"batchItemFailures": [{"itemIdentifier": "m2"}]})
 
     def test_a_call_that_has_no_time_left_blames_no_event(self):
         handler = self.stream.lambda_handler(self.logged())

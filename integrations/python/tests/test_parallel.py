@@ -170,8 +170,8 @@ class Parallel(TestCase):
     def test_tasks_keep_the_order_of_each_key_and_lose_no_event(self):
         self.run_seeds(AsyncEventStream)
 
-    def test_expired_and_lost_events_may_have_had_any_key(self):
-        for gap in [{"tags": [], "expired": 9}, {"tags": [], "lost": True}]:
+    def test_an_event_whose_key_is_unknown_runs_alone(self):
+        for gap in [{"tags": [], "expired": 9}, {"tags": [], "lost": True}, {"tags": [], "reference": True}]:
             events = [{"tags": ["key:a"]}, {"tags": ["key:b"]}, gap, {"tags": ["key:c"]}, {"tags": ["key:a"]}]
             self.assertEqual(predecessors_of(events, "key:"), [-1, -1, 1, 2, 2])
 
@@ -191,3 +191,10 @@ class Parallel(TestCase):
         stream = EventStream(store, "unit-tests", "shop")
         store.deliver("jobs", stream.wsgi_handler({"jobs": react}, concurrency=2, group_by_tag="key:"))
         self.assertEqual(seen.count("of the request"), 2)
+
+    def test_a_misspelt_tag_causes_a_warning(self):
+        store = store_with([f"key:{key}"] for key in range(10))
+        stream = EventStream(store, "unit-tests", "shop")
+        with self.assertLogs("leat_events") as log:
+            store.deliver("jobs", stream.wsgi_handler({"jobs": lambda *_: None}, concurrency=2, group_by_tag="keys:"))
+        self.assertIn("Check group_by_tag", log.output[0])

@@ -397,6 +397,18 @@ test("a handler answers in time although a reaction hangs, and the next call wai
   );
 });
 
+test("a reaction that returns because its signal has aborted is not done", async (context) => {
+  const { stream, call, logged } = await setUp(context);
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  const reactions = logged(({ position }, { signal }) => {
+    while (position === 2 && !signal.aborted) context.mock.timers.tick(100);
+  });
+  assert.deepEqual(stopOf(await stream.fetchHandler(reactions)(post(call))), [504, "2"]);
+  const handler = stream.sqsHandler(reactions, { reportBatchItemFailures: true });
+  const { batchItemFailures } = await handler(records({}, {}, {}), remaining(10_000));
+  assert.deepEqual(batchItemFailures, [{ itemIdentifier: "m2" }]);
+});
+
 test("a call that has no time left blames no event", async (context) => {
   const { stream, call, logged } = await setUp(context);
   const { statusCode, headers } = await stream.lambdaHandler(logged())(lambdaEvent(call), remaining(0));

@@ -3,13 +3,16 @@
 // LEAT_TEST_SEEDS=100-200 runs other seeds.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { setImmediate as settle } from "node:timers/promises";
 import { BadEventError, UnavailableError } from "leat-events";
 import type { ReactionContext } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { Simulation } from "./simulation.js";
-import { range } from "./support.js";
+import { added, gate, range, setUp, testOfLeat } from "./support.js";
 
 const EVENTS = 60;
 /** Half of the default limit, less the reserve for the network. */
@@ -157,4 +160,36 @@ test("expired events, which may have had any key, are reported while no reaction
     return handler(new Request(request, { body: JSON.stringify(envelope) }));
   });
   assert.deepEqual(steps, [0, 0, 1, 2, 1, 2, 3, 3, 4, 5, 4, 5]);
+});
+
+test("a misspelt tag causes one warning", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const store = new MemoryStore();
+  const stream = store.open();
+  await stream.subscribe("jobs", { url: "https://receiver.example/", batchEvents: 10 });
+  await stream.append(added(...range(20)));
+  await store.deliver(stream.fetchHandler({ jobs() {} }, { concurrency: 2, groupByTag: "keys:" }));
+  assert.equal(mock.callCount(), 1);
+  assert.match(String(mock.calls[0]!.arguments[0]), /Check groupByTag/);
+});
+
+testOfLeat("Leat continues with the event that has met a rate limit, and names its attempt", async (context) => {
+  context.mock.method(console, "error", () => {});
+  const { stream } = await setUp();
+  const seen: string[] = [];
+  const end = gate();
+  const handler = stream.nodeHandler({
+    jobs({ position }, { attempt }) {
+      if (seen.push(`${position} in ${attempt}`) === 4) end.open();
+      if (seen.length === 2) throw new UnavailableError("429");
+    },
+  });
+  const server = createServer(handler).listen(0, "127.0.0.1");
+  context.after(() => server.close());
+  await once(server, "listening");
+  await stream.append(added(0, 1, 2));
+  await stream.subscribe("jobs", { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}/`, from: "start" });
+  await end.opened;
+  await stream.unsubscribe("jobs");
+  assert.deepEqual(seen, ["0 in 1", "1 in 1", "1 in 2", "2 in 1"]);
 });

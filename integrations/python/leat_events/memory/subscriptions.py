@@ -24,7 +24,8 @@ PARK_AFTER_MAX = 10_000
 DELAY_MS_MAX = 3_660 * 86_400_000
 # Headers that Leat or the connection sets.
 OWN_HEADER = (
-    "connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*|leat-timeout-ms"
+    "connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*"
+    "|webhook-.*|leat-attempt|leat-timeout-ms"
 )
 DEFAULT_TIMEOUT_MS = 30_000
 

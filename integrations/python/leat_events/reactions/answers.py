@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import timedelta
 from typing import NamedTuple
 
@@ -27,9 +28,7 @@ class UnavailableError(Exception):
     def __init__(self, *arguments: object, retry_after: timedelta | float | None = None) -> None:
         """`retry_after` is the pause before the next call of a webhook. By default, it doubles up to a minute."""
         super().__init__(*arguments)
-        seconds = retry_after.total_seconds() if isinstance(retry_after, timedelta) else retry_after
-        # A wrong pause must not turn the outage into a failure of the event.
-        self.retry_after = seconds if isinstance(seconds, int | float) and 0 < seconds < math.inf else None
+        self.retry_after = pause_of(retry_after)
 
 
 class Answer(NamedTuple):
@@ -80,10 +79,17 @@ def answer_to_failure(failure: Failure, stop: Stop) -> Answer:
     # A 504 brings a smaller batch. That helps an event that had too little time, and a sender that repeats all events.
     if stop.has_progress and (failure.is_late or not stop.keeps_progress):
         return answer(504, text, headers)
-    if isinstance(cause, UnavailableError) and cause.retry_after is not None:
-        headers["retry-after"] = str(math.ceil(cause.retry_after))
+    # A subclass may set the field itself, or not at all.
+    if isinstance(cause, UnavailableError) and (seconds := pause_of(getattr(cause, "retry_after", None))):
+        headers["retry-after"] = str(math.ceil(seconds))
     # After a 503, Leat neither halves the batch nor parks an event.
     return answer(503, text, headers)
+
+
+def pause_of(duration: object) -> float | None:
+    """A wrong pause must not turn the outage into a failure of the event."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    return seconds if isinstance(seconds, int | float) and 0 < seconds < math.inf else None
 
 
 def cause_of(error: Exception) -> Exception:
@@ -95,7 +101,11 @@ def cause_of(error: Exception) -> Exception:
 
 
 def text_of(error: Exception) -> str:
-    return str(error) or type(error).__name__
+    # The `__str__` of a user's error can fail.
+    with suppress(Exception):
+        if text := str(error):
+            return text
+    return type(error).__name__
 
 
 def is_outage(error: Exception) -> bool:

@@ -30,6 +30,8 @@ class Call:
 
     def __init__(self, seconds: float, is_closed: Callable[[], bool] = lambda: False) -> None:
         self.ends_at = time.monotonic() + seconds
+        self.is_watched = False
+        """Whether a reaction has asked for the end of the call."""
         self._half_over_at = time.monotonic() + seconds / 2
         self._answer_at = self.ends_at + min(GRACE_SECONDS, seconds / 20)
         self._is_closed = is_closed

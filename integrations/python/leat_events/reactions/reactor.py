@@ -12,11 +12,10 @@ from ..common.types import StoredEvent
 from ..errors import LeatError
 from ..events.annotations import check_annotation
 from ..events.routes import Routes, log
+from ..http.api import Json
 from .answers import (
     Answer,
-    BadEventError,
     Stop,
-    UnavailableError,
     answer,
     answer_to_failure,
     answer_to_progress,
@@ -31,10 +30,10 @@ from .schedule import Failure, Progress, Schedule
 from .signatures import Signatures, parse
 from .workers import Batch, Work, Workers
 
-__all__ = ["BadEventError", "UnavailableError"]
-
 # The largest `batch_bytes` of a subscription.
 BODY_BYTES_MAX = 8 << 20
+# If a batch of this size has no key, `group_by_tag` is probably misspelt.
+KEYLESS_EVENTS_MIN = 10
 
 
 @dataclass(frozen=True)
@@ -53,11 +52,12 @@ class ReactionContext:
     @property
     def has_ended(self) -> bool:
         """Whether nobody waits for this call any more, so that its events will come again."""
-        return self._call.has_ended
+        return self.seconds_left == 0
 
     @property
     def seconds_left(self) -> float | None:
         """The time limit for the reaction's own requests. It is `None` if the call has none."""
+        self._call.is_watched = True
         seconds = self._call.seconds_left
         return None if seconds == math.inf else seconds
 
@@ -77,9 +77,9 @@ class HandlerOptions(TypedDict, total=False):
 
 class WebhookOptions(HandlerOptions, total=False):
     concurrency: int | None
-    """The most reactions that run at once for one subscription. More than the default of 1 needs `group_by_tag`.
+    """The most reactions that run at once for one subscription. More than 1 needs `group_by_tag`.
 
-    With any number, the reactions of a blocking client leave the thread of the request.
+    Without it, they run one at a time, and those of a blocking client stay in the thread of the request.
     """
     group_by_tag: str | None
     """Events keep their order within their first tag that begins with this, and so do all events without such a tag."""
@@ -150,6 +150,7 @@ class Reactor:
         # With such a batch, Leat asks whether the receiver is there at all.
         if not envelope["events"]:
             return answer(200, "")
+        self._warn_without_keys(envelope)
         batch = Batch(envelope, call, request.attempt)
         schedule = Schedule(envelope["events"], self._concurrency or 1, self._group_by_tag or "")
         work = partial(self._run_in_order, request, batch, schedule)
@@ -204,6 +205,14 @@ class Reactor:
                 failed_groups.add(group)
         return unfinished
 
+    def _warn_without_keys(self, envelope: Json) -> None:
+        name, events = envelope["subscription_id"], envelope["events"]
+        if self._group_by_tag is None or len(events) < KEYLESS_EVENTS_MIN:
+            return
+        if not any(tag.startswith(self._group_by_tag) for event in events for tag in event["tags"]):
+            fact = f"No event in a batch of {name!r} has a tag that begins with {self._group_by_tag!r}"
+            self._receiver.routes.warn_once(f"keys of {name}", f"{fact}, so they run one at a time. Check group_by_tag")
+
     async def _run_in_order(self, request: Incoming, batch: Batch, schedule: Schedule) -> None:
         order = self._receiver.order_of(batch.envelope["subscription_id"])
         signed_at, _, _ = parse(request.signature)
@@ -237,6 +246,9 @@ class Reactor:
             call.raise_if_ended()
             result = self._reactions[delivery.subscription](event, context)
             await complete(self.runtime, result, f"The reaction to {delivery.subscription!r}")
+            # The reaction may have given up at the end of the call, which promises that the event comes again.
+            if call.is_watched:
+                call.raise_if_ended()
 
     def _check_reaction(self, reaction: Reaction, what: str) -> None:
         if not callable(reaction):

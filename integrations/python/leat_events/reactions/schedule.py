@@ -72,12 +72,12 @@ class Schedule:
 
 
 def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
-    """For each event, the last one before it with the same key, or -1. Expired and lost events may have had any key."""
+    """For each event, the last one before it with the same key, or -1. An event whose key is unknown runs alone."""
     predecessors: list[int] = []
     last_of_key: dict[str | None, int] = {}
     last_gap = -1
     for index, event in enumerate(events):
-        if "expired" in event or event.get("lost"):
+        if may_have_any_key(event):
             predecessors.append(index - 1)
             last_gap = index
         else:
@@ -85,3 +85,8 @@ def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
             predecessors.append(max(last_of_key.get(key, -1), last_gap))
             last_of_key[key] = index
     return predecessors
+
+
+def may_have_any_key(event: Json) -> bool:
+    """A reference loses its tags if they do not fit into the call."""
+    return bool("expired" in event or event.get("lost") or (event.get("reference") and not event["tags"]))

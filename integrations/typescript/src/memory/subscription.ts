@@ -12,8 +12,10 @@ const MESSAGE_BYTES_MAX = 256 << 10;
 const ENVELOPE_BYTES = 512;
 const DELAY_MS_MAX = 3_660 * 86_400_000;
 /** Headers that Leat or the connection sets. */
-const OWN_HEADER =
-  /^(connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*|webhook-.*|leat-timeout-ms)$/i;
+const OWN_HEADERS = [
+  /^(connection|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|content-.*)$/i,
+  /^(webhook-.*|leat-attempt|leat-timeout-ms)$/i,
+];
 
 const CHANGEABLE = {
   url: "text",
@@ -166,7 +168,7 @@ function checked(settings: Settings, groupByTag: string | undefined): Settings {
   }
   for (const name of Object.keys(headers)) {
     if (queue !== undefined) throw invalid("only a subscription with a `url` has `headers`");
-    if (OWN_HEADER.test(name)) {
+    if (OWN_HEADERS.some((pattern) => pattern.test(name))) {
       throw invalid(`\`headers\`: ${JSON.stringify(name)} is reserved for Leat and the connection`);
     }
   }

@@ -1,5 +1,6 @@
 // Runs the reactions of a call, or of some messages. It knows no platform.
 
+import { Warnings } from "../common/warnings.js";
 import { answer, answerToFailure, answerToProgress, answerToUnchecked } from "./answers.js";
 import { isOutageOfLeat, isUnavailable } from "./answers.js";
 import type { Answer } from "./answers.js";
@@ -11,7 +12,8 @@ import { Schedule } from "./schedule.js";
 import { signedAtMsOf } from "./signatures.js";
 import type { HandlerOptions, HandlerReactions, SqsRecord, WebhookRequest } from "./types.js";
 
-export { BadEventError, UnavailableError } from "./answers.js";
+/** If a batch of this size has no key, `groupByTag` is probably misspelt. */
+const KEYLESS_EVENTS_MIN = 10;
 
 /** The events of one call or message. `attempt` is that of the first, if the sender has named it. */
 type Batch = { envelope: Envelope; call: Call; attempt: number | undefined };
@@ -24,6 +26,7 @@ export class Reactor {
   readonly #reactions: HandlerReactions;
   readonly #subscriptions: string[];
   readonly #options: HandlerOptions;
+  readonly #warnings = new Warnings();
 
   constructor(receiver: Receiver, reactions: HandlerReactions, options: HandlerOptions) {
     const entries = typeof reactions === "object" ? Object.entries(reactions ?? {}) : [];
@@ -47,6 +50,7 @@ export class Reactor {
     }
     // With such a batch, Leat asks whether the receiver is there at all.
     if (envelope.events.length === 0) return answer(200, "");
+    this.#warnWithoutKeys(envelope);
     const batch = { envelope, call, attempt: attemptOf(request) };
     const schedule = new Schedule(envelope.events, this.#options);
     const order = this.#receiver.orderOf(envelope.subscription_id);
@@ -90,6 +94,14 @@ export class Reactor {
     return unfinished;
   }
 
+  #warnWithoutKeys({ subscription_id: name, events }: Envelope): void {
+    const { groupByTag } = this.#options;
+    if (groupByTag === undefined || events.length < KEYLESS_EVENTS_MIN) return;
+    if (events.some(({ tags }) => tags.some((tag) => tag.startsWith(groupByTag)))) return;
+    const fact = `No event in a batch of "${name}" has a tag that begins with ${JSON.stringify(groupByTag)}`;
+    this.#warnings.once(name, `${fact}, so they run one at a time. Check groupByTag.`);
+  }
+
   /** Begins all events that may begin now, and returns when these and the ones that follow them have ended. */
   async #run(batch: Batch, schedule: Schedule): Promise<void> {
     const running: Promise<void>[] = [];
@@ -118,6 +130,8 @@ export class Reactor {
       const hidden = { history, signal: call.signal, attempt: attemptAt(batch, index) };
       const context = withHidden({ subscription, isResent }, hidden);
       await complete(this.#reactions[subscription]!(event, context), `The reaction to ${JSON.stringify(subscription)}`);
+      // The reaction may have given up at its signal, which promises that the event comes again.
+      call.signal.throwIfAborted();
     } catch (error) {
       logFailure(batch, index, error);
       throw error;

@@ -59,18 +59,23 @@ export class Schedule {
   }
 }
 
-/** For each event, the last one before it with the same key, or -1. Expired and lost events may have had any key. */
+/** For each event, the last one before it with the same key, or -1. An event whose key is unknown runs alone. */
 function predecessorsOf(events: readonly Sent[], prefix: string): number[] {
   const lastOfKey = new Map<string | undefined, number>();
   let lastGap = -1;
-  return events.map(({ tags, expired, lost }, index) => {
-    if (expired !== undefined || lost) {
+  return events.map((event, index) => {
+    if (mayHaveAnyKey(event)) {
       lastGap = index;
       return index - 1;
     }
-    const key = tags.find((tag) => tag.startsWith(prefix));
+    const key = event.tags.find((tag) => tag.startsWith(prefix));
     const predecessor = Math.max(lastOfKey.get(key) ?? -1, lastGap);
     lastOfKey.set(key, index);
     return predecessor;
   });
+}
+
+/** A reference loses its tags if they do not fit into the call. */
+function mayHaveAnyKey({ expired, lost, reference, tags }: Sent): boolean {
+  return Boolean(expired !== undefined || lost || (reference && tags.length === 0));
 }

@@ -3,7 +3,7 @@
 import type { Query } from "../common/types.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
-import { canonicalQuery } from "../events/queries.js";
+import { canonicalQuery, matchesEverything } from "../events/queries.js";
 import type { Declarations } from "../events/stored-form.js";
 import type { Connection } from "../http/connection.js";
 import type { SubscribeOptions } from "./types.js";
@@ -183,7 +183,7 @@ function warnAboutRemovals(name: string, found: Shown, options: SubscribeOptions
         "All waiting events are sent now. Pass the delay in each call, or delayMs: 0 to remove it.",
     );
   }
-  if (hasOtherQuery(found, options) && !options.query?.length) {
+  if (!matchesEverything(found.query ?? []) && matchesEverything(options.query ?? [])) {
     console.warn(`${subject} loses its query ${JSON.stringify(found.query)}, and gets all events from now on.`);
   }
 }
