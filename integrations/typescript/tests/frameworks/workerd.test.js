@@ -20,7 +20,7 @@ function writeWorker(folder, options) {
   const source = readFileSync(new URL("worker.js", import.meta.url), "utf8").replace("export async", "async");
   writeFileSync(`${folder}/worker.js`, `${source}\n${mountingOf("Cloudflare Workers").line}`);
   writeFileSync(`${folder}/options.json`, JSON.stringify(options));
-  const client = readdirSync(`${folder}/client`).filter((name) => name.endsWith(".js"));
+  const client = readdirSync(`${folder}/client`, { recursive: true }).filter((name) => name.endsWith(".js"));
   const names = ["worker.js", ...client.map((name) => `client/${name}`)];
   const modules = names.map((name) => `(name = "${name}", esModule = embed "${name}")`);
   const config = `using Workerd = import "/workerd/workerd.capnp";
