@@ -91,7 +91,7 @@ class Inputs(TestCase):
                 # In Python, this means that the command has no input.
                 continue
             stream = self.open()
-            options = {"command_id": vector["id"], "command_name": vector["name"], "input_key": vector.get("key")}
+            options = {"command_id": vector["id"], "command_name": vector["name"], "input_key": vector.get("key", ...)}
             with recorded_requests() as requests:
                 stream.decide(total(), lambda _: add(1, 2), input=given, **options)
             hashes = [event["metadata"]["client-input-hash"] for event in requests[-1].body["events"]]
@@ -103,7 +103,7 @@ class Inputs(TestCase):
             "needs a command_id": {"command_id": None},
             "needs a command_name": {"command_name": None},
             "need an input": {"input": None},
-            "input_key must be": {"input_key": ""},
+            "input_key must be": {"input_key": None},
             "Pass it as a string": {"input": 2**53},
             "a number is nan": {"input": [float("nan")]},
             "a key is no string": {"input": {1: "a"}},
@@ -115,16 +115,25 @@ class Inputs(TestCase):
             with self.assertRaisesRegex(TypeError, message):
                 self.open().decide(total(), unreachable, **ORDER | mistake)
 
-    def test_after_a_refusal_of_several_reads_they_go_alone(self) -> None:
+    def test_reads_go_alone_after_a_failure_and_stay_so_only_if_the_route_is_refused(self) -> None:
         answer = MemoryStore.answer
-        for status in [400, 403, 404, 405]:
+        failures = [
+            (Response(400, '{"code": "bad_json", "message": "unknown field `reads`"}', {}), 1),
+            (Response(403, "Forbidden", {}), 1),
+            (Response(404, '{"code": "not_found"}', {}), 1),
+            (Response(422, '{"code": "invalid"}', {}), 2),
+            (Response(502, "Bad Gateway", {}), 2),
+        ]
+        for failure, attempts in failures:
 
-            def refusing(store: MemoryStore, method: str, target: str, body: bytes, status: int = status) -> Response:
-                return Response(status, "{}", {}) if "/events/query" in target else answer(store, method, target, body)
+            def failing(
+                store: MemoryStore, method: str, target: str, body: bytes, failure: Response = failure
+            ) -> Response:
+                return failure if "/events/query" in target else answer(store, method, target, body)
 
             stream = self.open()
-            with patch.object(MemoryStore, "answer", refusing), recorded_requests() as requests:
+            with patch.object(MemoryStore, "answer", failing), recorded_requests() as requests:
                 for command_id in ["c1", "c2"]:
                     stream.decide(total(), lambda total: add(total + 1), command_id=command_id)
-            self.assertEqual(methods(requests), ["POST", "GET", "GET", "POST", "GET", "GET", "POST"])
+            self.assertEqual(sorted(methods(requests)), ["GET"] * 4 + ["POST"] * (attempts + 2))
             self.assertEqual(stream.state(total()), 3)

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import type { DecideOptions, Model } from "leat-events";
 import { withShortPages } from "./pages.js";
-import { added, MINE, numbers, range, refuse, setUp, TAG } from "./support.js";
+import { added, lose, MINE, numbers, range, refuse, setUp, TAG } from "./support.js";
 import type { Added } from "./support.js";
 
 type Vector = { name: string; id: string; input: string; key?: string; hash: string };
@@ -90,6 +90,13 @@ test("the hash counts until the last event of its command is erased", async () =
 
 test("an input that could be taken for another one is refused", async () => {
   const { stream } = await setUp();
+  class Transfer {
+    to = "ann";
+    readonly #cents = 5;
+    get cents(): number {
+      return this.#cents;
+    }
+  }
   const mistakes: [DecideOptions, RegExp][] = [
     [{ commandId: undefined }, /needs a commandId/],
     [{ commandName: undefined }, /needs a commandName/],
@@ -98,6 +105,7 @@ test("an input that could be taken for another one is refused", async () => {
     [{ input: { seats: new Set([1]) } }, /Set in input.seats/],
     [{ input: new FormData() }, /FormData/],
     [{ input: Promise.resolve({}) }, /Promise/],
+    [{ input: [new Transfer()] }, /Transfer, whose getters/],
     [{ input: [NaN] }, /NaN/],
   ];
   for (const [mistake, message] of mistakes) {
@@ -105,10 +113,21 @@ test("an input that could be taken for another one is refused", async () => {
   }
 });
 
-test("up to eight reads share a request, and after a refusal they go alone", async () => {
+test("up to eight reads share a request, go alone after a failure, and stay so if the route is refused", async () => {
   const models = Object.fromEntries(range(10).map((index) => [index, { ...sum, name: `sum-${index}` }]));
   const addAll = (totals: Record<string, number>) => added(Object.values(totals).reduce((all, one) => all + one, 1));
-  for (const status of [200, 400, 403, 404, 405]) {
+  const earlierRelease = async () =>
+    Response.json({ code: "bad_json", message: "unknown field `reads`" }, { status: 400 });
+  const failures = [
+    [undefined, 4],
+    [earlierRelease, 2],
+    [refuse(403, "gateway"), 2],
+    [refuse(404, "not_found"), 2],
+    [refuse(422, "invalid"), 4],
+    [refuse(502, "gateway"), 4],
+    [lose, 4],
+  ] as const;
+  for (const [fail, together] of failures) {
     const { stream, open } = await setUp();
     const sent = { together: 0, alone: 0 };
     const client = open({
@@ -116,12 +135,12 @@ test("up to eight reads share a request, and after a refusal they go alone", asy
         const isTogether = url.includes("/events/query");
         if (isTogether) sent.together++;
         if (init.method === "GET") sent.alone++;
-        return isTogether && status !== 200 ? refuse(status, "refused")() : fetch(url, init);
+        return isTogether && fail ? fail() : fetch(url, init);
       },
     });
     await client.decide(models, addAll);
     await client.decide(models, addAll);
     assert.deepEqual(numbers(await stream.read()), [1, 11]);
-    assert.deepEqual(sent, status === 200 ? { together: 4, alone: 0 } : { together: 2, alone: 20 });
+    assert.deepEqual(sent, { together, alone: fail ? 20 : 0 });
   }
 });

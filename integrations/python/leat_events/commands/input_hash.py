@@ -6,6 +6,7 @@ import math
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from enum import Enum
+from types import EllipsisType
 from typing import Any
 
 from ..events.conversion import changed_path, conversion_for_class
@@ -17,10 +18,10 @@ INTEGER_MAX = 2**53 - 1
 PLAIN_EXPONENTS = range(-6, 21)
 
 
-def hash_of_input(command_id: str | None, name: str | None, given: object, key: str | None) -> str | None:
+def hash_of_input(command_id: str | None, name: str | None, given: object, key: str | EllipsisType) -> str | None:
     """Returns `None` for a command without an input. No error quotes the input, which can have personal data."""
     if given is None:
-        if name is None and key is None:
+        if name is None and key is ...:
             return None
         raise TypeError("command_name and input_key need an input, which is None. For none, pass input={}")
     if command_id is None:
@@ -28,8 +29,9 @@ def hash_of_input(command_id: str | None, name: str | None, given: object, key: 
     if not isinstance(name, str) or not name:
         reason = "so that another kind of command with the same input is not taken for its repeat"
         raise TypeError(f'A command with an input needs a command_name such as "order", {reason}')
-    if key is not None and (not isinstance(key, str) or not key):
-        raise TypeError("input_key must be a string that is not empty")
+    # A variable of the environment that is not set must not leave personal data without a key.
+    if key is not ... and (not isinstance(key, str) or not key):
+        raise TypeError("input_key must be a string that is not empty. To use no key, leave the argument out")
     fact = "The input does not survive the way through JSON, so nothing was stored"
     try:
         text = canonical([name, command_id, given]).encode()
@@ -39,7 +41,7 @@ def hash_of_input(command_id: str | None, name: str | None, given: object, key: 
         raise TypeError(f"{fact}: it contains itself, or is nested too deeply") from None
     except ValueError as error:
         raise TypeError(f"{fact}: {error}") from None
-    digest = hmac.digest(key.encode(), text, "sha256") if key else hashlib.sha256(text).digest()
+    digest = hmac.digest(key.encode(), text, "sha256") if isinstance(key, str) else hashlib.sha256(text).digest()
     return urlsafe_b64encode(digest).decode().rstrip("=")
 
 

@@ -118,14 +118,18 @@ class Routes:
         ]
         parameters = {"basin": self.basin, "max_age_ms": max_age_ms}
         path = f"{self._path}/events/query"
+        request = Request("POST", path, parameters, {"reads": reads}, expects="pages")
+        return await self.api.retry(lambda: self._try_together(request), waited)
+
+    async def _try_together(self, request: Request) -> list[Json | None]:
         try:
-            answer = await self.api.call(
-                Request("POST", path, parameters, {"reads": reads}, expects="pages", waited=waited)
-            )
+            answer = await self.api.send(request)
         except LeatError as error:
-            if error.is_temporary() or error.code == "closed":
+            # After a 429, several requests would only add to the load.
+            if error.status == 429:
                 raise
-            self._alone_until = time.monotonic() + ALONE_SECONDS
+            if refuses_several_reads(error):
+                self._alone_until = time.monotonic() + ALONE_SECONDS
             return []
         return [page and page | {"bytes": answer["bytes"]} for page in answer["pages"]]
 
@@ -364,6 +368,12 @@ class Erasing:
             raise
         self.may_have_begun = True
         return progress
+
+
+def refuses_several_reads(error: LeatError) -> bool:
+    """Whether an earlier release or a gateway refuses the kind of request, whatever its reads are."""
+    lacks_route = error.code in ("gateway", "not_found", "redirect") and not error.is_temporary()
+    return lacks_route or "unknown field `reads`" in str(error)
 
 
 def types_in(query: Query) -> list[str]:

@@ -1,7 +1,7 @@
 // Hashes the input of a command, as the clients of all languages do.
 
 import { toBase64Url, utf8 } from "../common/bytes.js";
-import { isObject } from "../common/json-values.js";
+import { describe, isObject } from "../common/json-values.js";
 import type { DecideOptions } from "../common/types.js";
 import { checkInput } from "../events/data.js";
 
@@ -23,7 +23,20 @@ export function hashOfInput({ commandId, commandName, input, ...others }: Decide
   }
   if (!crypto.subtle) throw new TypeError("input needs crypto.subtle, which browsers have only on secure pages.");
   checkInput(input);
-  return digest(canonical(JSON.parse(JSON.stringify([commandName, commandId, input]))), inputKey);
+  return digest(canonical(JSON.parse(JSON.stringify([commandName, commandId, input], checkClass))), inputKey);
+}
+
+/** Through a getter or a method, a decision could see something that the hash lacks. */
+function checkClass(_name: string, value: unknown): unknown {
+  if (!isObject(value) || Array.isArray(value) || !inheritsMembers(value)) return value;
+  const fact = `The input has ${describe(value)}, whose getters or methods can hide content from JSON.`;
+  throw new TypeError(`${fact} Pass a plain object with all its values, or give the class toJSON.`);
+}
+
+function inheritsMembers(object: object): boolean {
+  const prototype: object | null = Object.getPrototypeOf(object);
+  if (prototype === null || Object.getPrototypeOf(prototype) === null) return false;
+  return Reflect.ownKeys(prototype).some((name) => name !== "constructor") || inheritsMembers(prototype);
 }
 
 /** The JSON of RFC 8785. An object cannot hold the sorted fields, because it puts names such as "9" first. */

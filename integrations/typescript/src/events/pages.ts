@@ -1,7 +1,7 @@
 // Reads pages of events, and checks that they leave no gap.
 
 import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
-import { checkWholeNumber, LeatError } from "../errors.js";
+import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
@@ -206,14 +206,17 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const parameters = { basin: this.#options.basin, max_age_ms: maxAgeMs };
     const body = JSON.stringify({ reads });
     const request = { ...limits, path: `${this.#path}/events/query`, parameters, body, expects: "pages" };
+    const send = () => this.#connection.call<{ pages: (Page<E> | null)[] }>({ ...request, isSingleAttempt: true });
+    // After a 429, several requests would only add to the load.
+    const isThrottled = (error: unknown) => error instanceof LeatError && error.status === 429;
     try {
-      const answer = await this.#connection.call<{ pages: (Page<E> | null)[] }>(request);
+      const answer = await this.#connection.retry(send, isThrottled, limits.signal, () => limits.waitedMs ?? 0);
       return group.map((read, index) =>
         answer.body.pages[index] ? this.#received(answer, ({ pages }) => pages[index]!, read) : null,
       );
     } catch (error) {
-      if (!(error instanceof LeatError) || isTemporary(error) || isAbort(error, limits.signal)) throw error;
-      this.#aloneUntilMs = performance.now() + ALONE_MS;
+      if (!(error instanceof LeatError) || isThrottled(error) || isAbort(error, limits.signal)) throw error;
+      if (refusesSeveralReads(error)) this.#aloneUntilMs = performance.now() + ALONE_MS;
       return [];
     }
   }
@@ -322,6 +325,12 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const message = `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`;
     throw new LeatError(`event_${kind}`, message, { position });
   }
+}
+
+/** Whether an earlier release or a gateway refuses the kind of request, whatever its reads are. */
+function refusesSeveralReads(error: LeatError): boolean {
+  const lacksRoute = ["gateway", "not_found", "redirect"].includes(error.code) && !isTemporary(error);
+  return lacksRoute || isUnknownField(error, "reads");
 }
 
 function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Generator<FoundBatch<E>, void> {
