@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from .commands.command import HOLD_SHARE, AsyncDecision, Command, Decided
@@ -294,7 +295,7 @@ class AsyncEventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     @overload
@@ -306,7 +307,7 @@ class AsyncEventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     @overload
@@ -318,7 +319,7 @@ class AsyncEventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     @overload
@@ -330,7 +331,7 @@ class AsyncEventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     async def decide(
@@ -341,7 +342,7 @@ class AsyncEventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None:
         """Appends the events that `decision` returns for the states of the models. It may be a coroutine function.
 

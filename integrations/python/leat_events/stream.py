@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 
 from .async_stream import AsyncEventStream
@@ -226,7 +227,7 @@ class EventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     @overload
@@ -238,7 +239,7 @@ class EventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     @overload
@@ -250,7 +251,7 @@ class EventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     @overload
@@ -262,7 +263,7 @@ class EventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None: ...
 
     def decide(
@@ -273,7 +274,7 @@ class EventStream(Handlers):
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
-        input_key: str | None = None,
+        input_key: str | EllipsisType = ...,
     ) -> Appended | None:
         """Calls `decision` with the state of each model, and appends the events that it returns.
 
