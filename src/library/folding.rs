@@ -232,7 +232,7 @@ impl<'a> Folding<'a> {
             if let Some(folded) = &folded {
                 read = read.after(folded.head).in_history(folded.history);
             }
-            let Some(mut page) = self.first_page(read).await? else {
+            let Some(mut page) = self.first_page(read, BATCH_RECORDS_MAX).await? else {
                 self.cache().remove(&self.key);
                 return Ok(Attempt::Restart(Start::Saved));
             };
@@ -264,9 +264,15 @@ impl<'a> Folding<'a> {
             // A call that is dropped leaves its progress to the next one.
             unsaved_pages += 1;
             if unsaved_pages >= SAVE_AFTER_PAGES || next_save.has_passed() {
-                next = self.keep(next, bounds).await;
                 unsaved_pages = 0;
                 next_save = Deadline::after(SAVE_AFTER_TIME);
+                let may_skip = bounds.before.is_none() && on_change == OnChange::Restart;
+                if may_skip && self.has_later_saved_state(&next).await? {
+                    folded = None;
+                    saved_name = Some(self.name.clone());
+                    continue;
+                }
+                next = self.keep(next, bounds).await;
             } else if bounds.before.is_none() && next.is_sound() {
                 self.cache().insert(self.key.clone(), next.clone());
             }
@@ -274,13 +280,23 @@ impl<'a> Folding<'a> {
         }
     }
 
+    /// Whether another fold has got further. Progress must replace only a state that is earlier, or of no use.
+    async fn has_later_saved_state(&self, progress: &Folded) -> Result<bool> {
+        let mut read = EventRead::from(self.part.query.clone());
+        read.state = Some(self.name.clone());
+        let saved = self.first_page(read, 1).await?.and_then(|page| page.state);
+        Ok(saved.is_some_and(|saved| {
+            Some(saved.position) > progress.head && self.part.apply(Some(saved.data()), &[]).is_ok()
+        }))
+    }
+
     /// The first page of a read; `None` if its position does not fit the stream any more.
     ///
     /// Each page needs a read of its own. The later pages of a read keep its edition, although they can show a later erasure.
-    async fn first_page(&self, read: EventRead) -> Result<Option<EventPage>> {
+    async fn first_page(&self, read: EventRead, events_max: usize) -> Result<Option<EventPage>> {
         let events = self.stream.leat.open_service()?.events();
         let mut reader = events.read(&self.stream.target, read).boxed().await?;
-        let page = reader.try_next_page(BATCH_RECORDS_MAX).boxed().await?;
+        let page = reader.try_next_page(events_max).boxed().await?;
         Ok(page.ok())
     }
 

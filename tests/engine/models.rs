@@ -1,8 +1,8 @@
 //! Models of the library: states, and commands that decide on them.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 
 use futures::future::join_all;
 use leat::{
@@ -10,6 +10,7 @@ use leat::{
     NewEvent, Query, QueryItem, Record, Stream,
 };
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 async fn open(url: &str) -> (Leat, Stream) {
     let leat = Leat::open(url).await.expect("opened");
@@ -387,4 +388,37 @@ async fn an_input_has_the_same_hash_as_in_the_other_clients() {
     }
     assert!(CommandInput::new("", 1).is_err());
     assert!(CommandInput::new("buy", json!({"ids": [1_u64 << 53]})).is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_fold_continues_from_the_state_that_a_faster_one_has_saved() {
+    let (_leat, stream) = open("memory:").await;
+    for _ in 0..7 {
+        sell(&stream, 1_000).await;
+    }
+    let calls = Arc::new(AtomicUsize::new(0));
+    let pause = Arc::new(Barrier::new(2));
+    let model = Arc::new(Model::new("sold-1", sales(), 0_u64, {
+        let calls = calls.clone();
+        let pause = pause.clone();
+        move |sold, _| {
+            // The first fold waits here while the second one runs.
+            if calls.fetch_add(1, Ordering::Relaxed) == 0 {
+                block_in_place(|| pause.wait());
+                block_in_place(|| pause.wait());
+            }
+            *sold += 1;
+        }
+    }));
+    let slow = tokio::spawn({
+        let stream = stream.clone();
+        let model = model.clone();
+        async move { stream.state(&model).await }
+    });
+    pause.wait();
+    let fast = stream.state(&model).await;
+    pause.wait();
+    assert_eq!(fast.unwrap(), 7_000);
+    assert_eq!(slow.await.unwrap().unwrap(), 7_000);
+    assert!(calls.load(Ordering::Relaxed) <= 7_000 + 5_000);
 }
