@@ -574,5 +574,8 @@ async fn an_event_without_the_version_of_its_type_stops_a_person_and_warns_a_scr
     assert!(warning("append", line).contains("--event-version"));
     assert_eq!(warning("append --event-version 1", line), "");
     assert!(!warning("append", &first).contains("version"));
+    for input in [&first, r#"[{"type":"a"},{"type":"b"}]"#] {
+        user.fails("append --event-version 2", input, "new events of one type");
+    }
     assert_eq!(user.positions("read").len(), 5);
 }

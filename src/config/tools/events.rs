@@ -111,7 +111,7 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "JSON", value_parser = parse_data, requires = "event_type", allow_negative_numbers = true)]
     pub(crate) data: Option<Data>,
 
-    /// Version of the data, by which clients upcast it; for stdin, of the events that name none [default: 1]
+    /// Version of the data, by which clients upcast it. If it is missing although the type has versions, the command fails in a terminal, and warns elsewhere [default: 1]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     pub(crate) event_version: Option<u32>,
 

@@ -93,10 +93,7 @@ impl<'a> Append<'a> {
             None => parse_events(&read_stdin()?)?,
         };
         if let Some(version) = args.event_version {
-            for event in events.iter_mut().filter(|event| !event.names_version()) {
-                let metadata = event.metadata.get_or_insert_default();
-                metadata.insert(VERSION.to_owned(), version.to_string());
-            }
+            set_version(&mut events, version)?;
         }
         let Some(first) = events.first_mut() else {
             return Err(
@@ -188,6 +185,23 @@ impl<'a> Append<'a> {
         let flag = flag.unwrap_or_default();
         format!("it is unknown whether the events are stored: {why}; you can safely repeat the command{flag}").into()
     }
+}
+
+/// Gives a version to the events that name none.
+fn set_version(events: &mut [Event], version: u32) -> Result<(), BoxError> {
+    let mut types = BTreeSet::new();
+    for event in events.iter_mut().filter(|event| !event.names_version()) {
+        types.insert(event.event_type.clone());
+        if version > 1 && (types.len() > 1 || event.position.is_some()) {
+            return Err(format!(
+                "--event-version is for new events of one type, but stdin has several types, or events that were read: \
+                 give each event its version in the metadata `{VERSION}`"
+            ).into());
+        }
+        let metadata = event.metadata.get_or_insert_default();
+        metadata.insert(VERSION.to_owned(), version.to_string());
+    }
+    Ok(())
 }
 
 /// The data of an event from flags. Stdin is read only on request, because it may be that of a loop, or may never end.
