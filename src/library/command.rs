@@ -142,13 +142,13 @@ impl<'a, S> Command<'a, S> {
             if let Some(same) = earlier.filter(|earlier| id.has_input_of(earlier)) {
                 return Ok(Attempt::Appended(same.appended));
             }
-            // The search has just loaded the stream, so the fold need not ask the store again.
+            // The search has just loaded the stream, so the next reads need not ask the store again.
             bounds.max_age = AGE_AFTER_WAIT;
         }
         let parts = self.fold(bounds).await;
         // The search comes last, so that it covers all events of the states. A repeat does not need those.
         if let Some(id) = &self.id
-            && let Some(earlier) = id.find(self.stream, max_age).await?
+            && let Some(earlier) = id.find(self.stream, bounds.max_age).await?
         {
             drop(turn);
             if id.has_input_of(&earlier) {

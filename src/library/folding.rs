@@ -266,13 +266,7 @@ impl<'a> Folding<'a> {
             if unsaved_pages >= SAVE_AFTER_PAGES || next_save.has_passed() {
                 unsaved_pages = 0;
                 next_save = Deadline::after(SAVE_AFTER_TIME);
-                let may_skip = bounds.before.is_none() && on_change == OnChange::Restart;
-                if may_skip && self.has_later_saved_state(&next).await? {
-                    folded = None;
-                    saved_name = Some(self.name.clone());
-                    continue;
-                }
-                next = self.keep(next, bounds).await;
+                next = self.keep_progress(next, bounds, on_change).await;
             } else if bounds.before.is_none() && next.is_sound() {
                 self.cache().insert(self.key.clone(), next.clone());
             }
@@ -280,14 +274,30 @@ impl<'a> Folding<'a> {
         }
     }
 
-    /// Whether another fold has got further. Progress must replace only a state that is earlier, or of no use.
-    async fn has_later_saved_state(&self, progress: &Folded) -> Result<bool> {
+    /// Saves progress, unless another fold has got further. Returns the state from which to continue.
+    async fn keep_progress(&self, progress: Folded, bounds: Bounds, on_change: OnChange) -> Folded {
+        if bounds.before.is_some() || !progress.is_sound() {
+            return progress;
+        }
+        match self.later_saved_state(&progress).await {
+            Ok(None) => self.keep(progress, bounds).await,
+            // A pass across editions must see each event itself.
+            Ok(Some(later)) if on_change == OnChange::Restart => later,
+            Ok(Some(_)) | Err(_) => progress,
+        }
+    }
+
+    /// The saved state, if it is later and usable.
+    async fn later_saved_state(&self, progress: &Folded) -> Result<Option<Folded>> {
         let mut read = EventRead::from(self.part.query.clone());
         read.state = Some(self.name.clone());
-        let saved = self.first_page(read, 1).await?.and_then(|page| page.state);
-        Ok(saved.is_some_and(|saved| {
-            Some(saved.position) > progress.head && self.part.apply(Some(saved.data()), &[]).is_ok()
-        }))
+        let is_later =
+            |page: &EventPage| page.state.as_ref().map(|state| state.position) > progress.head;
+        let Some(mut page) = self.first_page(read, 1).await?.filter(is_later) else {
+            return Ok(None);
+        };
+        page.events.iter_mut().for_each(unmark);
+        self.apply(None, &page)
     }
 
     /// The first page of a read; `None` if its position does not fit the stream any more.
