@@ -2985,6 +2985,11 @@ components:
               metadata: { type: [object, 'null'], additionalProperties: { type: string } }
               data: { description: Any JSON value. It is stored as it was sent }
               data_base64: { type: [string, 'null'], description: Any bytes instead of `data` }
+              due_at:
+                type: [integer, string, 'null']
+                description: |
+                  The time of a timer, before the year 2200: milliseconds since 1970, or RFC 3339 with a zone. A number that looks like
+                  seconds is refused. It counts as two tags, and a repeat does not compare it. Releases before 0.1.7 refuse the field.
         condition:
           type: [object, 'null']
           description: Fails if an event after `after` matches, or any event without `after`
@@ -3050,6 +3055,7 @@ components:
         type: { type: [string, 'null'] }
         tags: { type: array, items: { type: string } }
         id: { type: string }
+        due_at: { type: integer, description: 'The time of a timer in milliseconds, rounded up to a second. An erasure keeps it' }
         data: { description: A body that is JSON without white space around it }
         data_base64: { type: string, description: Any other body that is not empty }
         metadata: { type: object, additionalProperties: { type: string } }

@@ -342,6 +342,9 @@ fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
         data: event.data,
         is_lost: false,
         is_erased: false,
+        due_at: event
+            .due_at
+            .and_then(|ms| ms.checked_next_multiple_of(1_000)),
     };
     unmark(&mut stored);
     stored

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::types::due;
 pub(crate) use crate::types::event::ERASED;
 
 use crate::types::error::Invalid;
@@ -169,7 +170,7 @@ impl TermCounts {
         // A record can have a tag twice.
         let tags: BTreeSet<&[u8]> = terms.tags.iter().copied().collect();
         for tag in tags {
-            if !self.named_tags.contains(tag) {
+            if !self.named_tags.contains(tag) && !due::is_reserved(tag) {
                 self.has_more_tags |= !try_count(&mut self.other_tags, tag);
             }
         }

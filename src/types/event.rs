@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::types::due::{self, DueTime};
 use crate::types::error::{Invalid, check_length};
 use crate::types::event_version::{VERSION, version_in};
 use crate::types::id::parse_hex_id;
@@ -32,6 +33,8 @@ pub struct NewEvent {
     pub metadata: Vec<Header>,
     /// Content.
     pub data: Bytes,
+    /// The time of a timer, in milliseconds since 1970.
+    pub due_at: Option<u64>,
 }
 
 impl NewEvent {
@@ -44,6 +47,7 @@ impl NewEvent {
             id: None,
             metadata: Vec::new(),
             data: data.into(),
+            due_at: None,
         }
     }
 
@@ -58,6 +62,13 @@ impl NewEvent {
     #[must_use]
     pub fn with_id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
+        self
+    }
+
+    /// Makes the event a timer, which a subscription with `"when":"due"` sends at this time, in milliseconds since 1970.
+    #[must_use]
+    pub fn with_due_at(mut self, ms: u64) -> Self {
+        self.due_at = Some(ms);
         self
     }
 
@@ -94,6 +105,7 @@ impl TryFrom<NewEvent> for Record {
             id,
             metadata,
             data,
+            due_at,
         }: NewEvent,
     ) -> Result<Self, Invalid> {
         if tags.len() > EVENT_TAGS_MAX {
@@ -103,6 +115,17 @@ impl TryFrom<NewEvent> for Record {
             )));
         }
         let mut headers = Vec::with_capacity(2 + tags.len() + metadata.len());
+        // Earlier releases show these as tags. They come first, because clients look for the tag of a command in the last place.
+        if let Some(ms) = due_at {
+            headers.extend(DueTime::from_ms(ms)?.headers());
+            let tags_max = EVENT_TAGS_MAX - headers.len();
+            if tags.len() > tags_max {
+                return Err(Invalid(format!(
+                    "an event with `due_at` may have at most {tags_max} tags, got {}",
+                    tags.len()
+                )));
+            }
+        }
         let tags = tags.into_iter().map(|tag| (TAG, tag));
         for (name, value) in [(TYPE, event_type)]
             .into_iter()
@@ -146,7 +169,7 @@ pub struct StoredEvent {
     pub timestamp: u64,
     /// Its first header `type`, if the record has one.
     pub event_type: Option<String>,
-    /// Its headers `tag`.
+    /// Its headers `tag`, except for those that store `due_at`.
     pub tags: Vec<String>,
     /// Its first header `id`.
     pub id: Option<String>,
@@ -160,6 +183,8 @@ pub struct StoredEvent {
     pub is_lost: bool,
     /// Whether its data and metadata were erased.
     pub is_erased: bool,
+    /// The time of a timer in milliseconds since 1970, rounded up to a second. An erasure keeps it.
+    pub due_at: Option<u64>,
 }
 
 impl StoredEvent {
@@ -193,7 +218,9 @@ impl StoredEvent {
         let event_type = event_type.map(text);
         let id = id.map(text);
         let stream = stream.map(text);
-        let tags = tags.into_iter().map(text).collect();
+        let due_at = DueTime::in_tags(&tags).map(DueTime::ms);
+        let own_tags = tags.into_iter().filter(|tag| !due::is_reserved(tag));
+        let tags = own_tags.map(text).collect();
         for first in [TYPE, ID]
             .into_iter()
             .chain(stream.is_some().then_some("leat-stream"))
@@ -218,6 +245,7 @@ impl StoredEvent {
             data: body,
             is_lost,
             is_erased,
+            due_at,
         }
     }
 }

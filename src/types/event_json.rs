@@ -26,6 +26,8 @@ pub(crate) struct EventJson<'a> {
     data_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due_at: Option<u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<&'a str, &'a str>,
     /// Headers that an object of strings cannot have: those that repeat a name, or are not UTF-8.
@@ -60,6 +62,7 @@ impl<'a> From<&'a StoredEvent> for EventJson<'a> {
             data_base64: (data.is_none() && !event.data.is_empty())
                 .then(|| STANDARD.encode(&event.data)),
             id: event.id.as_deref(),
+            due_at: event.due_at,
             metadata,
             metadata_base64,
             lost: event.is_lost,

@@ -29,6 +29,8 @@ pub const RECORD_METERED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Longest type, tag or id of an event.
 pub(crate) const TERM_BYTES_MAX: usize = 512;
+/// Latest due time of an event: the start of the year 2200.
+pub(crate) const DUE_MS_MAX: u64 = 7_258_118_400_000;
 /// Tags of one event.
 pub(crate) const EVENT_TAGS_MAX: usize = 100;
 /// Events in a large page, which a reader gets if it asks for more than a batch.

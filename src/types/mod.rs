@@ -28,6 +28,7 @@ pub(crate) mod capped;
 pub mod config;
 pub mod details;
 pub mod display;
+pub(crate) mod due;
 pub mod durable;
 pub mod encryption;
 pub mod erasure;

@@ -579,3 +579,31 @@ async fn an_event_without_the_version_of_its_type_stops_a_person_and_warns_a_scr
     }
     assert_eq!(user.positions("read").len(), 5);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_due_time_is_appended_and_read_and_never_dropped() {
+    let (_server, _, user) = start().await;
+    let append = "append --type due --due-at 2030-01-01T01:00:00+01:00";
+    user.ok(append, "");
+    user.ok("append", r#"{"type":"due","due_at":1893456000000}"#);
+    user.fails(
+        "append --type due --due-at 1893456000",
+        "",
+        "looks like seconds",
+    );
+    let read = user.ok("read", "");
+    let times: Vec<_> = read
+        .lines()
+        .map(|line| parse(line)["due_at"].take())
+        .collect();
+    assert_eq!(times, [1_893_456_000_000_u64; 2]);
+    #[cfg(target_os = "linux")]
+    assert!(
+        user.in_terminal("read", "")
+            .contains("due at 2030-01-01T00:00:00Z")
+    );
+
+    let refusal = r#"{"code":"bad_json","message":"events[0]: unknown field `due_at`"}"#;
+    let earlier = Script::of(&[(400, refusal)]).await;
+    earlier.user.fails(append, "", "knows no timers");
+}

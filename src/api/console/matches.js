@@ -185,6 +185,7 @@ function toRecord(fields, metadata) {
   const valueOf = (/** @type {string} */ name) => JSON.parse(fields.get(name) ?? "null")
   const tags = valueOf("tags").map((/** @type {string} */ tag) => ["tag", tag])
   const pairs = [["type", valueOf("type")], ...tags, ["id", valueOf("id")], ...Object.entries(metadata)]
+  if (fields.has("due_at")) pairs.push(["due at", new Date(valueOf("due_at")).toISOString()])
   const texts = pairs
     .filter(([, value]) => value !== null)
     .map((pair) => pair.map((/** @type {string} */ text) => encoder.encode(text)))

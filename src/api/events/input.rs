@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::object::{Object, parse};
 use crate::types::capped::{Capped, is_too_many};
+use crate::types::due::DueTime;
 use crate::types::erasure::Erase;
 use crate::types::error::Invalid;
 use crate::types::event::{Condition, NewEvent};
@@ -37,6 +38,7 @@ struct GivenEvent<'a> {
     #[serde(borrow, default, deserialize_with = "any_value")]
     data: Option<&'a RawValue>,
     data_base64: Option<String>,
+    due_at: Option<&'a RawValue>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -262,7 +264,10 @@ impl GivenEvent<'_> {
             metadata,
             data,
             data_base64,
+            due_at,
         } = self;
+        let due = due_at.map(DueTime::from_json).transpose();
+        let due = due.map_err(|why| Error::invalid(format!("{place}: {why}")))?;
         let data = match event_data(data, data_base64.as_deref()) {
             Ok(Cow::Borrowed(data)) => json.slice_ref(data),
             Ok(Cow::Owned(data)) => data.into(),
@@ -283,6 +288,7 @@ impl GivenEvent<'_> {
             id,
             metadata,
             data,
+            due_at: due.map(DueTime::ms),
         })
     }
 }

@@ -122,6 +122,7 @@ impl PermittedEvents {
             event.event_type = None;
             event.tags.clear();
             event.id = None;
+            event.due_at = None;
             event.data = Bytes::new();
             event
                 .metadata

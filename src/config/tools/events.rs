@@ -8,7 +8,7 @@ use crate::config::tools::transfer::{Cursor, parse_cursor};
 use crate::config::{Lookup, check::Checker, is_loopback};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
-use crate::types::{error::Invalid, text::parse_json};
+use crate::types::{due::DueTime, error::Invalid, text::parse_json};
 
 pub(crate) const EXAMPLES: &str = r#"Examples:
   leat events append demo-basin bank --type opened --tag account:7 --data '{"balance":100}'
@@ -110,6 +110,10 @@ pub(crate) struct AppendArgs {
     /// Data of the event, in JSON; a hyphen reads it from stdin
     #[arg(long, value_name = "JSON", value_parser = parse_data, requires = "event_type", allow_negative_numbers = true)]
     pub(crate) data: Option<Data>,
+
+    /// Due time of a timer, such as 2030-01-31T12:00:00Z, or in milliseconds since 1970
+    #[arg(long, value_name = "TIME", value_parser = DueTime::parse, requires = "event_type")]
+    pub(crate) due_at: Option<DueTime>,
 
     /// Version of the data, by which clients upcast it. If it is missing although the type has versions, the command fails in a terminal, and warns elsewhere [default: 1]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]

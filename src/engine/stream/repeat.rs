@@ -1,6 +1,6 @@
 //! Decides whether an event of a request repeats a stored one (*pure*).
 //!
-//! Metadata does not count, because a client that builds its request again may put another time or trace id there.
+//! Metadata and due times do not count, because a client that builds its request again may put another time or trace id there.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,7 @@ use std::os::{fd::AsFd, unix::fs::FileTypeExt};
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 use crate::config::stores::BoxError;
 use crate::config::tools::events::{AppendArgs, Data};
@@ -31,6 +31,9 @@ struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
     data_base64: Option<String>,
+    /// Earlier releases refuse this field, even if it is `null`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due_at: Option<Value>,
     #[serde(skip_serializing)]
     position: Option<u64>,
     #[serde(rename = "timestamp", skip_serializing)]
@@ -87,6 +90,7 @@ impl<'a> Append<'a> {
                 event_type: Some(event_type.clone()),
                 tags: Some(args.tags.clone()),
                 data: data_of_flag(args.data.as_ref())?,
+                due_at: args.due_at.map(|due| due.ms().into()),
                 ..Event::default()
             }],
             None if io::stdin().is_terminal() => Vec::new(),
@@ -151,6 +155,9 @@ impl<'a> Append<'a> {
             Ok(answer) => answer,
             Err(failure) if failure.is_indefinite => {
                 return Err(self.unknown(&failure.to_string()));
+            }
+            Err(failure) if failure.to_string().contains("unknown field `due_at`") => {
+                return Err("nothing was stored, because this server knows no timers: upgrade it to Leat 0.1.7 or later".into());
             }
             Err(failure) => return Err(failure.into()),
         };

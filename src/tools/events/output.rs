@@ -21,6 +21,7 @@ struct Shown<'a> {
     #[serde(borrow, default, deserialize_with = "any_value")]
     data: Option<&'a RawValue>,
     data_base64: Option<String>,
+    due_at: Option<u64>,
     #[serde(default)]
     metadata: BTreeMap<String, String>,
     #[serde(default)]
@@ -82,6 +83,7 @@ fn describe(event: Shown<'_>) -> String {
         format!("[{}]", event.tags.join(", ")),
         content,
     ];
+    columns.extend(event.due_at.map(|ms| format!("due at {}", rfc3339(ms))));
     for (name, value) in event.metadata {
         // Of Leat's own metadata, only the kind of a feed's entry helps a person.
         if name == "leat-type" && value != "record" {

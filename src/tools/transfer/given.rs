@@ -9,6 +9,7 @@ use crate::tools::transfer::dump::{self, Spelling};
 use crate::tools::transfer::line::Encoding;
 use crate::tools::transfer::summary::Note;
 use crate::tools::transfer::value::{self, Time};
+use crate::types::due::DueTime;
 use crate::types::erasure::ERASED;
 use crate::types::event::NewEvent;
 use crate::types::query::{ID, TAG, TYPE};
@@ -46,6 +47,7 @@ struct Given<'a> {
     data_base64: Option<String>,
     metadata: Option<BTreeMap<String, Option<&'a RawValue>>>,
     metadata_base64: Option<Vec<(String, String)>>,
+    due_at: Option<&'a RawValue>,
     lost: Option<bool>,
     erased: Option<bool>,
     commands_before: Option<&'a RawValue>,
@@ -174,6 +176,7 @@ impl Given<'_> {
             ("id", self.id.is_some()),
             ("metadata", self.metadata.is_some()),
             ("metadata_base64", self.metadata_base64.is_some()),
+            ("due_at", self.due_at.is_some()),
             ("lost", self.lost.is_some()),
             ("erased", self.erased.is_some()),
             ("commands_before", self.commands_before.is_some()),
@@ -321,8 +324,10 @@ impl Given<'_> {
             self.metadata_base64.take(),
             Encoding::Base64,
         )?);
+        let due = self.due_at.map(value::due_time).transpose()?;
+        event.due_at = due.map(DueTime::ms);
         let mut record = if is_exported && could_be_read(&event, self.event_type) {
-            unchecked_record(event)
+            unchecked_record(event, due)
         } else {
             Record::try_from(event)?
         };
@@ -343,8 +348,12 @@ fn could_be_read(event: &NewEvent, given_type: Option<&RawValue>) -> bool {
 }
 
 /// The record of an event that was read. The S2 API may have appended it with headers that `/events` refuses.
-fn unchecked_record(event: NewEvent) -> Record {
-    let mut record = Record::new(event.data).with_header(TYPE, event.event_type);
+fn unchecked_record(event: NewEvent, due: Option<DueTime>) -> Record {
+    let mut record = Record::new(event.data);
+    record
+        .headers
+        .extend(due.into_iter().flat_map(DueTime::headers));
+    record = record.with_header(TYPE, event.event_type);
     for tag in event.tags {
         record = record.with_header(TAG, tag);
     }

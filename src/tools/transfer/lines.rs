@@ -8,6 +8,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::tools::progress::Progress;
 use crate::tools::transfer::{BoxError, explain, line, sorter::Sorter};
 use crate::types::display::printable;
+use crate::types::due;
 use crate::types::event::{History, StoredEvent};
 use crate::types::query::Terms;
 use crate::types::record::{Header, SequencedRecord};
@@ -222,6 +223,7 @@ impl Lines<'_> {
 }
 
 fn is_text(terms: &Terms<'_>) -> bool {
-    let mut values = terms.tags.iter().chain(&terms.event_type).chain(&terms.id);
+    let tags = terms.tags.iter().filter(|tag| !due::is_reserved(tag));
+    let mut values = tags.chain(&terms.event_type).chain(&terms.id);
     values.all(|value| str::from_utf8(value).is_ok())
 }

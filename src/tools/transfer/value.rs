@@ -3,7 +3,7 @@
 use serde_json::value::RawValue;
 
 use crate::tools::transfer::summary::Note;
-use crate::types::{error::Invalid, time::parse_rfc3339_ns};
+use crate::types::{due::DueTime, error::Invalid, time::parse_rfc3339_ns};
 
 const NS_PER_MS: u64 = 1_000_000;
 /// The years 1973 to 2286. No time of today lies there in seconds, microseconds or nanoseconds.
@@ -101,6 +101,14 @@ impl Time {
             )),
         }
     }
+}
+
+/// A due time in any spelling of a timestamp. A number is always in milliseconds.
+pub(super) fn due_time(raw: &RawValue) -> Result<DueTime, Invalid> {
+    DueTime::from_json(raw).or_else(|why| match Time::parse(raw, None) {
+        Ok(time) => DueTime::from_ms(time.ms),
+        Err(_) => Err(why),
+    })
 }
 
 /// Parses RFC 3339, and what databases and languages make of it, such as `2026-01-31 13:00:00,5 +01`.

@@ -408,3 +408,33 @@ async fn the_summary_names_the_subscriptions_that_will_get_the_imported_events()
             .contains("Subscription")
     );
 }
+
+#[tokio::test]
+async fn due_times_survive_both_kinds_of_export() {
+    let folder = Folder::new();
+    let due_ms = 1_893_456_000_000;
+    let (_leat, basin) = folder.open().await;
+    let timers = basin.stream("s").unwrap();
+    let timer = NewEvent::new("due", "1").with_due_at(due_ms);
+    timers.append_events([timer], None).await.unwrap();
+    let spellings = [
+        json!("2030-01-01 01:00:00+01"),
+        json!(1_893_456_000_000.0),
+        json!(null),
+    ];
+    let input = lines(spellings.map(|time| json!({"type": "due", "due_at": time})));
+    folder.ok("import demo-basin s --start-at 1", &input);
+    let without_zone = r#"{"type":"due","due_at":"2030-01-01T00:00:00"}"#;
+    folder.fails(
+        "import demo-basin s --start-at 4",
+        without_zone,
+        "lacks its time zone",
+    );
+    for (copy, flag) in [("records", ""), ("events", " --events")] {
+        let export = folder.run(&format!("export demo-basin s{flag}"), "");
+        assert!(!stderr(&export).contains("UTF-8"), "{}", stderr(&export));
+        folder.ok(&format!("import demo-basin {copy}"), &stdout(&export));
+        let times = folder.column(&format!("export demo-basin {copy} --events"), "due_at");
+        assert_eq!(times, json!([due_ms, due_ms, due_ms, null]));
+    }
+}

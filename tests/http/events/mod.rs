@@ -2,6 +2,7 @@
 
 mod access;
 mod append;
+mod due;
 mod erase;
 mod first_appends;
 mod follow;

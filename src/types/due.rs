@@ -1,0 +1,127 @@
+//! The due time of a timer, and the two tags that store it.
+//!
+//! As tags, the time is indexed by every release, and outlives an erasure. Their first byte occurs in no text, so no event can
+//! have them among its own tags.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde_json::value::RawValue;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::types::error::Invalid;
+use crate::types::limits::DUE_MS_MAX;
+use crate::types::query::TAG;
+use crate::types::record::Header;
+
+/// The start of both tags. The letter of the unit and a decimal number follow.
+const PREFIX: &[u8] = b"\xffk7Qz2w";
+/// As milliseconds, these numbers would lie before 1974.
+const SECONDS: Range<u64> = 1..100_000_000_000;
+
+/// A whole second since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DueTime(u64);
+
+impl DueTime {
+    pub(crate) fn from_second(second: u64) -> Self {
+        Self(second)
+    }
+
+    /// Rounds up, so that no timer is early.
+    pub(crate) fn from_ms(ms: u64) -> Result<Self, Invalid> {
+        if SECONDS.contains(&ms) {
+            return Err(Invalid(format!(
+                "`due_at` is {ms}, which looks like seconds or a duration: give milliseconds since 1970"
+            )));
+        }
+        if ms > DUE_MS_MAX {
+            return Err(Invalid(format!(
+                "`due_at` must lie before the year 2200, but is {ms} milliseconds since 1970"
+            )));
+        }
+        Ok(Self::from_second(ms.div_ceil(1_000)))
+    }
+
+    /// Takes milliseconds, or a time in RFC 3339.
+    pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
+        if let Ok(ms) = text.parse() {
+            return Self::from_ms(ms);
+        }
+        let why = match OffsetDateTime::parse(text, &Rfc3339) {
+            Ok(time) => {
+                let second = time.unix_timestamp() + i64::from(time.nanosecond() > 0);
+                let ms = u64::try_from(second).unwrap_or(0) * 1_000;
+                // All early times are overdue alike, and an append must accept the number that a read shows.
+                return Self::from_ms(if SECONDS.contains(&ms) { 0 } else { ms });
+            }
+            Err(_) if lacks_zone(text) => {
+                "it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`"
+            }
+            Err(_) => {
+                "it must be whole milliseconds since 1970, or a time with its zone, such as \"2030-01-31T12:00:00Z\""
+            }
+        };
+        Err(Invalid(format!("`due_at` is `{text:.60}`; {why}")))
+    }
+
+    pub(crate) fn from_json(json: &RawValue) -> Result<Self, Invalid> {
+        let text = serde_json::from_str::<String>(json.get());
+        Self::parse(text.as_deref().unwrap_or(json.get()))
+    }
+
+    /// The time of a record with these tags. The S2 API can append any bytes, so only a single pair that agrees counts.
+    pub(crate) fn in_tags(tags: &[&[u8]]) -> Option<Self> {
+        let reserved: Vec<_> = tags
+            .iter()
+            .copied()
+            .filter(|tag| is_reserved(tag))
+            .collect();
+        let [minute, second] = reserved[..] else {
+            return None;
+        };
+        let digits = str::from_utf8(second.get(PREFIX.len() + 1..)?).ok()?;
+        let due = Self(digits.parse().ok()?);
+        let agrees = due.minute_tag() == minute && due.second_tag() == second;
+        (agrees && due.ms() <= DUE_MS_MAX).then_some(due)
+    }
+
+    pub(crate) fn second(self) -> u64 {
+        self.0
+    }
+
+    pub(crate) fn ms(self) -> u64 {
+        self.second().saturating_mul(1_000)
+    }
+
+    /// The tag that the 60 seconds from a full minute on share.
+    pub(crate) fn minute_tag(self) -> Bytes {
+        tag('m', self.0 / 60)
+    }
+
+    pub(crate) fn second_tag(self) -> Bytes {
+        tag('s', self.0)
+    }
+
+    pub(crate) fn headers(self) -> [Header; 2] {
+        [self.minute_tag(), self.second_tag()].map(|value| Header {
+            name: TAG.into(),
+            value,
+        })
+    }
+}
+
+/// Whether a tag belongs to a due time.
+pub(crate) fn is_reserved(tag: &[u8]) -> bool {
+    tag.starts_with(PREFIX)
+}
+
+fn tag(unit: char, number: u64) -> Bytes {
+    [PREFIX, format!("{unit}{number}").as_bytes()]
+        .concat()
+        .into()
+}
+
+fn lacks_zone(text: &str) -> bool {
+    OffsetDateTime::parse(&format!("{text}Z"), &Rfc3339).is_ok()
+}
