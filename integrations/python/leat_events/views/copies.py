@@ -14,7 +14,7 @@ from ..http.api import Json, compact
 from .binding import BoundView
 from .copy_files import check_size
 from .copy_slots import BUSY_SECONDS, Copy, Slots, root_in
-from .copy_upload import Destination, Upload, count_parts, free_slot
+from .copy_upload import Destination, Purpose, Upload, count_parts, free_slot
 from .database import Copier
 from .definition import CopyStatus
 from .pages import Pages
@@ -49,7 +49,7 @@ class Copies:
         self._view = view
         self._name = name
         self._copier = copier
-        self._slots = Slots(routes.api.runtime, pages, name)
+        self._slots = Slots(routes, pages, name)
         self._destination = Destination(routes, view.query, pages, self._slots, os.urandom(16).hex())
         self.status = CopyStatus()
         self.unsaved_events = 0
@@ -63,20 +63,26 @@ class Copies:
         self._progress_at: float | None = None
         # When a save that has met a passing obstacle is due again, on the wall clock.
         self._retry_at = math.inf
+        # The build of a `rebuild` uses no copy. The distrust lasts until the slots are empty.
+        self._is_rebuilding = False
         self._is_distrusted = False
+        self.outage_of_rebuild: LeatError | None = None
+        """The passing error because of which the last rebuild has not emptied the slots."""
         # Nobody blocks on it, so it also serves tasks.
         self._saving = Lock()
 
     @property
     def state_name(self) -> str | None:
         """The saved state with which empty tables may begin."""
-        return None if self._is_distrusted else self._slots.name_of(0)
+        return None if self._is_rebuilding or self._is_distrusted else self._slots.name_of(0)
 
     @asynccontextmanager
     async def distrusting(self) -> AsyncIterator[None]:
         """The caller empties the tables. Their build does without the present copies, and replaces them."""
         async with self._alone():
+            self._is_rebuilding = True
             self._is_distrusted = True
+            self.outage_of_rebuild = None
             yield
 
     async def load(self, page: Json) -> tuple[Copy, Checkpoint] | None:
@@ -86,6 +92,13 @@ class Copies:
         has_all = not page["has_more"] and ("state" not in page or is_small)
         roots = [first] if has_all else [first, await self._slots.root(1)]
         return await self._install_first(self._slots.copies_in(roots))
+
+    async def load_if_later(self, end: int) -> None:
+        """Replaces tables that end here with a copy, if that costs less than the events up to it. It needs the turn."""
+        if self.state_name:
+            copies = self._slots.copies_in(await self._slots.roots())
+            later = [copy for copy in copies if end == 0 or copy.end - end >= copy.parts * POSITIONS_PER_PART]
+            await self._install_first(later)
 
     def is_progress_due(self) -> bool:
         """Whether a build that has not ended should call `keep_progress`."""
@@ -135,8 +148,9 @@ class Copies:
         except Exception as error:  # noqa: BLE001 (a read does not need the copy)
             self.was_overtaken = isinstance(error, LeatError) and error.code == "other_edition"
             if not self.was_overtaken and not self._routes.api.is_closed:
-                may_pass = isinstance(error, LeatError) and error.is_temporary()
-                self._note_attempt(goal, BUSY_SECONDS if may_pass else math.inf)
+                outage = error if isinstance(error, LeatError) and error.is_temporary() else None
+                self.outage_of_rebuild = outage if self._is_distrusted else None
+                self._note_attempt(goal, BUSY_SECONDS if outage else math.inf)
                 self._report(str(error))
         except BaseException:
             self._note_attempt(goal, BUSY_SECONDS)
@@ -147,7 +161,7 @@ class Copies:
         last = self._last
         if checkpoint.end == 0:
             return False
-        if self._is_distrusted or time.time() >= self._retry_at:
+        if self._is_rebuilding or time.time() >= self._retry_at:
             return True
         if last is None:
             # The first copy spares a whole build.
@@ -166,11 +180,13 @@ class Copies:
             raise ValueError("events of its stream have expired or were trimmed")
         if self._is_distrusted:
             await Upload(self._destination, goal.checkpoint).empty_slots()
+            self._is_distrusted = False
+            self.outage_of_rebuild = None
         check_size(await self._copier.size_in_use(self._name))
         has_other_edition = self._last is not None and self._last.edition != goal.checkpoint.edition
         # Otherwise, looking at the slots would cost as much as it can spare.
         looks_first = goal.is_progress or has_other_edition or self._parts > 1
-        if self._is_distrusted or not looks_first or not await self._leave_to_others(goal):
+        if self._is_rebuilding or not looks_first or not await self._leave_to_others(goal):
             await self._upload(goal)
 
     async def _leave_to_others(self, goal: Goal) -> bool:
@@ -189,9 +205,9 @@ class Copies:
                 self._parts = newest.parts
                 self._note_copy(checkpoint._replace(end=newest.end), events)
                 return True
-        if free_slot(roots, newest, self._destination.saver) is not None:
+        if free_slot(roots, newest, self._destination.saver, self.status.position) is not None:
             return False
-        self._note_attempt(goal, BUSY_SECONDS)
+        self._note_busy(goal, newest)
         return True
 
     async def _upload(self, goal: Goal) -> None:
@@ -199,15 +215,19 @@ class Copies:
         with self._copier.spare_file() as packed:
             # The tables may have changed since the caller has seen them.
             status = status_of(await self._copier.export(self._name, SELECT_STATUS, packed))
-            if status.dirty_since is not None or status.checkpoint.tables_id != goal.checkpoint.tables_id:
+            if status.dirty_since is not None:
+                self.status = CopyStatus(problem="a read that has not ended keeps erased bytes in its file")
+                return
+            if status.checkpoint.tables_id != goal.checkpoint.tables_id:
                 return
             self._parts = count_parts(packed)
-            outcome = await Upload(self._destination, status.checkpoint).save(packed)
+            purpose = Purpose(goal.is_progress, self.status.position)
+            outcome = await Upload(self._destination, status.checkpoint).save(packed, purpose)
         if outcome == "busy":
-            self._note_attempt(goal, BUSY_SECONDS)
+            self._note_busy(goal, None)
             return
         self._note_copy(status.checkpoint, self.unsaved_events - events)
-        self._is_distrusted &= goal.is_progress
+        self._is_rebuilding &= goal.is_progress
 
     async def _install_first(self, copies: Sequence[Copy]) -> tuple[Copy, Checkpoint] | None:
         """Replaces the tables with the first of these copies that is usable."""
@@ -219,7 +239,8 @@ class Copies:
                 # An outage of Leat is no reason for a build.
                 raise
             except Exception as error:  # noqa: BLE001 (any writer can have saved anything)
-                self._slots.reject(copy)
+                if not is_local(error):
+                    self._slots.reject(copy)
                 self._retry_at = 0
                 failure = failure or error
         if failure:
@@ -248,10 +269,19 @@ class Copies:
         self._last = goal.checkpoint
         self.unsaved_events = 0
         self._retry_at = 0 if goal.is_progress else time.time() + retry_seconds
-        self._is_distrusted &= goal.is_progress
+        self._is_rebuilding &= goal.is_progress
+
+    def _note_busy(self, goal: Goal, newest: Copy | None) -> None:
+        self._note_attempt(goal, BUSY_SECONDS)
+        self.status = CopyStatus(newest.end - 1 if newest else None, "another process has begun to save it")
 
     def _report(self, problem: str) -> None:
         self.status = CopyStatus(problem=problem)
         fact = f"The view {self._view.name!r} has no current copy, so new processes read more of its events"
         remedy = "If that lasts, give it a folder, or use leat_events.postgres"
         self._routes.warn_once(f"copy of {self._view.name}", f"{fact}: {problem}. {remedy}")
+
+
+def is_local(error: Exception) -> bool:
+    """A full disk says nothing about a copy. The errors of `gzip` have no number."""
+    return getattr(error, "errno", None) is not None or getattr(error, "sqlite_errorname", None) == "SQLITE_FULL"

@@ -11,14 +11,15 @@ from hashlib import sha256
 from typing import Any, NamedTuple, TypeVar, cast
 
 from ..common.runtime import Runtime
+from ..events.routes import Routes
 from ..http.api import Json
+from ..http.throttling import THROTTLING
 from .pages import Pages
 
 T = TypeVar("T")
 
 # With Base64 and the hashes in a root, this stays below the 380 KiB that every gateway returns.
 PART_BYTES = 240 << 10
-PARTS_AT_ONCE = 4
 SLOTS = (0, 1)
 # Others leave a slot alone for this time after a process has marked it as busy.
 BUSY_SECONDS = 60
@@ -55,8 +56,9 @@ class Root(NamedTuple):
 
 
 class Slots:
-    def __init__(self, runtime: Runtime, pages: Pages, name: str) -> None:
-        self._runtime = runtime
+    def __init__(self, routes: Routes, pages: Pages, name: str) -> None:
+        self._runtime = routes.api.runtime
+        self._extra_reads = routes.extra_reads
         self._pages = pages
         self._name = name
         # For each slot, the id of the last copy that has proved unusable.
@@ -83,9 +85,17 @@ class Slots:
     async def read(self, copy: Copy, write: Callable[[bytes], object]) -> None:
         """Passes the compressed bytes of a copy on, or raises `BrokenCopyError`."""
         write(decoded(copy.first))
-        for group in further_parts(copy.parts):
+        for group in self.further_parts(copy.parts):
             for content in await at_once(self._runtime, (self._part(copy, part) for part in group)):
                 write(content)
+
+    def further_parts(self, parts: int) -> Iterator[range]:
+        """Yields the numbers of the parts that follow the root, in the groups in which they travel."""
+        rest = range(1, parts)
+        while rest:
+            count = 1 if THROTTLING.is_recent else 1 + self._extra_reads
+            yield rest[:count]
+            rest = rest[count:]
 
     async def _part(self, copy: Copy, part: int) -> bytes:
         name = self.name_of(copy.slot, part)
@@ -109,11 +119,6 @@ def root_in(page: Json, slot: int) -> Root:
         case {"data": {"saver": str(saver), "at": int(at)}} if abs(int(time.time()) - at) < BUSY_SECONDS:
             return Root(slot, saver=saver)
     return Root(slot)
-
-
-def further_parts(parts: int) -> Iterator[range]:
-    """The numbers of the parts that follow the root, in the groups in which they travel."""
-    return (range(first, min(first + PARTS_AT_ONCE, parts)) for first in range(1, parts, PARTS_AT_ONCE))
 
 
 async def at_once(runtime: Runtime, requests: Iterable[Coroutine[Any, Any, T]]) -> list[T]:

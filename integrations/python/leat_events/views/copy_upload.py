@@ -11,18 +11,7 @@ from ..common.types import Query
 from ..errors import LeatError
 from ..events.routes import Routes
 from ..http.api import Json
-from .copy_slots import (
-    BUSY_SECONDS,
-    PART_BYTES,
-    SLOTS,
-    BrokenCopyError,
-    Copy,
-    Root,
-    Slots,
-    at_once,
-    further_parts,
-    hash_of,
-)
+from .copy_slots import BUSY_SECONDS, PART_BYTES, SLOTS, BrokenCopyError, Copy, Root, Slots, at_once, hash_of
 from .pages import Pages
 from .tables import Checkpoint
 
@@ -40,6 +29,12 @@ class Destination(NamedTuple):
     """It identifies this process in the slots that it marks as busy."""
 
 
+class Purpose(NamedTuple):
+    is_progress: bool
+    known_position: int | None
+    """That of the last copy that this process has known, which an erasure may have ended."""
+
+
 class Upload:
     """Its methods fail with `other_edition` if an erasure has touched the tables of its checkpoint."""
 
@@ -48,31 +43,44 @@ class Upload:
         self._checkpoint = checkpoint
         self._edition = checkpoint.edition
         self._marked_at = 0
+        # Only a small copy is not worth the wait for a retry.
+        self._retries = True
 
     async def empty_slots(self) -> None:
         for slot in SLOTS:
             await self._put(slot, 0, {})
 
-    async def save(self, path: Path) -> Literal["saved", "busy"]:
+    async def save(self, path: Path, purpose: Purpose) -> Literal["saved", "busy"]:
         """Saves a compressed file, unless a slot has a copy that is as new. With `busy`, it has left that to others."""
         if count_parts(path) == 1:
-            await self._put(0, 0, {"first": part_of(path, 0), "hashes": []})
-            return "saved"
+            return await self._save_whole(path, purpose)
         # A process that has lost its slot may have damaged the copy of the winner, so it looks at both slots again.
         for _ in range(ATTEMPTS_MAX):
             roots = await self._slots.roots()
             spared = await self._newest_whole(roots)
             if spared and spared.end >= self._checkpoint.end:
                 return "saved"
-            slot = free_slot(roots, spared, self._saver)
+            slot = free_slot(roots, spared, self._saver, purpose.known_position)
             if slot is None:
                 break
             if await self._fill(slot, path):
-                if spared and spared.parts == 1:
+                if spared and spared.parts == 1 and spared.slot < slot:
                     # Each new process would get that small copy first, with a page of events that it does not need.
                     await self._put(spared.slot, 0, {})
                 return "saved"
         return "busy"
+
+    async def _save_whole(self, path: Path, purpose: Purpose) -> Literal["saved", "busy"]:
+        """One state replaces another at once, so nothing has to be spared. But progress can belong to a large view."""
+        roots = await self._slots.roots() if purpose.is_progress else [Root(slot=0)]
+        if any(copy.end >= self._checkpoint.end for copy in self._slots.copies_in(roots)):
+            return "saved"
+        slot = free_slot(roots, None, self._saver, None)
+        if slot is None:
+            return "busy"
+        self._retries = False
+        await self._put(slot, 0, {"first": part_of(path, 0), "hashes": []})
+        return "saved"
 
     async def _newest_whole(self, roots: Sequence[Root]) -> Copy | None:
         """Only its parts show whether a copy is whole, because saves have no condition."""
@@ -96,7 +104,7 @@ class Upload:
         if not await self._is_own(slot):
             return False
         hashes: list[str] = []
-        for group in further_parts(count_parts(path)):
+        for group in self._slots.further_parts(count_parts(path)):
             # The wall clock also shows the time for which a function was frozen.
             if abs(time.time() - self._marked_at) >= RENEW_AFTER_SECONDS:
                 if not await self._is_own(slot):
@@ -136,14 +144,18 @@ class Upload:
             if failure := await self._routes.save_state(question | answer):
                 raise failure
 
-        # A small copy is not worth the wait for a retry.
-        await (self._routes.api.retry(attempt) if self._marked_at else attempt())
+        await (self._routes.api.retry(attempt) if self._retries else attempt())
 
 
-def free_slot(roots: Sequence[Root], spared: Copy | None, saver: str) -> int | None:
-    """A slot that neither has the copy to spare, nor is busy for another process."""
+def free_slot(roots: Sequence[Root], spared: Copy | None, saver: str, known_position: int | None) -> int | None:
+    """A slot that neither has the copy to spare, nor is busy for another process.
+
+    If there is none, a copy gives way that is older than one which has existed: it can be early progress, which
+    outlives most erasures.
+    """
+    outdated = spared.slot if spared and spared.end <= (known_position or 0) else None
     others = [root for root in roots if spared is None or root.slot != spared.slot]
-    return next((root.slot for root in others if root.saver in (None, saver)), None)
+    return next((root.slot for root in others if root.saver in (None, saver)), outdated)
 
 
 def count_parts(path: Path) -> int:

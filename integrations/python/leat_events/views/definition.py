@@ -54,7 +54,7 @@ class CopyStatus:
     position: int | None = None
     """That of the copy which this client has last loaded, found or saved. It is `None` if there is none."""
     problem: str | None = None
-    """Why there is none, if the client has met a reason."""
+    """Why the last save or load has not succeeded."""
 
 
 @dataclass(frozen=True)

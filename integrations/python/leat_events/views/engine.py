@@ -1,7 +1,5 @@
 """Brings the tables of one view up to date."""
 
-import math
-import time
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -41,6 +39,7 @@ class CatchUp:
         self._view = view
         self._routes, self._pages, self._tables, self._copies, self._upkeep = parts
         self._ahead = ahead
+        self._read = self._pages.long_read()
         self._restarts = 0
         # Tables that have got this far are new enough, whoever has brought them there.
         self._goal: Checkpoint | None = None
@@ -50,9 +49,13 @@ class CatchUp:
         self._may_use_copy = True
         self.pages_read = 0
 
-    async def run(self, deadline: float = math.inf) -> Checkpoint:
-        """Returns a checkpoint that is not older than the first request. It begins no page after the deadline."""
-        while time.monotonic() < deadline:
+    async def run(self) -> Checkpoint:
+        """Returns a checkpoint that is not older than the first request."""
+        async with self._read:
+            return await self._reach_goal()
+
+    async def _reach_goal(self) -> Checkpoint:
+        while True:
             try:
                 if checkpoint := await self._next():
                     return checkpoint
@@ -63,7 +66,6 @@ class CatchUp:
                 if not self._routes.api.is_closed and not self._tables.database.is_outage(error):
                     await self._scrub()
                 raise
-        raise TimeoutError
 
     async def _next(self) -> Checkpoint | None:
         """Takes one page, and returns the checkpoint if that was the last."""
@@ -129,7 +131,7 @@ class CatchUp:
             await self._take(step)
             await self._report(step, after.end)
             return await self._finish(after)
-        self._ahead = await self._routes.api.runtime.beside(self._pages.after(after), self._take(step))
+        self._ahead = await self._routes.api.runtime.beside(self._pages.after(after, read=self._read), self._take(step))
         await self._report(step, None)
         if self._copies and self._copies.is_progress_due():
             await self._scrub()
@@ -140,7 +142,7 @@ class CatchUp:
         fetched, self._ahead = self._ahead, None
         if fetched is None or fetched.checkpoint != checkpoint:
             state = self._copies.state_name if self._copies and self._may_use_copy and checkpoint.end == 0 else None
-            fetched = await self._pages.after(checkpoint, state=state)
+            fetched = await self._pages.after(checkpoint, state=state, read=self._read)
         page = fetched.page()
         self.pages_read += 1
         if self._copies:

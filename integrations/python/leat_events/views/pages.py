@@ -4,6 +4,7 @@ from typing import Any, NamedTuple
 
 from ..common.types import START, Cursor
 from ..errors import LeatError
+from ..events.long_read import LongRead
 from ..events.read import LARGE_PAGE_EVENTS
 from ..events.routes import Routes, cursor_of
 from ..http.api import Json
@@ -38,7 +39,11 @@ class Pages:
         self._view = view
         self._before = before
 
+    def long_read(self) -> LongRead:
+        return LongRead(self._routes, self._view.query)
+
     async def after(self, checkpoint: Checkpoint, **options: object) -> Fetched:
+        """With the option `read`, the page may be one that was fetched ahead."""
         # Empty tables have nothing to erase.
         since = checkpoint.mark if checkpoint.end else None
         try:
@@ -85,7 +90,7 @@ class Pages:
         page = await self._request(after, **options)
         if page["oldest"] > 0 and self._view.definition.from_ != "oldest":
             remedy = f'If the view {self._view.name!r} is right without them, give it from_="oldest"'
-            raise self._routes.events_gone(page["oldest"], remedy)
+            raise self._routes.events_gone(page["oldest"], remedy, page.get("warning"))
         if "edition" in page and "mark" not in page:
             raise marks_unsupported()
         if "edition" not in page and (after != START or page["events"] or page["has_more"]):
@@ -107,8 +112,10 @@ class Pages:
                     break
         raise marks_unsupported()
 
-    async def _explained(self, after: Cursor, **options: Any) -> Json:
+    async def _explained(self, after: Cursor, read: LongRead | None = None, **options: Any) -> Json:
         try:
+            if read:
+                return await read.page(after, **options)
             return await self._routes.page(self._view.query, after, **options)
         except LeatError as error:
             # Leat's advice is for reads, and the user has not written the item that it refuses.

@@ -26,8 +26,8 @@ from .upkeep import Upkeep
 # The pause of a follower doubles during an outage.
 OUTAGE_PAUSE_SECONDS = 1
 OUTAGE_PAUSE_SECONDS_MAX = 16
-# An erasure does not wait for a long build.
-LOAD_SECONDS_MAX = 10
+# An erasure does not wait for the build of another call.
+TURN_WAIT_SECONDS = 1
 
 # Unlike a clock, it orders any two moments of a process.
 TICKS = count()
@@ -77,10 +77,10 @@ class Views:
             raise TypeError(f"The views of an erasure must be a list, but are {views!r}")
         checked = [(view, self.open(view, "erase")) for view in views]
         affected = [] if dry_run else checked
-        for view, opened in affected:
+        for _, opened in affected:
             # A failure that lasts comes again afterwards.
             with suppress(Exception):
-                await opened.before_erasure(view)
+                await opened.before_erasure()
         yield
         for view, opened in affected:
             try:
@@ -166,22 +166,27 @@ class OpenView:
                     with suppress(OutdatedError):
                         await self._tables.reset(None)
                         break
-            if await self._save_after(lambda: self._run(view, this_moment(), None)):
-                return
+            is_settled = await self._save_after(lambda: self._run(view, this_moment(), None))
             fact = f"The view {self.view.name!r} is rebuilt, but new processes may get its former copy"
+            if self._copies and (outage := self._copies.outage_of_rebuild):
+                raise LeatError(f"{fact}. Call rebuild again. {outage}", outage.status, outage.answer) from outage
+            if is_settled:
+                return
             cause = "an erasure in the stream came before each attempt to replace that"
             raise LeatError(f"{fact}, because {cause}. Call rebuild again", code="other_edition")
 
-    async def before_erasure(self, view: View[Any]) -> None:
-        """Loads the copy, which the erasure may end."""
+    async def before_erasure(self) -> None:
+        """Loads the copy, which the erasure may end. It reads no events."""
         if not self._copies:
             return
-        status = await self._tables.status()
-        if status is None or status.checkpoint.end == 0:
-            deadline = time.monotonic() + LOAD_SECONDS_MAX
-            with ExitStack() as turn:
-                await self._turns.take([""], turn, LOAD_SECONDS_MAX)
-                await CatchUp(view, self._parts).run(deadline)
+        with ExitStack() as turn:
+            deadline = time.monotonic() + TURN_WAIT_SECONDS
+            if await self._turns.take([""], turn, TURN_WAIT_SECONDS) and time.monotonic() >= deadline:
+                return
+            status = await self._tables.status()
+            if status is None:
+                await self._tables.create()
+            await self._copies.load_if_later(status.checkpoint.end if status else 0)
 
     async def after_erasure(self, view: View[Any]) -> None:
         """Catches up, and replaces a copy that the erasure has ended."""

@@ -252,10 +252,46 @@ class LargeCopies(ViewCase):
             self.assertEqual(self.stream.erase(positions=[0], views=[self.people]).events, 1)
         self.assertRegex(*log.output, "events are erased, but the view 'people'.*poison")
 
-    def test_erase_does_not_wait_for_a_long_build(self):
-        with patch("leat_events.views.registry.LOAD_SECONDS_MAX", 0):
-            self.stream.erase(positions=[9], views=[self.people])
+    def test_erase_does_not_wait_for_a_build_and_loads_the_copy_if_its_tables_are_far_behind(self):
+        self.enterContext(patch("leat_events.views.copies.POSITIONS_PER_PART", 20))
+        self.stream.erase(positions=[9], views=[self.people])
         self.assertEqual(self.applied, [*range(9)])
+        self.add()
+        self.read(self.new_stream())
+        self.stream.erase(positions=[8], views=[self.people])
+        self.assertEqual(len(self.applied), 9 + MANY)
+
+    def test_erase_replaces_an_outdated_copy_if_the_other_slot_is_busy(self):
+        self.read()
+        self.add()
+        self.read()
+        self.writer.erase(positions=[10])
+        with dying_after(1):
+            self.read(self.new_stream())
+        self.stream.erase(positions=[10], views=[self.people])
+        self.assertEqual(self.read_anew(), (9 + MANY, 0))
+
+    def test_a_rebuild_that_cannot_empty_the_slots_fails_and_a_later_read_empties_them(self):
+        def refuse(_):
+            raise LeatError("unavailable", 503)
+
+        self.read()
+        former = saved_copy(self.stream, self.people)
+        with on_save(refuse), patch("leat_events.http.api.Api.pauses", lambda *_: [0]):
+            self.assertRaisesRegex(LeatError, "former copy", self.stream.rebuild, self.people)
+        with self.later(61):
+            self.read()
+        self.assertFalse(saved_copy(self.stream, self.people) in [former, None])
+
+    def test_small_progress_leaves_a_busy_slot_alone(self):
+        with dying_after(1):
+            self.read(self.new_stream())
+        self.small_pages(6)
+        self.enterContext(patch("leat_events.views.copies.SAVE_AFTER_SECONDS", -1))
+        saved = []
+        with patch("leat_events.views.copy_upload.PART_BYTES", 600 << 10), on_save(saved.append):
+            self.read()
+        self.assertEqual(saved, ["1/0"])
 
     def test_other_reads_go_on_while_one_call_saves(self):
         meanwhile = []
@@ -289,7 +325,7 @@ class LargeCopies(ViewCase):
 
 class Memory(ViewCase):
     def test_a_large_copy_is_not_held_in_memory(self):
-        self.enterContext(patch("leat_events.views.copy_slots.PARTS_AT_ONCE", 2))
+        self.stream = self.new_stream(extra_reads=1)
         view = self.view(schema=f"{SCHEMA}; CREATE TABLE noise AS SELECT randomblob(8000000)")
         self.stream.append(joined(*NAMES))
         tracemalloc.start()
@@ -297,5 +333,5 @@ class Memory(ViewCase):
         self.names(view)
         self.assertEqual(self.stream.view_status(view).copy, CopyStatus(position=9))
         with self.assertNoLogs("leat_events"):
-            self.names(view, self.new_stream())
+            self.names(view, self.new_stream(extra_reads=1))
         self.assertLess(tracemalloc.get_traced_memory()[1], 8_000_000)

@@ -1,7 +1,7 @@
 """Several processes on one view, with kills, lost answers, erasures, a restore, and two versions of its code.
 
 There are also bad events, timeouts, locks, and connections that are cut or silent. Half of those go through PgBouncer.
-Copies have several parts. Processes save them at once, and die while they do.
+Copies have several parts. Processes save them at once, and die while they do. Events of waiting pages are erased.
 A seed chooses the faults, and the system the order of the processes. LEAT_TEST_SEEDS=100-200 runs other seeds.
 """
 
@@ -142,6 +142,7 @@ class World:
             faults[point, random.randint(1, 2)] = [kind]
         elif random.random() < 0.2:
             faults["lock"] = True
+        faults["erase ahead"] = random.random() < 0.3
         if self.place == "temporary":
             erasure = ["erase", random.randrange(self.end)]
             faults["save", random.randint(1, 8)] = random.choice([["kill"], ["lose"], erasure, erasure])
@@ -157,7 +158,7 @@ class World:
         after = self.stream.read(QUERY).events
         for one, plan, answer in zip(workers, plans, answers, strict=True):
             if isinstance(answer, str):
-                has_faults = any(fault != "new client" and fault[0] != "save" for fault in plan)
+                has_faults = any(fault not in ("new client", "erase ahead") and fault[0] != "save" for fault in plan)
                 if not (has_faults and answer.startswith("outage")):
                     self.case.assertRegex(f"{one.code} {answer}", "^second erase_needed")
             elif answer:

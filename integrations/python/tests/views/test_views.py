@@ -330,7 +330,12 @@ class Erasing(ViewCase):
         view = self.view(erase=None)
         other = self.new_stream()
         victims = iter(range(8))
-        with recorded_requests(lambda sent: "after=7" in sent.target and other.erase(positions=[next(victims)])):
+
+        def erase_before_second_page(sent):
+            if "after=7" in sent.target and "backwards" not in sent.target:
+                other.erase(positions=[next(victims)])
+
+        with recorded_requests(erase_before_second_page):
             self.assert_fails("erase_needed", self.names, view)
         self.assertEqual(self.stored_names(view), "")
         self.assertEqual(self.names(view), [*"efghi"])

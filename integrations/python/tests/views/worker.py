@@ -1,5 +1,6 @@
 """A process of the random test. It reads a view on request, and suffers the faults that come with each request."""
 
+import json
 import logging
 import os
 import signal
@@ -17,6 +18,7 @@ from places import as_coroutine, new_pool, rows
 from support import TIMEOUT_SECONDS, TOKEN, OnLoop
 
 from leat_events import BadEventError, Event, EventStream, LeatError, postgres, sqlite
+from leat_events.events import long_read
 from leat_events.http.connections import Connections
 from leat_events.views import copy_upload, pages, tables
 from leat_events.views.tables import Tables
@@ -44,6 +46,13 @@ class Faults:
     def at(self, point, db=None):
         with self.lock:
             self._pass(point, db)
+
+    def erase_in(self, page):
+        """Erases an event of a bounded page, which may have been fetched ahead and still has to wait for others."""
+        events = [event for event in page.get("events", []) if not event.get("erased")]
+        with self.lock:
+            if events and self.planned.pop("erase ahead", False):
+                self.stream.erase(positions=[events[-1]["position"]])
 
     def _pass(self, point, db):
         self.passages[point] += 1
@@ -140,6 +149,8 @@ def inject_faults():
         response = await send(sender, message)
         if sender is not FAULTS.stream._core._routes.api._sender:
             FAULTS.at("save" if message.method == "PUT" else "answer")
+            if "before=" in message.target:
+                FAULTS.erase_in(json.loads(response.text))
         return response
 
     async def faulty_take(*arguments):
@@ -159,7 +170,7 @@ def serve(pipe, url, basin, folder, place, database, code, is_async):
     # The warning about the unchanged version is expected.
     logging.disable(logging.WARNING)
     tempfile.tempdir = folder
-    pages.LARGE_PAGE_EVENTS = 6
+    long_read.COSTLY_PAGE_POSITIONS = 0
     copy_upload.PART_BYTES = 400
     if is_async:
         # Each event then has a transaction of its own.
@@ -182,6 +193,7 @@ def serve(pipe, url, basin, folder, place, database, code, is_async):
     writer = EventStream(url, basin, "shop", token=TOKEN, timeout=TIMEOUT_SECONDS)
     while True:
         FAULTS.plan(pipe.recv(), writer)
+        pages.LARGE_PAGE_EVENTS = 2 if FAULTS.planned.get("erase ahead") else 6
         if FAULTS.planned.get("new client"):
             stream.close()
             stream = new_client()

@@ -3,6 +3,7 @@
 import { setImmediate } from "node:timers/promises";
 import { hasCode, LeatError } from "../errors.js";
 import type { Found } from "../events/found.js";
+import type { LongRead } from "../events/long-read.js";
 import type { Page } from "../events/pages.js";
 import type { Limits } from "../http/connection.js";
 import { NotErasable } from "./applier.js";
@@ -20,8 +21,6 @@ export const RESTARTS_MAX = 3;
 export type CatchUpOptions = Limits & {
   /** Only the events below this position are applied. */
   before?: number;
-  /** The catch-up begins no page after this time of the monotonic clock. */
-  untilMs?: number;
   /** A page that may be of use. */
   ahead?: Requested;
   /** The page for the checkpoint that this call has loaded already. */
@@ -38,6 +37,7 @@ export class CatchUp<Db> {
   /** Ends a request whose page is no longer needed. */
   readonly #controller = new AbortController();
   readonly #committer: Committer<Db>;
+  readonly #read: LongRead;
   #ahead: Requested | undefined;
   /** The end of the stream, once a page has shown it. */
   #goal: Reached | undefined;
@@ -49,6 +49,7 @@ export class CatchUp<Db> {
     this.#options = options;
     this.#limits = { signal: this.#controller.signal, waitedMs: options.waitedMs };
     this.#committer = new Committer(parts, this.#controller.signal);
+    this.#read = parts.source.longRead();
     this.#ahead = options.first ?? options.ahead;
     this.#mayUseCopy = options.before === undefined;
   }
@@ -63,6 +64,7 @@ export class CatchUp<Db> {
     } finally {
       signal?.removeEventListener("abort", abort);
       this.#controller.abort();
+      this.#read.close();
     }
   }
 
@@ -74,7 +76,6 @@ export class CatchUp<Db> {
     for (let checkpoint = first; ; checkpoint = await tables.load()) {
       if (this.#goal && covers(checkpoint, this.#goal.checkpoint)) return this.#goal;
       if ((checkpoint.position ?? -1) >= (this.#options.before ?? Infinity)) return { checkpoint };
-      if (performance.now() >= (this.#options.untilMs ?? Infinity)) return { checkpoint };
       builds.add(checkpoint.id);
       if (builds.size > 1 + RESTARTS_MAX) throw reason ?? eraseNeeded(definition);
       try {
@@ -144,7 +145,7 @@ export class CatchUp<Db> {
   #request(after: Checkpoint): Requested {
     const { source, copies } = this.#parts;
     const state = after.position === null && this.#mayUseCopy ? copies?.usableName : undefined;
-    return source.request(after, { ...this.#limits, before: this.#options.before, state });
+    return source.request(after, { ...this.#limits, before: this.#options.before, state, read: this.#read });
   }
 
   /** A page fits only the checkpoint with which it was requested. */

@@ -47,7 +47,10 @@ export class Copies {
   #progressAtMs: number | undefined;
   /** When a save that has met a passing obstacle is due again, on the wall clock. */
   #retryAtMs = Infinity;
-  #isTrusted = true;
+  /** The build of a `rebuild` uses no copy. */
+  #isRebuilding = false;
+  /** It is set until the slots are empty, with the outage that has prevented that. */
+  #distrust: { outage?: LeatError } | undefined;
   #wasOvertaken = false;
   /** It never fails. */
   #saving: Promise<void> | undefined;
@@ -73,6 +76,15 @@ export class Copies {
     return this.#wasOvertaken;
   }
 
+  /** The passing error because of which the slots still have the copies from before a rebuild. */
+  get outageOfRebuild(): LeatError | undefined {
+    return this.#distrust?.outage;
+  }
+
+  get #isTrusted(): boolean {
+    return !this.#isRebuilding && !this.#distrust;
+  }
+
   /** Waits until no call is saving. */
   async idle(): Promise<void> {
     while (this.#saving) await this.#saving;
@@ -82,7 +94,8 @@ export class Copies {
   async distrust(): Promise<void> {
     this.#end = undefined;
     await this.idle();
-    this.#isTrusted = false;
+    this.#isRebuilding = true;
+    this.#distrust = {};
     this.#wasOvertaken = false;
     this.#last = undefined;
   }
@@ -94,6 +107,17 @@ export class Copies {
     const hasAll = !page.has_more && (!page.state || first.copy?.hashes.length === 0);
     const roots = hasAll ? [first] : [first, await slots.root(1, signal)];
     return this.#installFirst(slots.copiesIn(roots), empty, signal);
+  }
+
+  /** Replaces the tables with a copy, if that costs less than the events up to it. It needs the turn. */
+  async loadIfLater(checkpoint: Checkpoint, signal: Signal): Promise<void> {
+    if (!this.#isTrusted) return;
+    const { slots } = this.#destination;
+    const { position, history } = checkpoint;
+    const pays = (copy: Copy) =>
+      position === null ||
+      (copy.page.history === history && (copy.position - position) * BYTES_PER_POSITION >= bytesOf(copy));
+    await this.#installFirst(slots.copiesIn(await slots.roots(signal)).filter(pays), checkpoint, signal);
   }
 
   /** The tables are at this checkpoint, which is the end of the page. */
@@ -119,7 +143,7 @@ export class Copies {
 
   #isDue({ position, edition }: End): boolean {
     const last = this.#last;
-    if (!last || last.edition !== edition || !this.#isTrusted || Date.now() >= this.#retryAtMs) return true;
+    if (!last || last.edition !== edition || this.#isRebuilding || Date.now() >= this.#retryAtMs) return true;
     return costsMore(this.#unsavedEvents, position - last.position, last.bytes);
   }
 
@@ -134,7 +158,8 @@ export class Copies {
 
   async #save(end: End, signal: Signal): Promise<void> {
     if (end.oldest > 0) throw new Error("events of its stream have expired or were trimmed");
-    if (!this.#isTrusted) await new Upload(this.#destination, end.checkpoint, end.edition, signal).emptySlots();
+    if (this.#distrust) await new Upload(this.#destination, end.checkpoint, end.edition, signal).emptySlots();
+    this.#distrust = undefined;
     checkSize(await this.#file.bytes());
     const last = this.#last;
     // Otherwise, looking at the slots would cost as much as it can spare.
@@ -160,8 +185,8 @@ export class Copies {
         return true;
       }
     }
-    if (freeSlot(roots, newest, saver) !== undefined) return false;
-    this.#noteAttempt(end, BUSY_MS);
+    if (freeSlot(roots, newest, saver, this.#status.position ?? -1) !== undefined) return false;
+    this.#noteBusy(end, newest);
     return true;
   }
 
@@ -169,7 +194,10 @@ export class Copies {
     const [plain, packed] = [temporaryPath(), temporaryPath()];
     try {
       const checkpoint = await this.#file.snapshot(plain);
-      if (checkpoint === "not scrubbed") return;
+      if (checkpoint === "not scrubbed") {
+        this.#status = { position: null, problem: "a read that has not ended keeps erased bytes in its file" };
+        return;
+      }
       const { position, mark } = checkpoint;
       // Other calls can have changed the tables, and the edition holds only for the mark of its page.
       if (position === null || mark !== end.checkpoint.mark) throw this.#destination.client.reader.otherEdition();
@@ -180,10 +208,11 @@ export class Copies {
       const copy = { position, edition: end.edition, bytes: statSync(packed).size };
       // After a failure, too, the size decides when the next attempt is due.
       this.#last = { ...copy, edition: undefined, position: this.#last?.position ?? -1 };
-      const outcome = await new Upload(this.#destination, checkpoint, end.edition, signal).save(packed);
-      if (outcome === "busy") return this.#noteAttempt(end, BUSY_MS);
+      const purpose = { isProgress: !end.isLast, knownPosition: this.#status.position ?? -1 };
+      const outcome = await new Upload(this.#destination, checkpoint, end.edition, signal).save(packed, purpose);
+      if (outcome === "busy") return this.#noteBusy(end, undefined);
       this.#noteCopy(copy, this.#unsavedEvents - events);
-      this.#isTrusted ||= end.isLast;
+      this.#isRebuilding &&= !end.isLast;
     } finally {
       for (const path of [plain, packed]) rmSync(path, { force: true });
     }
@@ -205,7 +234,8 @@ export class Copies {
         signal?.throwIfAborted();
         // An outage of Leat is no reason for a build.
         if (error instanceof LeatError) throw error;
-        slots.reject(copy);
+        // A full disk says nothing about the copy.
+        if (!isPassing(error)) slots.reject(copy);
         this.#last = undefined;
         failure ??= error;
       }
@@ -226,12 +256,18 @@ export class Copies {
     this.#last = { position, edition, bytes: this.#last?.bytes ?? 0 };
     this.#unsavedEvents = 0;
     this.#retryAtMs = isLast ? Date.now() + retryAfterMs : 0;
-    this.#isTrusted ||= isLast;
+    this.#isRebuilding &&= !isLast;
+  }
+
+  #noteBusy(end: End, newest: Copy | undefined): void {
+    this.#noteAttempt(end, BUSY_MS);
+    this.#status = { position: newest?.position ?? null, problem: "another process has begun to save it" };
   }
 
   #noteFailure(error: unknown, end: End, signal: Signal): void {
     this.#wasOvertaken = hasCode(error, "other_edition");
     if (this.#wasOvertaken) return;
+    if (this.#distrust && error instanceof LeatError && isPassing(error)) this.#distrust.outage = error;
     this.#noteAttempt(end, signal?.aborted || isPassing(error) ? BUSY_MS : Infinity);
     if (signal?.aborted) this.#status = { position: null, problem: "the call that was saving it was aborted" };
     else this.#report(messageOf(error).replace(/\.$/, ""));

@@ -9,7 +9,6 @@ import type { Source } from "./source.js";
 
 /** With Base64 and the hashes in a root, this stays below the 380 KiB that every gateway returns. */
 export const PART_BYTES = 240 << 10;
-export const PARTS_AT_ONCE = 4;
 export const SLOTS = [0, 1];
 /** Others leave a slot alone for this time after a process has marked it as busy. */
 export const BUSY_MS = 60_000;
@@ -62,13 +61,23 @@ export class Slots {
   /** Yields the compressed bytes of a copy. It throws `BrokenCopy` at a part that differs or is missing. */
   async *parts(copy: Copy, signal: AbortSignal | undefined): AsyncGenerator<Buffer, void> {
     yield Buffer.from(copy.first, "base64");
-    for (let done = 0; done < copy.hashes.length; done += PARTS_AT_ONCE) {
-      const hashes = copy.hashes.slice(done, done + PARTS_AT_ONCE);
-      yield* await Promise.all(hashes.map((hash, index) => this.#part(copy.slot, 1 + done + index, hash, signal)));
+    for (const group of this.furtherParts(1 + copy.hashes.length)) {
+      yield* await Promise.all(group.map((part) => this.#part(copy, part, signal)));
     }
   }
 
-  async #part(slot: number, part: number, hash: string, signal: AbortSignal | undefined): Promise<Buffer> {
+  /** Yields the numbers of the parts that follow the root, in the groups in which they travel. */
+  *furtherParts(parts: number): Generator<number[], void> {
+    let next = 1;
+    while (next < parts) {
+      const length = Math.min(this.#source.requestsAtOnce, parts - next);
+      yield Array.from({ length }, (_, index) => next + index);
+      next += length;
+    }
+  }
+
+  async #part({ slot, hashes }: Copy, part: number, signal: AbortSignal | undefined): Promise<Buffer> {
+    const hash = hashes[part - 1];
     const load = async () => (await this.#source.state(this.nameOf(slot, part), { signal })).state;
     // Leat also answers without a state if the store is slow.
     const state = (await load()) ?? (await load());

@@ -5,7 +5,7 @@ import type { FileHandle } from "node:fs/promises";
 import type { Query } from "../common/types.js";
 import { hasCode } from "../errors.js";
 import type { Client } from "../events/client.js";
-import { BrokenCopy, BUSY_MS, hashOf, PART_BYTES, PARTS_AT_ONCE, SLOTS } from "./copy-slots.js";
+import { BrokenCopy, BUSY_MS, hashOf, PART_BYTES, SLOTS } from "./copy-slots.js";
 import type { Copy, Root, RootData, Slots } from "./copy-slots.js";
 import type { Source } from "./source.js";
 import type { Checkpoint } from "./tables.js";
@@ -17,6 +17,9 @@ const RENEW_AFTER_MS = BUSY_MS / 3;
 /** `saver` identifies this process in the slots that it marks as busy. */
 export type Destination = { client: Client; query: Query; source: Source; slots: Slots; saver: string };
 
+/** `knownPosition` is that of the last copy that this process has known, which an erasure may have ended. */
+export type Purpose = { isProgress: boolean; knownPosition: number };
+
 /** Its methods fail with `other_edition` if an erasure has touched the tables of its checkpoint. */
 export class Upload {
   readonly #destination: Destination;
@@ -24,6 +27,8 @@ export class Upload {
   readonly #signal: AbortSignal | undefined;
   #edition: string | undefined;
   #markedAtMs = 0;
+  /** Only a small copy is not worth the wait for a retry. */
+  #retries = true;
 
   constructor(destination: Destination, checkpoint: Checkpoint, edition: string | undefined, signal?: AbortSignal) {
     this.#destination = destination;
@@ -37,30 +42,44 @@ export class Upload {
   }
 
   /** Saves a compressed file, unless a slot has a copy that is as new. With `busy`, it has left that to others. */
-  async save(path: string): Promise<"saved" | "busy"> {
+  async save(path: string, purpose: Purpose): Promise<"saved" | "busy"> {
     const parts = Math.ceil((await stat(path)).size / PART_BYTES);
     const file = await open(path);
     try {
-      if (parts > 1) return await this.#saveInParts(file, parts);
-      await this.#put(0, 0, { first: await partOf(file, 0), hashes: [] });
-      return "saved";
+      return await (parts > 1 ? this.#saveInParts(file, parts, purpose) : this.#saveWhole(file, purpose));
     } finally {
       await file.close();
     }
   }
 
+  /** One state replaces another at once, so nothing has to be spared. But progress can belong to a large view. */
+  async #saveWhole(file: FileHandle, { isProgress }: Purpose): Promise<"saved" | "busy"> {
+    const { slots, saver } = this.#destination;
+    const roots = isProgress ? await slots.roots(this.#signal) : [{ slot: 0 }];
+    if (this.#isAsNew(slots.copiesIn(roots)[0])) return "saved";
+    const slot = roots.find((root) => isOpenTo(saver, root))?.slot;
+    if (slot === undefined) return "busy";
+    this.#retries = false;
+    await this.#put(slot, 0, { first: await partOf(file, 0), hashes: [] });
+    return "saved";
+  }
+
+  #isAsNew(copy: Copy | undefined): boolean {
+    return copy !== undefined && copy.position >= Number(this.#checkpoint.position);
+  }
+
   /** A process that has lost its slot may have damaged the copy of the winner, so it looks at both slots again. */
-  async #saveInParts(file: FileHandle, parts: number): Promise<"saved" | "busy"> {
+  async #saveInParts(file: FileHandle, parts: number, { knownPosition }: Purpose): Promise<"saved" | "busy"> {
     const { slots, saver } = this.#destination;
     for (let attempts = 0; attempts < ATTEMPTS_MAX; attempts++) {
       const roots = await slots.roots(this.#signal);
       const spared = await this.#newestWhole(roots);
-      if (spared && spared.position >= Number(this.#checkpoint.position)) return "saved";
-      const slot = freeSlot(roots, spared, saver);
+      if (this.#isAsNew(spared)) return "saved";
+      const slot = freeSlot(roots, spared, saver, knownPosition);
       if (slot === undefined) break;
       if (!(await this.#fill(slot, file, parts))) continue;
       // Each new process would get that small copy first, with a page of events that it does not need.
-      if (spared?.hashes.length === 0) await this.#put(spared.slot, 0, {});
+      if (spared?.hashes.length === 0 && spared.slot < slot) await this.#put(spared.slot, 0, {});
       return "saved";
     }
     return "busy";
@@ -91,13 +110,13 @@ export class Upload {
     };
     await this.#markBusy(slot);
     if (!(await this.#isOwn(slot))) return false;
-    for (let next = 1; next < parts; next += PARTS_AT_ONCE) {
+    for (const group of this.#destination.slots.furtherParts(parts)) {
       // The wall clock also shows the time for which a function was frozen.
       if (Math.abs(Date.now() - this.#markedAtMs) >= RENEW_AFTER_MS) {
         if (!(await this.#isOwn(slot))) return false;
         await this.#markBusy(slot);
       }
-      const puts = Array.from({ length: Math.min(PARTS_AT_ONCE, parts - next) }, (_, index) => putPart(next + index));
+      const puts = group.map(putPart);
       // A request that outlasts its upload could damage the next one.
       await Promise.allSettled(puts);
       await Promise.all(puts);
@@ -137,16 +156,29 @@ export class Upload {
     const body = JSON.stringify({ name, query, position: this.#checkpoint.position, edition: this.#edition, data });
     const parameters = { basin: client.options.basin };
     const request = { method: "PUT", path: `${client.path}/state`, parameters, body, signal: this.#signal } as const;
-    // A small copy is not worth the wait for a retry.
-    if (this.#markedAtMs > 0) return void (await client.connection.call(request));
+    if (this.#retries) return void (await client.connection.call(request));
     const failure = await client.connection.sendOptional(request);
     if (failure) throw failure;
   }
 }
 
-/** A slot that neither has the copy to spare, nor is busy for another process. */
-export function freeSlot(roots: readonly Root[], spared: Copy | undefined, saver: string): number | undefined {
-  return roots.find((root) => root.slot !== spared?.slot && (root.saver ?? saver) === saver)?.slot;
+/**
+ * A slot that neither has the copy to spare, nor is busy for another process. If there is none, a copy gives way that
+ * is older than one which has existed: it can be early progress, which outlives most erasures.
+ */
+export function freeSlot(
+  roots: readonly Root[],
+  spared: Copy | undefined,
+  saver: string,
+  knownPosition: number,
+): number | undefined {
+  const free = roots.find((root) => root.slot !== spared?.slot && isOpenTo(saver, root));
+  if (free) return free.slot;
+  return spared && spared.position < knownPosition ? spared.slot : undefined;
+}
+
+function isOpenTo(saver: string, root: Root): boolean {
+  return (root.saver ?? saver) === saver;
 }
 
 async function partOf(file: FileHandle, part: number): Promise<string> {

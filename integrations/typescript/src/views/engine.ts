@@ -24,8 +24,8 @@ import type { OpenView, SelectOptions, ViewStatus } from "./view.js";
 /** The pause of a follower doubles while an outage lasts. */
 const FIRST_PAUSE_MS = 1_000;
 const PAUSE_MS_MAX = 16_000;
-/** An erasure does not wait for a long build. */
-const LOAD_MS_MAX = 10_000;
+/** An erasure does not wait for the build of another call. */
+const TURN_WAIT_MS = 1_000;
 
 export class Engine<Db> implements OpenView<Db> {
   readonly #client: Client;
@@ -77,8 +77,16 @@ export class Engine<Db> implements OpenView<Db> {
       await this.#home.find({ signal });
       await this.#home.parts.copies?.distrust();
       await this.#home.parts.tables.reset();
-      if (await this.#saveAfter(() => this.#catchUp({ signal }), signal)) return;
+      const isSettled = await this.#saveAfter(() => this.#catchUp({ signal }), signal);
       const fact = `${titleOf(this.#home.parts.definition)} is rebuilt, but new processes may get its former copy`;
+      const outage = this.#home.parts.copies?.outageOfRebuild;
+      if (outage) {
+        throw new LeatError(outage.code, `${fact}. Call rebuild again. ${outage.message}`, {
+          cause: outage,
+          status: outage.status,
+        });
+      }
+      if (isSettled) return;
       const cause = "an erasure in the stream came before each attempt to replace that";
       throw new LeatError("other_edition", `${fact}, because ${cause}. Call rebuild again.`);
     });
@@ -86,11 +94,9 @@ export class Engine<Db> implements OpenView<Db> {
 
   async beforeErasure(signal: AbortSignal | undefined): Promise<void> {
     const { copies, tables } = this.#home.parts;
-    if (!copies || (await tables.status())?.checkpoint.position != null) return;
-    const untilMs = performance.now() + LOAD_MS_MAX;
-    // The limit also ends the wait for the build of another call, but not the download of a copy.
-    await untilAborted(within(this.#queue, LOAD_MS_MAX, "The build"), signal);
-    await this.#inTurn(signal, () => this.#catchUp({ signal, untilMs }));
+    if (!copies) return;
+    await untilAborted(within(this.#queue, TURN_WAIT_MS, "The build"), signal);
+    await this.#inTurn(signal, async () => copies.loadIfLater(await tables.load(), signal));
   }
 
   async afterErasure(signal: AbortSignal | undefined): Promise<void> {

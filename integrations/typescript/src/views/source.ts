@@ -3,10 +3,12 @@
 import type { Cursor } from "../common/types.js";
 import { hasCode, isUnknownField, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
+import { LongRead } from "../events/long-read.js";
 import { LARGE_PAGE_EVENTS, START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
 import type { Page, PageOptions } from "../events/pages.js";
 import type { Limits } from "../http/connection.js";
+import { isThrottled } from "../http/throttling.js";
 import { asksForAll, titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import { thisMoment } from "./moments.js";
@@ -29,6 +31,9 @@ const OUTDATED_CODES = [
 /** A page that was requested for a checkpoint. Its failure counts only if somebody awaits it. */
 export type Requested = { after: Checkpoint; at: Moment; state?: string; page: Promise<Page> };
 
+/** With `read`, the page may be one that was fetched ahead. */
+type Options = PageOptions & { read?: LongRead };
+
 export class Source {
   /** Stands for the prefix of the token, and is empty without one. It is missing until Leat has answered. */
   namespace: string | undefined;
@@ -40,7 +45,16 @@ export class Source {
     this.#view = view;
   }
 
-  request(after: Checkpoint, options: PageOptions): Requested {
+  /** How many parts of a copy may travel at the same time. */
+  get requestsAtOnce(): number {
+    return isThrottled() ? 1 : 1 + this.#client.reader.extraReads;
+  }
+
+  longRead(): LongRead {
+    return new LongRead(this.#client.reader, this.#view.query);
+  }
+
+  request(after: Checkpoint, options: Options): Requested {
     const at = thisMoment();
     const page = this.#page(after, { ...options, since: after.mark ?? undefined });
     page.catch(() => undefined);
@@ -117,9 +131,10 @@ export class Source {
     }
   }
 
-  async #send(cursor: Cursor, options: PageOptions): Promise<Page> {
+  async #send(cursor: Cursor, { read, ...given }: Options): Promise<Page> {
+    const options = { ...given, mayBeginLate: true };
     try {
-      const page = await this.#client.reader.page(this.#view.query, cursor, { ...options, mayBeginLate: true });
+      const page = await (read?.page(cursor, options) ?? this.#client.reader.page(this.#view.query, cursor, options));
       this.namespace = page.namespace ?? "";
       return page;
     } catch (error) {
@@ -129,7 +144,7 @@ export class Source {
     }
   }
 
-  async #page(cursor: Cursor, options: PageOptions): Promise<Page> {
+  async #page(cursor: Cursor, options: Options): Promise<Page> {
     const { connection, reader } = this.#client;
     const send = () => this.#send(cursor, { ...options, limit: options.limit ?? LARGE_PAGE_EVENTS });
     // During an upgrade, the next attempt may reach a later release.
@@ -139,7 +154,7 @@ export class Source {
     });
     if (page.oldest > 0 && this.#view.from !== "oldest") {
       const remedy = `If the view ${JSON.stringify(this.#view.name)} may go on, give it the field from: "oldest".`;
-      throw reader.eventsGone(page.oldest, remedy);
+      throw reader.eventsGone(page.oldest, remedy, page.warning);
     }
     if (page.mark !== undefined || page.head === null) return page;
     throw page.edition === undefined ? this.#noIndex() : this.#marksUnsupported();

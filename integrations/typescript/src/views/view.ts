@@ -68,7 +68,7 @@ export type ViewStatus = {
   place: { file: string } | { schema: string };
   /**
    * Only temporary tables have it. `position` is that of the copy which this client has last loaded, found or saved.
-   * It is `null` if there is none, and `problem` then has the reason, if the client has met one.
+   * It is `null` if there is none, and `problem` says why the last save or load has not succeeded.
    */
   copy?: { position: number | null; problem: string | null };
 };
@@ -78,7 +78,7 @@ export type OpenView<Db> = {
   select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result>;
   follow(waitSecs: number, signal: AbortSignal | undefined): Promise<void>;
   rebuild(signal: AbortSignal | undefined): Promise<void>;
-  /** Loads the copy, which the erasure may end. */
+  /** Loads the copy, which the erasure may end. It reads no events. */
   beforeErasure(signal: AbortSignal | undefined): Promise<void>;
   /** Catches up, and replaces a copy that the erasure has ended. */
   afterErasure(signal: AbortSignal | undefined): Promise<void>;
@@ -138,7 +138,7 @@ export class OpenViews {
     const opened = views.map((view) => ({ name: view?.name, view: this.open("erase", view) }));
     if (options.dryRun) return erase(this.#client, query, options);
     // A failure that lasts comes again afterwards.
-    await Promise.allSettled(opened.map(({ view }) => view.beforeErasure(options.signal)));
+    for (const { view } of opened) await view.beforeErasure(options.signal).catch(() => undefined);
     const erasure = await erase(this.#client, query, options);
     for (const { name, view } of opened) {
       await view.afterErasure(options.signal).catch((error: unknown) => {

@@ -4,11 +4,16 @@ import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
 import { mock } from "node:test";
 import { range, refuse } from "../support.js";
+import { sql } from "./places.js";
 import { barrier, changing, fastClock, names, pagesOf, PEOPLE, SavedCopies, setUpView, test } from "./support.js";
 import type { Definition, Hook } from "./support.js";
 
 const GATEWAY_BYTES = 380 << 10;
 const THREE_PARTS = `${PEOPLE.schema}; CREATE TABLE filler AS SELECT randomblob(${500 << 10})`;
+/** It has three parts from the third event on. */
+const GROWING = `${PEOPLE.schema}; CREATE TABLE filler (noise);
+  CREATE TRIGGER grow AFTER INSERT ON people WHEN new.at = 2
+  BEGIN INSERT INTO filler VALUES (randomblob(${500 << 10})); END`;
 /** A copy of three parts is due again after this many events. */
 const MANY = 1_000;
 const warn = mock.method(console, "warn", () => {});
@@ -177,10 +182,7 @@ test("rebuild ends the copies of both slots", async () => {
 });
 
 test("a small copy does not hide the large one that follows it", async () => {
-  const schema = `${PEOPLE.schema}; CREATE TABLE filler (noise);
-    CREATE TRIGGER grow AFTER INSERT ON people WHEN new.at = 2
-    BEGIN INSERT INTO filler VALUES (randomblob(${500 << 10})); END`;
-  const { client, view, add, readAnew } = await setUp({ schema });
+  const { client, view, add, readAnew } = await setUp({ schema: GROWING });
   await names(client, view);
   await add(...range(20).map(String));
   await names(client, view);
@@ -270,11 +272,62 @@ test("erase checks its views first, and a view that fails does not prevent the e
   assert.match(String(warn.mock.calls[0]?.arguments), /events are erased, but the view "people".*no such person/);
 });
 
-test("erase does not wait for a long build", async (context) => {
-  const pass = fastClock(context);
-  const { open, view, applied } = await setUp({ onProgress: () => pass(11_000) });
-  await open(pagesOf(1)).erase([{ tags: ["name:bob"] }], { views: [view] });
+test("erase does not wait for a build, and loads the copy if its tables are far behind", async () => {
+  const { client, open, view, applied, addMany } = await setUp({ schema: PEOPLE.schema });
+  await client.erase([{ tags: ["name:bob"] }], { views: [view] });
   assert.deepEqual(applied, ["ann"]);
+  await addMany();
+  await names(open(), view);
+  await client.erase([{ tags: ["name:ann"] }], { views: [view] });
+  assert.equal(applied.length, 1 + MANY);
+});
+
+test("erase replaces an outdated copy if the other slot is busy", async () => {
+  const { client, open, view, addMany, forget, readAnew } = await setUp();
+  await names(client, view);
+  await addMany();
+  await names(client, view);
+  await forget("7");
+  await names(open(dyingAfter(1)), view);
+  await client.erase([{ tags: ["name:7"] }], { views: [view] });
+  assert.deepEqual(await readAnew(), { names: 1 + MANY, applied: 0 });
+});
+
+test("a rebuild that cannot empty the slots fails, and a later read empties them", async (context) => {
+  const pass = fastClock(context);
+  const { client, open, view } = await setUp();
+  await names(client, view);
+  let isDown = true;
+  const failing = onSave((_name, forward) => {
+    pass(31_000);
+    return isDown ? refuse(503, "unavailable")() : forward();
+  });
+  const rebuilding = open(failing);
+  await assert.rejects(rebuilding.rebuild(view), { code: "unavailable", message: /former copy/ });
+  isDown = false;
+  const laterMs = Date.now() + 61_000;
+  context.mock.method(Date, "now", () => laterMs);
+  const noise = (db: unknown) =>
+    sql(db, "WITH rows (noise) AS (SELECT * FROM filler) SELECT hex(substr(noise, 1, 16)) FROM rows");
+  assert.deepEqual(await rebuilding.select(view, noise), await open().select(view, noise));
+});
+
+test("small progress leaves a busy slot alone", async (context) => {
+  const pass = fastClock(context);
+  const { open, view, add } = await setUp({ schema: GROWING, onProgress: () => pass(6_000) });
+  await add("cy");
+  await names(open(dyingAfter(1)), view);
+  const saved: string[] = [];
+  await names(
+    open(
+      pagesOf(
+        1,
+        onSave((name, forward) => forward().finally(() => saved.push(name))),
+      ),
+    ),
+    view,
+  );
+  assert.deepEqual(saved, ["1/0"]);
 });
 
 test("other reads go on while one call saves", async () => {

@@ -1,6 +1,7 @@
 // Runs several processes on one view, with kills, lost answers, erasures, a restore and two versions of its code.
 // Its databases get locks, and connections that are cut or fall silent.
 // The copies of one version have several parts. Processes save them at once, and die while they do.
+// Events are also erased while their pages, which were fetched ahead, wait for earlier ones.
 // Each process has the view in all places, because its start costs more than its work.
 //
 // A seed decides what the test does, but not how the processes interleave. LEAT_TEST_SEEDS=100-200 runs other seeds.
@@ -46,6 +47,8 @@ type History = { notes: Note[]; ended: number };
 class World {
   step = 0;
   isCalm = false;
+  /** While it is set, pages are short, and it can delay the request for a bounded one. */
+  onRange: ((after: number, forward: () => Promise<Response>) => Promise<Response>) | undefined;
   readonly faults: string[] = [];
   readonly histories: History[] = [{ notes: [], ended: Infinity }];
   readonly options = { basin: `test-${randomUUID().slice(0, 8)}`, stream: "notes", accessToken };
@@ -145,19 +148,21 @@ class World {
 
   async #forward(request: IncomingMessage, response: ServerResponse): Promise<void> {
     const url = new URL(request.url!, this.#url);
-    if (url.searchParams.has("limit")) url.searchParams.set("limit", String(2 + this.#random(30)));
+    if (url.searchParams.has("limit")) url.searchParams.set("limit", String(2 + (this.onRange ? 3 : this.#random(30))));
     const controller = new AbortController();
     response.on("close", () => controller.abort());
     try {
       const body = (await text(request)) || undefined;
       const erased = this.erasedSecrets();
       const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
-      const answer = await this.#fetch(url.href, { method: request.method, headers, body, signal: controller.signal });
+      const forward = () => this.#fetch(url.href, { method: request.method, headers, body, signal: controller.signal });
+      const onRange = url.searchParams.has("before") ? this.onRange : undefined;
+      const answer = await (onRange?.(Number(url.searchParams.get("after")), forward) ?? forward());
       const copy = request.method === "PUT" && answer.ok ? this.#copies.take(body) : undefined;
       if (erased.some((secret) => copy?.includes(secret))) this.faults.push("a saved copy has an erased value");
       const content = await answer.text();
       if (!this.isCalm && this.#random(4) === 0) await sleep(this.#random(40));
-      if (!this.isCalm && this.#random(12) === 0) response.destroy();
+      if (!this.isCalm && !onRange && this.#random(12) === 0) response.destroy();
       else response.writeHead(answer.status).end(content);
     } catch {
       response.destroy();
@@ -266,6 +271,33 @@ async function saveAtOnce(world: World, workers: Worker[], below: (bound: number
   await check(world, workers[0]!, { ...select, call: "selectAnew" });
 }
 
+/** Builds the view from short pages, and erases events of those that were fetched ahead. */
+async function eraseAhead(world: World, worker: Worker, place: Order["place"]): Promise<void> {
+  const erasures: Promise<void>[] = [];
+  let held: { after: number; release: () => void } | undefined;
+  await world.append(Array(20).fill("noted"));
+  world.onRange = async (after, forward) => {
+    if (erasures.length >= 3) return forward();
+    if (!held) {
+      // This range reaches Leat after the erasure in a later one, if a later one comes.
+      await Promise.race([new Promise<void>((release) => (held = { after, release })), sleep(300)]);
+      held = undefined;
+      await Promise.all(erasures);
+      return forward();
+    }
+    const answer = await forward();
+    const note = world.notes[after + 1];
+    if (world.onRange && held && held.after < after && note?.type === "noted" && !note.erased) {
+      erasures.push(world.erase([after + 1]));
+      held.release();
+    }
+    return answer;
+  };
+  await check(world, worker, { place, call: "rebuild" });
+  world.onRange = undefined;
+  await Promise.all(erasures);
+}
+
 async function run(world: World, workers: Worker[], seed: number, signal: AbortSignal): Promise<void> {
   const below = randomOf(seed);
   const calls: Promise<boolean>[] = [];
@@ -293,7 +325,9 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
     if (world.step === 25) await world.backUp();
     else if (world.step === 45) await world.restore();
     else if (world.step === 60) await worker.kill();
-    else if (world.step % 18 === 0 && hasCopies) await saveAtOnce(world, workers, below);
+    else if (world.step === STEPS - 1) {
+      await eraseAhead(world, workers[0]!, PLACES[(seed - 1) % PLACES.length] ?? place);
+    } else if (world.step % 18 === 0 && hasCopies) await saveAtOnce(world, workers, below);
     else if (choice < 30) await world.append(range(1 + below(6)).map(() => TYPES[below(TYPES.length)]!));
     else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
     else if (choice < 44) calls.push(...inAllPlaces(worker, { call: "rebuild" }));

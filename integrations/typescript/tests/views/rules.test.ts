@@ -410,7 +410,8 @@ inEachPlace(
       const all = range(8).map((number) => `p${number}`);
       await add(...all, "last");
       const hook: Hook = async (url, forward) => {
-        if (url.searchParams.get("after") === "7" && !url.searchParams.has("before")) await forget(all.shift()!);
+        const isNextPage = !url.searchParams.has("before") && !url.searchParams.has("backwards");
+        if (url.searchParams.get("after") === "7" && isNextPage) await forget(all.shift()!);
         return forward();
       };
       await assert.rejects(names(open(pagesOf(8, hook)), view), { code: "erase_needed" });

@@ -3,6 +3,7 @@
 import { createHash } from "node:crypto";
 import { BadEventError, EventStream } from "leat-events";
 import type { LeatError, Options, ViewDefinition } from "leat-events";
+import type { Db } from "leat-events/sqlite";
 import pg from "pg";
 import { PLACES, sql, viewIn } from "./places.js";
 import type { PlaceName, Row } from "./places.js";
@@ -27,18 +28,23 @@ const pool = new pg.Pool(database).on("error", () => {});
 const eventsLeft = { temporary: Infinity, folder: Infinity, postgres: Infinity };
 let savesLeft = Infinity;
 /** It takes three parts of a copy, and is the same in each build. */
-const NOISE = createHash("shake128", { outputLength: 500 << 10 }).digest("hex");
-const fillerIn = (place: PlaceName) =>
-  place === "temporary" && version === 1 ? `CREATE TABLE filler AS SELECT x'${NOISE}' AS noise;` : "";
+const NOISE = createHash("shake128", { outputLength: 500 << 10 }).digest();
+
+function addNoise(db: unknown, place: PlaceName, position: number): void {
+  if (place !== "temporary" || version !== 1 || position !== 0) return;
+  (db as Db).prepare("INSERT OR IGNORE INTO filler VALUES (0, ?)").run(NOISE);
+}
 
 const definitionFor = (place: PlaceName): ViewDefinition<Noted, unknown> => ({
   name: "notes",
   version,
   query: [{ types: ["noted", "bad"] }],
   timeoutMs: 2_000,
-  schema: `CREATE TABLE notes (at INTEGER, secret TEXT); CREATE INDEX by_secret ON notes (secret); ${fillerIn(place)}
+  schema: `CREATE TABLE notes (at INTEGER, secret TEXT); CREATE INDEX by_secret ON notes (secret);
+    CREATE TABLE filler (id INTEGER PRIMARY KEY, noise BYTEA);
     CREATE TABLE sums (total INTEGER); INSERT INTO sums VALUES (0)`,
   async apply(db, { type, position, data }) {
+    addNoise(db, place, position);
     await sql(db, "INSERT INTO notes VALUES ($1, $2)", position, data);
     if (type === "bad") throw new BadEventError("This row must not stay.");
     if (--eventsLeft[place] <= 0) process.kill(process.pid, "SIGKILL");
@@ -50,6 +56,7 @@ const definitionFor = (place: PlaceName): ViewDefinition<Noted, unknown> => ({
       ? undefined
       : async (db, { type, position }) => {
           if (type === "bad") return;
+          addNoise(db, place, position);
           const removed = await sql(db, "DELETE FROM notes WHERE at = $1 RETURNING at", position);
           await sql(db, "UPDATE sums SET total = total + $1", 100 - removed.length);
         },
