@@ -16,6 +16,7 @@ use tokio::{runtime::Runtime, sync::watch, time::sleep};
 use tower::ServiceExt;
 
 use super::format::{EventsRead, Format};
+use super::pace::{Pace, stop_early};
 use super::single::{self, Single};
 use crate::simulation::client::Client;
 use crate::simulation::plan::{Role, millis};
@@ -47,6 +48,7 @@ pub(in crate::simulation) struct Deliveries {
     /// Wake events after which a worker has claimed.
     wake_events: usize,
     pub(super) single: Single,
+    pub(super) pace: Pace,
 }
 
 /// A client that speaks HTTP. Each process also has one for its receivers, which crashes with it.
@@ -189,6 +191,7 @@ impl Node {
         let wakes = |kind, field: &str, target| json!({"type": kind, field: target, "pattern": "chats/*", "streams": [STREAMS[3]], "lease_ttl_ms": 2_000});
         let format = Format::any();
         self.seen().feed_format = format;
+        self.seen().pace.is_slow = one_in(3);
         let events = json!({
             "url": "events", "prefix": "s0", "timeout_ms": 2_000, "batch_events": pick(&[1, 3, 1_000]), "format": format.name(),
         });
@@ -357,7 +360,7 @@ impl Node {
         Some(Bytes::new())
     }
 
-    async fn receive_events(&self, batch: &Value) -> Option<Bytes> {
+    async fn receive_events(&self, batch: &Value) -> Option<Answer> {
         sleep(millis(fastrand::u64(
             ..if self.fails(6) { 4 * SECOND } else { 50 },
         )))
@@ -365,9 +368,12 @@ impl Node {
         if self.fails(3) {
             return None;
         }
+        let events = items(&batch["events"]);
+        let (finished, answer) =
+            stop_early(self, batch, events).unwrap_or((events, Answer::new(200, Bytes::new())));
         let mut ledger = self.seen();
         ledger.histories.push(batch["history"].clone());
-        for event in items(&batch["events"]) {
+        for event in finished {
             let is_repeat = ledger
                 .events
                 .iter()
@@ -378,7 +384,7 @@ impl Node {
                 ledger.events.push(event.clone());
             }
         }
-        Some(Bytes::new())
+        Some(answer)
     }
 
     /// Checks that every message of the existing streams was processed.
@@ -472,19 +478,15 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn post(&self, _url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
         let node = self.0.upgrade().expect("the process runs");
         let body = serde_json::from_slice(&body).expect("JSON");
-        let answer = if url == "hook" {
-            node.receive_wake(body).await
-        } else {
-            node.receive_events(&body).await
-        };
+        let answer = node.receive_wake(body).await;
         answer.ok_or_else(|| "injected".to_owned())
     }
 
     async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
-        if call.url != "single" {
+        if call.url == "hook" {
             return Ok(Answer::new(
                 200,
                 self.post(call.url, &call.signature, call.body).await?,
@@ -492,6 +494,10 @@ impl Webhooks for Receiver {
         }
         let node = self.0.upgrade().expect("the process runs");
         let batch = serde_json::from_slice(&call.body).expect("JSON");
-        Ok(single::receive(&node, &batch).await)
+        if call.url == "single" {
+            return Ok(single::receive(&node, &batch).await);
+        }
+        let answer = node.receive_events(&batch).await;
+        answer.ok_or_else(|| "injected".to_owned())
     }
 }

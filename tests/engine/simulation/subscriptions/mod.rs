@@ -4,6 +4,7 @@
 
 mod clients;
 mod format;
+mod pace;
 mod single;
 
 pub(super) use self::clients::{Deliveries, Node};
@@ -13,7 +14,7 @@ use super::ledger::Soundness;
 use super::network::LATE_MS_MAX;
 use super::plan::{Action, Incident};
 use super::site::Site;
-use super::{MINUTE, events};
+use super::{MINUTE, events, one_in};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum SubscriptionJob {
@@ -21,6 +22,7 @@ pub(super) enum SubscriptionJob {
     DeleteMessages,
     Work,
     Pause,
+    /// A move to the start, or a new query.
     Rewind,
     ParkOrResend,
 }
@@ -33,6 +35,7 @@ impl SubscriptionJob {
             Self::DeleteMessages => node.delete_stream().await,
             Self::Work => _ = node.work().await,
             Self::Pause => single::pause(&node, batch).await,
+            Self::Rewind if one_in(2) => single::change_query(&node).await,
             Self::Rewind => single::rewind(&node).await,
             Self::ParkOrResend => drop(single::park_or_resend(&node).await),
         }
@@ -61,6 +64,9 @@ pub(super) fn check(site: &mut Site) {
         let node = Node::new(site.client(0));
         site.spawn(0, async move { _ = node.work().await });
     }
+    if site.history.lock().deliveries.pace.is_slow {
+        pace::await_backlogs(site);
+    }
     let has_stream = !site
         .history
         .lock()
@@ -69,8 +75,7 @@ pub(super) fn check(site: &mut Site) {
     if has_stream {
         site.complete(0, async |client| single::release(&Node::new(client)).await);
     }
-    site.spawn(0, async {});
-    site.advance(MINUTE);
+    pace::await_backlogs(site);
     site.complete(0, async |client| Node::new(client).check_wakes().await);
     if has_stream {
         site.complete(0, async |client| single::check(&Node::new(client)).await);

@@ -1,6 +1,7 @@
 //! A subscription of one stream with bad, delayed and expiring events, which an operator pauses, moves and parks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use leat::service::subscriptions::Answer;
@@ -9,6 +10,7 @@ use tokio::time::sleep;
 
 use super::clients::{Node, items, number};
 use super::format::{Format, expired, has_type};
+use super::pace::{stop_at, stop_early};
 use crate::simulation::client::Client;
 use crate::simulation::events::STREAM;
 use crate::simulation::history::{Batch, Mark, Request, marks_in};
@@ -25,6 +27,8 @@ pub(super) struct Single {
     /// Number of the last call that has confirmed a position, and its mark unless it has expired or is erased.
     received: BTreeMap<u64, (u64, Option<Mark>)>,
     calls: u64,
+    /// Each running call has a clone.
+    running: Arc<()>,
     format: Format,
     /// The events as they were confirmed.
     events: Vec<Value>,
@@ -34,7 +38,7 @@ pub(super) struct Single {
     /// Calls before the last confirmed move to the start began.
     rewound_after: u64,
 
-    /// Events that were sent alone to a receiver that was available, that it has refused for good, or that the operator has tried to park.
+    /// Events that were sent alone to a receiver that was available, that it has named as bad, or that the operator has tried to park.
     may_be_parked: BTreeSet<u64>,
     /// Whether a pause has begun, and its end is not confirmed.
     is_pausing: bool,
@@ -118,6 +122,16 @@ pub(super) async fn rewind(node: &Node) {
     }
 }
 
+/// Sets another query that selects the same events.
+pub(super) async fn change_query(node: &Node) {
+    let unused = format!("unused{}", fastrand::u32(..));
+    change(
+        node,
+        json!({"query": [{"types": TYPES}, {"types": [unused]}]}),
+    )
+    .await;
+}
+
 pub(super) async fn park_or_resend(node: &Node) -> Option<Value> {
     if one_in(2) {
         return change(node, json!({"resend": "all"})).await;
@@ -149,6 +163,16 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
     node.seen().single.histories.push(batch["history"].clone());
     let events = items(&batch["events"]);
     let is_calm = node.seen().is_calm;
+    let running = node.seen().single.running.clone();
+    // An empty batch can follow a call that has used up its lease.
+    let running = Some(running).filter(|_| !events.is_empty());
+    let overlaps = running
+        .as_ref()
+        .is_some_and(|call| Arc::strong_count(call) > 2);
+    if overlaps && node.client.plan.has_only_failing_receivers() {
+        let violation = format!("{batch} was sent during another call");
+        node.seen().single.violations.push(violation);
+    }
     // An operator may park and resend an event that is not due yet.
     if batch["resent"] != true
         && let Some(early) = events.iter().find(|event| is_early(node, event))
@@ -167,7 +191,14 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
     )))
     .await;
     let is_bad = |event| !is_calm && has_type(event, TYPES[1]);
-    let Some(bad) = events.iter().position(is_bad) else {
+    let bad = events.iter().position(is_bad);
+    if let Some((finished, answer)) =
+        stop_early(node, batch, &events[..bad.unwrap_or(events.len())])
+    {
+        confirm(node, finished);
+        return answer;
+    }
+    let Some(bad) = bad else {
         confirm(node, events);
         return answer(200);
     };
@@ -177,6 +208,9 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
     confirm(node, &events[..bad]);
     let position = number(&events[bad]["position"]);
     node.seen().single.may_be_parked.insert(position);
+    if one_in(2) {
+        return stop_at(&events[bad], pick(&[500, 504]));
+    }
     let mut refusal = answer(422);
     refusal.refused = Some(position.to_string());
     refusal
