@@ -66,6 +66,12 @@ SUBSCRIPTIONS = {
     "feed, nothing to deliver, 10 a second to one stream": (1.3, 2.3, 0.2, 1.1),
     "feed, nothing to deliver, 10 a second to 100 streams": (3.7, 13.4, 3.8, 2.3),
 }
+# The same counts for the delivery of 1,000 waiting events: `just bench-functions --only backlog`.
+BACKLOGS = {
+    "to a queue": (2.5, 15, 101, 0.4),
+    "to one group of a FIFO queue": (10.5, 79, 1011, 4),
+}
+QUEUE_MS = 15
 # The same counts for functions with little traffic, and then the reads of the secret: benches/peer/quiet.py.
 RARE_APPEND = (2, 0, 0, 1, 1)
 QUIET_ORDER = (14.7, 16.7, 0, 9, 9)
@@ -143,6 +149,12 @@ def stack(counts):
     """Dollars per million operations that may take several functions and a queue."""
     put, get, queue, invocations = counts
     return function((put, get), invocations=invocations) + queue * QUEUE_REQUESTS
+
+
+def backlog(counts):
+    """Dollars per million waiting events. The function mostly waits for the queue."""
+    _, _, queue, _ = counts
+    return (stack(counts) + queue * QUEUE_MS / 1000 * FUNCTION_SECOND * MILLION) / 1000
 
 
 def quiet(counts):
@@ -272,6 +284,11 @@ def tables():
     yield "subscriptions", table(
         ["Subscription and load", "PUT, LIST", "GET", "SQS", "Invocations", "$ per million appends"],
         [[name, *map(number, counts), money(stack(counts))] for name, counts in SUBSCRIPTIONS.items()],
+    )
+
+    yield "backlogs", table(
+        ["1,000 waiting events", "PUT, LIST", "GET", "SQS", "Invocations", "$ per million events"],
+        [[name, *map(number, counts), money(backlog(counts))] for name, counts in BACKLOGS.items()],
     )
 
     # src/service/usage/prices.rs has the same prices.

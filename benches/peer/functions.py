@@ -36,6 +36,7 @@ PRICES = {name: operation.dollars_per_million for name, operation in OPERATIONS.
 SQS_SECONDS = 0.015
 # The default of DeliveryConcurrency in the template.
 ENVIRONMENTS = 5
+SUBSCRIPTION = f"/v1/basins/{BASIN}/subscriptions/bench"
 TOKEN = "root-token-of-the-benchmark"
 FUNCTION_VARIABLES = {
     "AWS_LAMBDA_FUNCTION_NAME": "bench",
@@ -58,6 +59,8 @@ class Load:
     streams: int = 1
     # Without it, an append waits until everything is quiet.
     per_second: int | None = None
+    # Events that wait during a pause. Then only their delivery is measured.
+    backlog: int = 0
 
 
 LOADS = [
@@ -67,6 +70,8 @@ LOADS = [
     Load("feed, lone", {"prefix": "other"}),
     Load("feed, 10/s to one stream", {"prefix": "other"}, per_second=10),
     Load("feed, 10/s to 100 streams", {"prefix": "other"}, streams=100, per_second=10),
+    Load("backlog, without the appends", {"stream": "s0"}, backlog=20_000),
+    Load("backlog, to one FIFO group", {"stream": "s0", "queue": "receiver.fifo"}, backlog=2_000),
 ]
 
 
@@ -95,7 +100,8 @@ class Cloud(S3):
 
     async def start(self, leat: Path) -> None:
         url = f"http://{await self.listen(self.connection)}"
-        queues = {"LEAT_DELIVERY_QUEUE": f"{url}/0/delivery", "LEAT_SUBSCRIPTION_QUEUES": f"{url}/0/receiver"}
+        receivers = f"{url}/0/receiver,{url}/0/receiver.fifo"
+        queues = {"LEAT_DELIVERY_QUEUE": f"{url}/0/delivery", "LEAT_SUBSCRIPTION_QUEUES": receivers}
         for role in self.idle:
             for _ in range(ENVIRONMENTS):
                 await self.add_environment(leat, role, aws_variables(url) | FUNCTION_VARIABLES | queues)
@@ -217,6 +223,14 @@ class Cloud(S3):
                     await self.settle()
         await self.settle()
 
+    async def hold_back(self, count: int) -> None:
+        """Pauses the subscription, and appends this many events."""
+        await self.call("PATCH", SUBSCRIPTION, {"paused": True})
+        for _ in range(count // 1000):
+            records = [{"body": str(time.monotonic()).ljust(200)}] * 1000
+            await self.call("POST", "/v1/streams/s0/records", {"records": records})
+        await self.settle()
+
 
 async def measure(leat: Path, load: Load, seconds: int) -> list[str]:
     is_delivered = load.subscription is not None and "stream" in load.subscription
@@ -228,19 +242,25 @@ async def measure(leat: Path, load: Load, seconds: int) -> list[str]:
         if load.subscription:
             if not is_delivered:
                 await cloud.call("PUT", f"/v1/basins/{BASIN}/feed", {})
-            await cloud.call(
-                "PUT", f"/v1/basins/{BASIN}/subscriptions/bench", load.subscription | {"queue": "receiver"}
-            )
+            await cloud.call("PUT", SUBSCRIPTION, {"queue": "receiver"} | load.subscription)
         # The environments are warm after this.
         await cloud.append(load, 100 if load.per_second else 3)
+        if load.backlog:
+            await cloud.hold_back(load.backlog)
         cloud.requests, cloud.delays = Counter(), {}
-        count = seconds * load.per_second if load.per_second else math.ceil(seconds / 3)
-        await cloud.append(load, count)
+        if load.backlog:
+            count = load.backlog
+            await cloud.call("PATCH", SUBSCRIPTION, {"paused": False})
+            await cloud.settle()
+        else:
+            count = seconds * load.per_second if load.per_second else math.ceil(seconds / 3)
+            await cloud.append(load, count)
     if len(cloud.delays) != (count if is_delivered else 0):
         raise LoadError(f"{len(cloud.delays)} of {count} events have arrived")
     dollars = sum(PRICES[name] * number for name, number in cloud.requests.items()) / count
     delay = f"{statistics.median(cloud.delays.values()) * 1000:.0f} ms" if is_delivered else ""
-    return [load.name, *(f"{cloud.requests[name] / count:.1f}" for name in PRICES), f"${dollars:.2f}", delay]
+    digits = 4 if load.backlog else 1
+    return [load.name, *(f"{cloud.requests[name] / count:.{digits}f}" for name in PRICES), f"${dollars:.2f}", delay]
 
 
 def main() -> None:

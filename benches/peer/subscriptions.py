@@ -6,6 +6,7 @@ import json
 import time
 from contextlib import closing, suppress
 from functools import partial
+from typing import Any
 
 from events import Events
 from loads import Figures, at_rate, send_steadily
@@ -45,10 +46,63 @@ class Receiver:
     async def check(self) -> None:
         while True:
             for event in json.loads(await self.batches.get())["events"]:
-                if event["position"] < self.events.position:
-                    self.repeats += 1
-                else:
-                    self.events.add(event["position"], event["type"], event["stream"], event["seq_num"])
+                self.add(event)
+
+    def add(self, event: dict[str, Any]) -> None:
+        if event["position"] < self.events.position:
+            self.repeats += 1
+        else:
+            self.events.add(event["position"], event["type"], event["stream"], event["seq_num"])
+
+
+class SlowReceiver(Receiver):
+    """Needs 50 ms for each event, and stops after half of its time. Its service may have a limit for each second."""
+
+    def __init__(self, per_second: int | None) -> None:
+        super().__init__()
+        self.per_second = per_second
+
+    async def connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(EOFError, ConnectionError, asyncio.CancelledError):
+            while True:
+                _, headers, body = await read_message(reader)
+                self.calls += 1
+                status, answer = await self.react(body, int(headers["leat-timeout-ms"]) / 1000)
+                writer.write(encode_head(f"HTTP/1.1 {status}", answer | {"content-length": "0"}))
+
+    async def react(self, body: bytes, seconds: float) -> tuple[str, dict[str, str]]:
+        halfway = time.monotonic() + seconds / 2
+        for done, event in enumerate(json.loads(body)["events"]):
+            unfinished = {"leat-next": str(event["position"])}
+            if done == self.per_second:
+                return "503 Service Unavailable", unfinished | {"retry-after": "1"}
+            if time.monotonic() > halfway:
+                return "413 Content Too Large", unfinished
+            await asyncio.sleep(0.05)
+            self.add(event)
+        return "200 OK", {}
+
+
+async def backlog(deployment: Deployment, count: int, per_second: int | None = None) -> Figures:
+    """Events wait in one stream for a slow receiver. The load ends when it has all, or after two minutes."""
+    receiver = SlowReceiver(per_second)
+    server = await receiver.start(deployment, NO_SWEEPS)
+    for _ in range(count // 100):
+        await server.append("s", records=100)
+    await receiver.subscribe(server, stream="s", position=0)
+    await deployment.dollars()
+    start = time.monotonic()
+    while receiver.events.position < count and time.monotonic() < start + 120:
+        await asyncio.sleep(0.1)
+    done = receiver.events.position
+    return {
+        "delivered in order": done,
+        "events/s": done / (time.monotonic() - start),
+        "repeated events": receiver.repeats,
+        "calls": receiver.calls,
+        "requests to S3": await deployment.requests(),
+        "$ per million events": await deployment.dollars() / done * 1e6,
+    }
 
 
 async def steady(deployment: Deployment, streams: int, rate: int) -> Figures:
@@ -121,6 +175,8 @@ LOADS = {
     "rate-1": Load("S3", partial(steady, streams=5, rate=1)),
     "rate-200": Load("S3", partial(steady, streams=500, rate=200)),
     "rate-1000": Load("S3", partial(steady, streams=500, rate=1000)),
+    "backlog": Load("S3", partial(backlog, count=2000), seconds_max=300),
+    "backlog-limited": Load("S3", partial(backlog, count=500, per_second=10), seconds_max=300),
     "idle": Load("S3", idle, seconds_max=300),
     "crashes": Load("S3", crashes),
 }
