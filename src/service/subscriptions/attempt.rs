@@ -117,6 +117,8 @@ impl<'a> Attempt<'a> {
         };
         self.end = Deadline::after(timeout);
         let empty = Batch::empty(self.doc.progress.position, origin);
+        self.span = Some(Span::of(&empty, 0));
+        self.labels.clear();
         let (body, _) = empty.encode(self.doc, 0..0, u64::MAX);
         match tokio::time::timeout(timeout, self.call(body.into())).await {
             Ok(Ok(_)) => Cause::Content,
@@ -208,11 +210,15 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Whether an answer acknowledges the whole call. No status does that for an event that the receiver calls unfinished.
+    /// Whether an answer acknowledges the whole call. No status does that if `leat-next` has anything but the end of the batch.
     fn is_success(&self, answer: &Answer) -> bool {
-        let next = answer.next.as_deref();
-        let unfinished = next.and_then(|next| named_event(next, &self.labels));
-        (200..300).contains(&answer.status) && unfinished.is_none()
+        let is_finished = match (&answer.next, self.span) {
+            (Some(next), Some(span)) => {
+                *next == span.next.to_string() && named_event(next, &self.labels).is_none()
+            }
+            _ => true,
+        };
+        (200..300).contains(&answer.status) && is_finished
     }
 
     /// The memory for the events of a batch and their JSON, if there is any, and the size of the batch.

@@ -118,7 +118,7 @@ struct Shared {
     webhooks: SetOnce<Arc<dyn Webhooks>>,
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
     /// Time by which the calls of a server that stops must end.
-    calls_end: OnceLock<Deadline>,
+    calls_end: SetOnce<Deadline>,
     signing_seed: OnceCell<Bytes>,
     former_keys: FormerKeys,
     /// URLs of the queues to which subscriptions may send.
@@ -140,7 +140,7 @@ impl Shared {
         Self {
             webhooks: SetOnce::new(),
             queue: OnceLock::new(),
-            calls_end: OnceLock::new(),
+            calls_end: SetOnce::new(),
             signing_seed: OnceCell::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),
@@ -223,12 +223,10 @@ impl Subscriptions {
         self.shared.allowed_queues.get_or_init(|| urls);
     }
 
-    /// Shortens the calls that begin from now on, so that their outcomes are stored within this time.
+    /// Shortens the calls that begin from now on, so that their outcomes are stored within this time. Only the first call counts.
     pub(crate) fn end_calls_within(&self, time: Duration) {
         let for_calls = time.saturating_sub(Duration::from_millis(COMMITS_MS / 2));
-        self.shared
-            .calls_end
-            .get_or_init(|| Deadline::after(for_calls));
+        let _ = self.shared.calls_end.set(Deadline::after(for_calls));
     }
 
     pub(crate) fn parking(&self) -> Parking<'_> {

@@ -21,6 +21,8 @@ use crate::types::{error::describe, time::Deadline};
 
 /// Time after which a sender starts no further attempt without asking its scheduler.
 const RUN_MAX: Duration = Duration::from_secs(1);
+/// Time that a stopping server must have left to begin an attempt.
+const LAST_CALL_MIN: Duration = Duration::from_secs(1);
 /// Events of no interest after which the position is stored. Sweeps store it, too.
 const SKIPPED_MAX: u64 = 4_096;
 /// Retention below which the position is stored at once: skipped events that expired before a sweep would count as missed.
@@ -196,6 +198,10 @@ impl Sender {
         }
         if !has_work {
             return self.rest(base, next, work).await;
+        }
+        let server_end = subscriptions.shared.calls_end.get();
+        if server_end.is_some_and(|end| end.remaining() < LAST_CALL_MIN) {
+            return Ok(Next::OnEvent);
         }
         if had_reached_tail {
             return Ok(Next::After(BATCH_PAUSE));

@@ -41,6 +41,22 @@ struct Schedulers {
 }
 
 impl Schedulers {
+    /// Makes the other servers look at all subscriptions, if this one may have work. They wait for the leases of its calls.
+    fn hand_over(&mut self) {
+        if self.tasks.is_empty() {
+            return;
+        }
+        let context = self.subscriptions.context.clone();
+        self.tasks.spawn(async move {
+            if let Err(error) = context.store().put(HANDED_OVER, random_hex().into()).await {
+                tracing::warn!(
+                    error = describe(&error),
+                    "cannot hand over the subscriptions; they wait for an append or a sweep"
+                );
+            }
+        });
+    }
+
     fn signal(&mut self, topic: Topic) {
         let key = topic.prefix();
         let sent = self.signals.get(&key).map(|signal| signal.try_send(()));
@@ -77,6 +93,7 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
     };
     let unknown_change = Notify::new();
     let mut search = std::pin::pin!(search_subscriptions(subscriptions, &unknown_change));
+    let mut is_draining = false;
     loop {
         tokio::select! {
             biased;
@@ -97,25 +114,16 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
                 None => unknown_change.notify_one(),
             },
             _ = stop.wait_for(|stop| *stop) => break,
+            // The process may be killed before its last request ends.
+            _ = subscriptions.shared.calls_end.wait(), if !is_draining => {
+                is_draining = true;
+                schedulers.hand_over();
+            }
         }
     }
     schedulers.signals.clear();
-    // This comes first, because the process may be killed while it waits. The others then wait for the leases of its calls.
-    if !schedulers.tasks.is_empty() {
-        hand_over(subscriptions).await;
-    }
+    schedulers.hand_over();
     while schedulers.tasks.join_next().await.is_some() {}
-}
-
-/// Makes the other servers look at all subscriptions.
-async fn hand_over(subscriptions: &Subscriptions) {
-    let store = subscriptions.context.store();
-    if let Err(error) = store.put(HANDED_OVER, random_hex().into()).await {
-        tracing::warn!(
-            error = describe(&error),
-            "cannot hand over the subscriptions; events that wait follow the next append or sweep"
-        );
-    }
 }
 
 /// Continues the backlogs, retries and delays of servers that have stopped. It never ends.

@@ -128,6 +128,7 @@ async fn a_malformed_or_foreign_position_acknowledges_nothing() {
         "18446744073709551618",
     ];
     let others = [
+        "status=200 next=2.0",
         "status=413 next=6",
         "status=422 next=2 refused=5",
         "status=422 next=x refused=5",

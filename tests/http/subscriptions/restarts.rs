@@ -1,5 +1,6 @@
 //! A server that stops, and the one that continues its work.
 
+use std::io::{Read, Write};
 use std::sync::Arc;
 
 use axum::Router;
@@ -50,8 +51,8 @@ async fn an_idle_server_looks_for_stopped_ones_with_two_reads_a_minute() {
     assert_eq!(next.store.counts().writes(), before.writes());
 }
 
-/// Sends SIGTERM to a server during a call, which is answered after a notification.
-async fn stop_during_call(options: &ServerOptions) -> (Server, Arc<Notify>) {
+/// Starts a server, and waits for a call, which is answered after a notification.
+async fn in_call(options: &ServerOptions) -> (Server, Arc<Notify>) {
     let [called, answer] = [(); 2].map(|()| Arc::new(Notify::new()));
     let (begun, released) = (called.clone(), answer.clone());
     let receive = async move |_body: String| {
@@ -76,19 +77,23 @@ async fn stop_during_call(options: &ServerOptions) -> (Server, Arc<Notify>) {
     tokio::time::timeout(WITHIN, called.notified())
         .await
         .unwrap();
+    (server, answer)
+}
+
+async fn stop(server: &Server) {
     server.sigterm();
     eventually("the server stops", async || {
         server.log().contains("shutting down")
     })
     .await;
-    (server, answer)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_has_the_time_to_drain_and_its_outcome_is_stored() {
     let folder = tempfile::tempdir().unwrap();
     let options = ServerOptions::on_folder(folder.path()).flag("--drain-timeout-ms", "600000");
-    let (mut server, answer) = stop_during_call(&options).await;
+    let (mut server, answer) = in_call(&options).await;
+    stop(&server).await;
     // Calls have five seconds even without a time to drain.
     wait(6).await;
     answer.notify_one();
@@ -105,8 +110,31 @@ async fn a_call_has_the_time_to_drain_and_its_outcome_is_stored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_signal_does_not_wait_for_a_call() {
     let options = ServerOptions::on("memory:").flag("--drain-timeout-ms", "600000");
-    let (mut server, _answer) = stop_during_call(&options).await;
+    let (mut server, _answer) = in_call(&options).await;
+    stop(&server).await;
     server.sigterm();
     assert_eq!(server.wait(WITHIN).code(), Some(1));
     assert!(server.log().contains("second signal"), "{}", server.log());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_hands_over_while_a_request_still_runs() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = ServerOptions::on_folder(folder.path()).flag("--drain-timeout-ms", "600000");
+    let (server, _answer) = in_call(&options).await;
+    let head = "POST /v1/streams/a/records HTTP/1.1\r\nhost: localhost\r\ns2-basin: test-basin\r\n\
+        content-type: application/json\r\ncontent-length: 26\r\nexpect: 100-continue\r\n\r\n";
+    let mut append = std::net::TcpStream::connect(&server.address).unwrap();
+    append.set_read_timeout(Some(WITHIN)).unwrap();
+    append.write_all(head.as_bytes()).unwrap();
+    append
+        .read_exact(&mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()])
+        .unwrap();
+    stop(&server).await;
+    let note = folder.path().join("subscriptions/handed-over");
+    eventually("the others are told", async || note.exists()).await;
+    append.write_all(br#"{"records":[{"body":"2"}]}"#).unwrap();
+    let mut answer = String::new();
+    append.read_to_string(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
