@@ -223,6 +223,7 @@ async fn run_server(
     limits.memory = service.memory().clone();
     let drain_end = async {
         later_signals.recv().await;
+        leat.limit_deliveries(config.drain_timeout);
         Deadline::after(config.drain_timeout)
     };
     let (mut ended, drain_end) =

@@ -224,12 +224,16 @@ impl Leat {
         }
     }
 
+    /// Lets the deliveries that begin from now on end within this time, and tells the other servers.
+    pub(crate) fn limit_deliveries(&self, time: Duration) {
+        let subscriptions = self.service().subscriptions();
+        subscriptions.end_calls_within(time.max(DELIVERY_TIMEOUT_MIN));
+    }
+
     /// Second step: completes deliveries, ends the journal and writes the usage.
     pub(crate) async fn hand_over(&self, delivery_timeout: Duration) {
+        self.limit_deliveries(delivery_timeout);
         let delivery_timeout = delivery_timeout.max(DELIVERY_TIMEOUT_MIN);
-        self.service()
-            .subscriptions()
-            .end_calls_within(delivery_timeout);
         self.0.stop_deliveries.send_replace(true);
         let delivered = timeout(delivery_timeout, self.0.stop_deliveries.closed()).await;
         if delivered.is_err() {
