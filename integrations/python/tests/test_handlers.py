@@ -159,6 +159,7 @@ class Handlers(TestCase):
     def test_each_platform_answers_each_outcome(self):
         outcomes = [
             (ValueError("bug"), 500, {}),
+            (UnavailableError(retry_after="60"), 503, {"retry-after": "60"}),
             (CarelessError(), 503, {}),
             (CarelessError(retry_after="soon"), 503, {}),
             (LeatError("", code="event_erased"), 500, {}),
@@ -194,6 +195,7 @@ class Handlers(TestCase):
                 send(handler, self.headers, b"x" * (9 << 20))[0],
             ]
             self.assertEqual((statuses, self.tried), ([401, 401, 403, 413], []))
+            self.assertIn("not from ['others']", self.last_log())
 
     def test_wrong_arguments_and_reactions_are_named(self):
         def generator(event, context):

@@ -162,6 +162,20 @@ test("expired events, which may have had any key, are reported while no reaction
   assert.deepEqual(steps, [0, 0, 1, 2, 1, 2, 3, 3, 4, 5, 4, 5]);
 });
 
+test("an outage that fails several reactions is logged once", async (context) => {
+  const { mock } = context.mock.method(console, "error", () => {});
+  const store = new MemoryStore();
+  const stream = store.open();
+  await stream.subscribe("jobs", { url: "https://receiver.example/" });
+  await stream.append(range(9).map((key) => ({ type: "job", tags: [`key:${key}`] })));
+  const jobs = async ({ position }: { position: number }) => {
+    await settle();
+    if (position > 3) throw new UnavailableError("429");
+  };
+  await assert.rejects(store.deliver(stream.fetchHandler({ jobs }, { concurrency: 9, groupByTag: "key:" })), /429/);
+  assert.equal(mock.callCount(), 1);
+});
+
 test("a misspelt tag causes one warning", async (context) => {
   const { mock } = context.mock.method(console, "warn", () => {});
   const store = new MemoryStore();

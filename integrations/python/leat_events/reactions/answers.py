@@ -51,6 +51,9 @@ def answer(status: int, text: str, headers: Mapping[str, str] | None = None) -> 
 
 def answer_to_unchecked(error: Exception) -> Answer:
     if isinstance(error, LeatError) and error.status is None and error.code in REFUSALS:
+        # Leat has signed such a call, so no stranger can fill the log with it.
+        if error.code == "other_subscription":
+            log.warning("%s", error)
         return answer(REFUSALS[error.code], str(error))
     log.error("The request of a webhook could not be checked", exc_info=error)
     # The caller can be anybody, so it does not get the cause.
@@ -88,6 +91,9 @@ def answer_to_failure(failure: Failure, stop: Stop) -> Answer:
 
 def pause_of(duration: object) -> float | None:
     """A wrong pause must not turn the outage into a failure of the event."""
+    # This is how the header `Retry-After` of a service has it.
+    if isinstance(duration, str) and duration.isdecimal():
+        duration = float(duration)
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     return seconds if isinstance(seconds, int | float) and 0 < seconds < math.inf else None
 

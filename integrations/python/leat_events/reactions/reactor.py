@@ -161,6 +161,7 @@ class Reactor:
                 await call.wait_for(self._start(work))
             return conclude(batch, schedule.progress)
         except BusyError as error:
+            log.warning("A call of the subscription %r has begun no reaction. %s", envelope["subscription_id"], error)
             return answer(503, str(error))
 
     async def react_to_messages(self, messages: Sequence[Mapping[str, Any]], call: Call) -> Unfinished:

@@ -52,6 +52,10 @@ class Schedule:
             # Its success is not enough: the failure of an earlier event would repeat the predecessor after this event.
             return self._predecessors[self._begun] < self._done
 
+    def has_failure_before(self, index: int) -> bool:
+        with GUARD:
+            return any(failed < index for failed in self._failures)
+
     def take(self) -> int | None:
         """Returns the next event if it may begin now, and counts it as running."""
         with GUARD:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from ..common.runtime import GUARD, Background
 from ..events.routes import log
 from ..http.api import Json
+from .answers import cause_of, is_outage
 from .calls import BusyError, Call
 from .schedule import Failure, Schedule
 
@@ -93,5 +94,8 @@ class Workers:
 
     def _fail(self, index: int, error: BaseException) -> None:
         self._schedule.fail(index, Failure(error, self._batch.call.has_ended))
-        if isinstance(error, Exception):
+        if not isinstance(error, Exception):
+            return
+        # One outage fails all running reactions.
+        if not is_outage(cause_of(error)) or not self._schedule.has_failure_before(index):
             self._batch.log_failure(index, error)

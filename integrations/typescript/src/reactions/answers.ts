@@ -28,8 +28,9 @@ export class UnavailableError extends Error {
   constructor(message?: string, { retryAfterMs, ...options }: { retryAfterMs?: number; cause?: unknown } = {}) {
     super(message, options);
     // A wrong pause must not turn the outage into a failure of the event.
-    const isPause = Number.isFinite(retryAfterMs) && Number(retryAfterMs) > 0;
-    this.retryAfterMs = isPause ? retryAfterMs : undefined;
+    const pauseMs = typeof retryAfterMs === "string" ? Number(retryAfterMs) : retryAfterMs;
+    const isPause = Number.isFinite(pauseMs) && Number(pauseMs) > 0;
+    this.retryAfterMs = isPause ? pauseMs : undefined;
   }
 }
 
@@ -44,6 +45,8 @@ export function answer(status: number, text: string, headers: Record<string, str
 
 export function answerToUnchecked(error: unknown): Answer {
   const status = error instanceof LeatError && error.status === undefined ? REFUSALS[error.code] : undefined;
+  // Leat has signed this call, so no stranger can fill the log with it.
+  if (hasCode(error, "other_subscription")) console.warn(messageOf(error));
   if (status) return answer(status, messageOf(error));
   console.error("The request of a webhook could not be checked:", error);
   // The caller can be anybody, so it does not get the cause.
@@ -81,7 +84,7 @@ function messageOf(error: unknown): string {
   }
 }
 
-function isOutage(error: unknown): boolean {
+export function isOutage(error: unknown): boolean {
   return isUnavailable(error) || isOutageOfLeat(error);
 }
 

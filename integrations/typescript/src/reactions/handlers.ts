@@ -123,6 +123,7 @@ export function sqsHandler(
 function checkWebhookOptions(options: HandlerOptions): void {
   checkHandlerOptions("A handler", options, ["concurrency", "groupByTag"]);
   const { concurrency = 1, groupByTag } = options;
+  if (typeof concurrency === "string") throw new TypeError("concurrency must be a number, but is a string.");
   checkWholeNumber("concurrency", concurrency, 1);
   if (groupByTag !== undefined && (typeof groupByTag !== "string" || groupByTag === "")) {
     throw new TypeError(

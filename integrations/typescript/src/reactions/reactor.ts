@@ -2,7 +2,7 @@
 
 import { Warnings } from "../common/warnings.js";
 import { answer, answerToFailure, answerToProgress, answerToUnchecked } from "./answers.js";
-import { isOutageOfLeat, isUnavailable } from "./answers.js";
+import { isOutage, isOutageOfLeat, isUnavailable } from "./answers.js";
 import type { Answer } from "./answers.js";
 import type { Call } from "./calls.js";
 import { attemptOf, countIn, timeoutMsOf } from "./incoming.js";
@@ -56,7 +56,9 @@ export class Reactor {
     const order = this.#receiver.orderOf(envelope.subscription_id);
     const sending = { signedAtMs: signedAtMsOf(request), timeoutMs: timeoutMsOf(request) };
     const obstacle = await call.waitFor(() => order.run(call, sending, () => this.#run(batch, schedule)));
-    return obstacle ? answer(503, obstacle) : conclude(batch, schedule);
+    if (!obstacle) return conclude(batch, schedule);
+    console.warn(`A call of the subscription "${envelope.subscription_id}" has begun no reaction. ${obstacle}`);
+    return answer(503, obstacle);
   }
 
   /** Goes on after a failure. Otherwise good messages would follow a bad one into the dead letters, untried. */
@@ -72,7 +74,12 @@ export class Reactor {
         subscription = envelope.subscription_id;
         if (unavailable.has(subscription)) return false;
         const batch = { envelope, call, attempt: countIn(message.attributes?.ApproximateReceiveCount) };
-        for (const index of envelope.events.keys()) await this.#react(batch, index);
+        for (const index of envelope.events.keys()) {
+          await this.#react(batch, index).catch((error: unknown) => {
+            logFailure(batch, index, error);
+            throw error;
+          });
+        }
         return true;
       } catch (error) {
         if (!subscription) console.error("A message of SQS has failed:", error);
@@ -110,7 +117,11 @@ export class Reactor {
       if (index === undefined) break;
       const ended = this.#react(batch, index).then(
         () => schedule.succeed(index),
-        (error: unknown) => schedule.fail(index, { error, isLate: batch.call.hasEnded }),
+        (error: unknown) => {
+          schedule.fail(index, { error, isLate: batch.call.hasEnded });
+          // One outage fails all running reactions.
+          if (!isOutage(error) || !schedule.hasFailureBefore(index)) logFailure(batch, index, error);
+        },
       );
       running.push(ended.then(() => this.#run(batch, schedule)));
     }
@@ -120,22 +131,17 @@ export class Reactor {
   /** An event is read and decoded only now, so that a bad one does not fail those before it. */
   async #react(batch: Batch, index: number): Promise<void> {
     const { envelope, call } = batch;
-    try {
-      call.throwIfEnded();
-      const single = { ...envelope, events: [envelope.events[index]!] };
-      const { subscription, events, isResent, history } = await this.#receiver.resolve(single, this.#options);
-      const [event] = events;
-      if (!event) return;
-      call.throwIfEnded();
-      const hidden = { history, signal: call.signal, attempt: attemptAt(batch, index) };
-      const context = withHidden({ subscription, isResent }, hidden);
-      await complete(this.#reactions[subscription]!(event, context), `The reaction to ${JSON.stringify(subscription)}`);
-      // The reaction may have given up at its signal, which promises that the event comes again.
-      call.signal.throwIfAborted();
-    } catch (error) {
-      logFailure(batch, index, error);
-      throw error;
-    }
+    call.throwIfEnded();
+    const single = { ...envelope, events: [envelope.events[index]!] };
+    const { subscription, events, isResent, history } = await this.#receiver.resolve(single, this.#options);
+    const [event] = events;
+    if (!event) return;
+    call.throwIfEnded();
+    const hidden = { history, signal: call.signal, attempt: attemptAt(batch, index) };
+    const context = withHidden({ subscription, isResent }, hidden);
+    await complete(this.#reactions[subscription]!(event, context), `The reaction to ${JSON.stringify(subscription)}`);
+    // The reaction may have given up at its signal, which promises that the event comes again.
+    call.signal.throwIfAborted();
   }
 }
 

@@ -37,6 +37,10 @@ export class Schedule {
     return this.#failures.get(this.#done);
   }
 
+  hasFailureBefore(index: number): boolean {
+    return [...this.#failures.keys()].some((failed) => failed < index);
+  }
+
   /** Returns the next event if it may begin now, and counts it as running. */
   take(): number | undefined {
     // If all began at once, a rate limit could refuse the first event in each call.
