@@ -9,7 +9,7 @@ use crate::storage::damaged::SET_ASIDE;
 use crate::tools::inspect;
 use crate::tools::question::confirm;
 use crate::tools::repair::{Renewal, Repairer};
-use crate::types::{display::count, error::describe};
+use crate::types::{display::count, error::describe, name::ContainerName};
 use crate::{engine, store::Retrying, types::time::Clock};
 
 /// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
@@ -21,6 +21,11 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
     let store = Arc::new(Retrying::new(store));
     let repairer = Repairer::new(store, clock, engine::Options::default()).with_progress();
+    if config.accept_feed
+        && let Some(basin) = &config.container
+    {
+        return accept_feed(&repairer, basin).await;
+    }
     repair(&repairer, &config).await.map_err(|error| {
         if config.new_history && !config.dry_run {
             format!("no history was begun: {}", describe(&*error)).into()
@@ -33,6 +38,18 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     } else {
         drop_states(&repairer, &config).await
     }
+}
+
+async fn accept_feed(repairer: &Repairer, basin: &ContainerName) -> Result<(), BoxError> {
+    if !repairer.accept_feed(basin).await? {
+        return Err(
+            format!("{basin} has no feed that a restore or repair has left incomplete").into(),
+        );
+    }
+    Ok(writeln!(
+        Stdout,
+        "Models and views now use the feed of {basin} as it is."
+    )?)
 }
 
 /// A state that was folded from events which an earlier copy lacks looks like any other, and clients would save it again.

@@ -17,8 +17,8 @@ use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::PendingStream;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::event_index::EventIndex;
-use crate::storage::feed_role::FeedRole;
-use crate::storage::format::feed_position::returning_member;
+use crate::storage::feed_role::{FeedRole, Membership, Shown};
+use crate::storage::format::feed_position::{returned_records, returning_member};
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::{
     backup, basin::BasinRecord, bucket::BucketRecord, expiry::next_visit_ms, manifest::Manifest,
@@ -169,6 +169,20 @@ impl<'a> Restoration<'a> {
         Ok(is_accepted)
     }
 
+    /// Tells the feed, if there is one, that it may have shown the records before.
+    pub(crate) fn note_repeats(&mut self, shown: Shown) {
+        let manifest = &mut self.pending.manifest;
+        if let Some(member) = manifest.header.membership() {
+            let member = Membership {
+                repeats: returned_records(manifest, shown),
+                ..member.clone()
+            };
+            manifest
+                .header
+                .set_feed_role(Some(FeedRole::Member(member)));
+        }
+    }
+
     /// The manifest to commit. It names all chunks in level 0.
     pub(crate) fn manifest(&self) -> &Manifest {
         &self.pending.manifest
@@ -271,11 +285,12 @@ impl<'a> Restoration<'a> {
 fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) -> Manifest {
     let has_chunks = backup::chunks(saved).next().is_some();
     let mut entry = saved.catalog_entry(&stream.identity.name);
-    entry.incarnation = if has_chunks {
+    let incarnation = if has_chunks {
         key::new_restored_incarnation()
     } else {
         Incarnation::fresh()
     };
+    entry.incarnation = incarnation.related_to(saved.header.incarnation);
     let Manifest {
         config,
         creation_digest,

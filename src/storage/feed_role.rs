@@ -1,7 +1,7 @@
 //! What the header of a document says about a feed (*pure*).
 
 use crate::types::config::RetentionPolicy;
-use crate::types::feed::{FeedConfig, FeedState};
+use crate::types::feed::{EventKind, FeedConfig, FeedEvent, FeedState};
 use crate::types::id::Incarnation;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
 
@@ -27,10 +27,25 @@ pub(crate) enum FeedRole {
         /// Sequence number of the feed's first event. A repair needs this copy if the record of the basin or bucket is lost.
         /// Release 0.1.5 drops it when it commits. After such a repair, a rebuilt feed then seems to have lost its start.
         first_seq_num: u64,
+        completeness: Completeness,
     },
     /// A stream whose changes become events.
     Member(Membership),
 }
+
+/// Whether a fold of a feed has the result that it had before all restores and repairs, unless events have expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Completeness {
+    /// Only if the feed begins at position 0. Each commit of a release up to 0.1.6 leaves this value.
+    Unstated = 0,
+    /// A restore has found that it does, or an operator has accepted the feed.
+    Complete = 1,
+    /// The feed may lack events, wherever it begins.
+    Incomplete = 2,
+}
+
+/// No feed gets this many events, on average. The numbers stay exact in JavaScript until the year 2255.
+pub(crate) const EVENTS_PER_MS_MAX: u64 = 1_000;
 
 /// The feed of a basin or bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +58,8 @@ pub(crate) struct FeedLink {
     pub(crate) done_to: Option<String>,
     /// Sequence number of the first event: 0, unless the feed replaces a lost one.
     pub(crate) first_seq_num: u64,
+    /// Whether it begins with the events of a saved feed.
+    pub(crate) has_saved_events: bool,
 }
 
 impl FeedLink {
@@ -50,9 +67,19 @@ impl FeedLink {
         self.first_seq_num > 0
     }
 
-    /// Whether the feed begins with the records that a stream has already.
-    pub(crate) fn has_history_of(&self, stream: &StreamName) -> bool {
-        (self.config.history || self.is_rebuilt()) && !is_former_feed(stream)
+    /// Whether a restore is building it. No other process can continue that.
+    pub(crate) fn is_being_restored(&self) -> bool {
+        self.has_saved_events && self.state == FeedState::Enabling
+    }
+
+    /// Time at which it has replaced a lost feed, or 0.
+    pub(crate) fn rebuilt_ms(&self) -> u64 {
+        self.first_seq_num / EVENTS_PER_MS_MAX
+    }
+
+    /// Whether the feed begins with all records that its streams have already.
+    pub(crate) fn has_history(&self) -> bool {
+        self.config.history || self.is_rebuilt() && !self.has_saved_events
     }
 }
 
@@ -100,6 +127,61 @@ pub(crate) struct Membership {
     pub(crate) created_ms: u64,
     /// Arrival time of the deletion.
     pub(crate) deleted_ms: Option<u64>,
+    /// The records that a restore or repair has brought back.
+    pub(crate) repeats: Option<Repeats>,
+}
+
+/// The first records of a stream, which its feed may have shown under another incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Repeats {
+    /// Sequence number after the last one.
+    pub(crate) end: u64,
+    /// A record with a later timestamp has taken the sequence number of a lost one.
+    pub(crate) last_timestamp: u64,
+    pub(crate) shown: Shown,
+}
+
+/// Whether a feed has shown the records of a returning stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Shown {
+    /// The stream may never have been in this feed.
+    Unknown = 0,
+    /// The stream was in this feed, which may lack its newest records.
+    IfCollected = 1,
+    /// The feed has passed all of them.
+    Certainly = 2,
+}
+
+impl Repeats {
+    pub(crate) const NONE: Self = Self::certain(0, 0);
+
+    pub(crate) const fn certain(end: u64, last_timestamp: u64) -> Self {
+        Self {
+            end,
+            last_timestamp,
+            shown: Shown::Certainly,
+        }
+    }
+
+    pub(crate) fn before(self, end: u64) -> Self {
+        Self {
+            end: self.end.min(end),
+            ..self
+        }
+    }
+
+    pub(crate) fn include(&mut self, event: &FeedEvent) {
+        self.end = self.end.max(event.next_seq_num);
+        self.last_timestamp = self.last_timestamp.max(event.timestamp);
+    }
+
+    /// Whether an event has one of these records, or the creation that goes before them.
+    pub(crate) fn contains(self, event: &FeedEvent) -> bool {
+        if event.kind == EventKind::Created {
+            return self != Self::NONE;
+        }
+        event.has_record() && event.seq_num < self.end && event.timestamp <= self.last_timestamp
+    }
 }
 
 /// Identifies a marker among those of its stream.
@@ -134,6 +216,9 @@ pub(crate) struct FeedRoleProto {
     /// Belongs to the role `Events`.
     #[prost(uint64, tag = "5")]
     first_seq_num: u64,
+    /// Belongs to the role `Events`.
+    #[prost(enumeration = "Completeness", tag = "6")]
+    completeness: i32,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -162,6 +247,8 @@ struct LinkProto {
     done_to: Option<String>,
     #[prost(uint64, tag = "7")]
     first_seq_num: u64,
+    #[prost(bool, tag = "8")]
+    has_saved_events: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -178,6 +265,18 @@ struct MembershipProto {
     created_ms: u64,
     #[prost(uint64, optional, tag = "6")]
     deleted_ms: Option<u64>,
+    #[prost(message, optional, tag = "7")]
+    repeats: Option<RepeatsProto>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct RepeatsProto {
+    #[prost(uint64, tag = "1")]
+    end: u64,
+    #[prost(uint64, tag = "2")]
+    last_timestamp: u64,
+    #[prost(enumeration = "Shown", tag = "3")]
+    shown: i32,
 }
 
 impl FeedRef {
@@ -220,6 +319,7 @@ impl FeedRole {
                 state,
                 done_to,
                 first_seq_num,
+                has_saved_events,
                 ..
             }) => RoleProto::Container(LinkProto {
                 name: config.name.as_str().to_owned(),
@@ -229,6 +329,7 @@ impl FeedRole {
                 state: *state as u32,
                 done_to: done_to.clone(),
                 first_seq_num: *first_seq_num,
+                has_saved_events: *has_saved_events,
             }),
             Self::Events { kept_from, .. } => RoleProto::Events(*kept_from),
             Self::Member(member) => RoleProto::Member(MembershipProto {
@@ -238,16 +339,26 @@ impl FeedRole {
                 first_seq_num: member.first_seq_num,
                 created_ms: member.created_ms,
                 deleted_ms: member.deleted_ms,
+                repeats: member.repeats.map(|repeats| RepeatsProto {
+                    end: repeats.end,
+                    last_timestamp: repeats.last_timestamp,
+                    shown: repeats.shown.into(),
+                }),
             }),
         };
-        let first_seq_num = match self {
-            Self::Events { first_seq_num, .. } => *first_seq_num,
-            Self::Container(_) | Self::Member(_) => 0,
+        let (first_seq_num, completeness) = match self {
+            Self::Events {
+                first_seq_num,
+                completeness,
+                ..
+            } => (*first_seq_num, *completeness),
+            Self::Container(_) | Self::Member(_) => (0, Completeness::Unstated),
         };
         FeedRoleProto {
             feed: Some(self.feed().to_proto()),
             role: Some(role),
             first_seq_num,
+            completeness: completeness.into(),
         }
     }
 
@@ -271,11 +382,13 @@ impl FeedRole {
                     .find(|state| *state as u32 == link.state)?,
                 done_to: link.done_to.clone(),
                 first_seq_num: link.first_seq_num,
+                has_saved_events: link.has_saved_events,
             }),
             RoleProto::Events(kept_from) => Self::Events {
                 feed,
                 kept_from: *kept_from,
                 first_seq_num: proto.first_seq_num,
+                completeness: proto.completeness(),
             },
             RoleProto::Member(member) => Self::Member(Membership {
                 feed,
@@ -285,6 +398,11 @@ impl FeedRole {
                 first_seq_num: member.first_seq_num,
                 created_ms: member.created_ms,
                 deleted_ms: member.deleted_ms,
+                repeats: member.repeats.map(|repeats| Repeats {
+                    end: repeats.end,
+                    last_timestamp: repeats.last_timestamp,
+                    shown: repeats.shown(),
+                }),
             }),
         })
     }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `meta/store` | store record: id, result of the consistency probe |
 //! | `meta/probe/<id>` | object of a running consistency probe |
+//! | `meta/place` | URL of the store, by which a server notices a copy |
 //! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
 //! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
@@ -238,6 +239,8 @@ pub const EXPRESS: &str = "express/";
 
 /// Key of the store record.
 pub const STORE: &str = "meta/store";
+/// Key of the URL under which servers have used the store.
+pub(crate) const PLACE: &str = "meta/place";
 /// Prefix of basin records.
 pub const BASINS: &str = "basins/";
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::types::due::{self, DueTime};
 use crate::types::error::{Invalid, check_length};
 use crate::types::event_version::{VERSION, version_in};
+use crate::types::feed::REBUILT_POSITION_MIN;
 use crate::types::id::parse_hex_id;
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::mark::{Mark, Positions};
@@ -367,7 +368,7 @@ pub enum Declined {
     )]
     OtherHistory,
     /// Events that the condition must check, or that the read asks for, are gone.
-    #[error("the events before position {oldest} were trimmed or have expired, and any of them may have matched: to go on without them, `after` must be at least {}", oldest.saturating_sub(1))]
+    #[error("the events before position {oldest} {}, and any of them may have matched: to go on without them, `after` must be at least {}", why_gone(*oldest), oldest.saturating_sub(1))]
     EventsGone {
         /// First position that is kept.
         oldest: u64,
@@ -382,6 +383,14 @@ pub enum Declined {
         "the stream does not know what was erased since this `mark`, because it was repaired, restored or changed by an earlier release: drop your copy, and read the events again"
     )]
     UnknownMark,
+}
+
+fn why_gone(oldest: u64) -> &'static str {
+    if oldest < REBUILT_POSITION_MIN {
+        "were trimmed or have expired"
+    } else {
+        "have expired, or belong to the feed before a restore or repair, whose remaining events are in the stream `$former-feed-<id>`"
+    }
 }
 
 /// Order in which events are read.
@@ -490,6 +499,8 @@ pub struct EventPage {
     pub has_more: bool,
     /// First position that the stream keeps, or 0 if none of its events was trimmed or has expired.
     pub oldest: u64,
+    /// Whether `oldest` is above 0 only because a restore or repair could not vouch for a feed.
+    pub(crate) is_incomplete_feed: bool,
     /// What the positions mean; `None` if the stream does not exist yet.
     pub history: Option<History>,
     /// Age at which the stream deletes events; `None` if it keeps them.

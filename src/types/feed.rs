@@ -27,6 +27,37 @@ const HEADERS: [&str; 6] = [
 /// Number of these headers before those of a copied record.
 pub(crate) const OWN_HEADERS: usize = 5;
 
+/// Name of the header that follows them if the feed has shown the record before. Its value is the incarnation of the event, so
+/// that a writer who copies headers from a feed does not mark a record of its own.
+const SHOWN_AGAIN: &str = "leat-shown-again";
+/// Place of the incarnation among the headers.
+const INCARNATION_INDEX: usize = 2;
+
+/// Only a feed that a restore or repair has built has such positions.
+pub(crate) const REBUILT_POSITION_MIN: u64 = 1 << 50;
+
+/// What the reader of a feed is told whose events a restore or repair could not vouch for.
+pub(crate) const INCOMPLETE_FEED: &str = "after a restore or repair, this feed may lack events or have other times: see \
+    docs/backup.md for a complete restore, or accept the feed as it is with `leat repair BASIN --accept-feed`";
+
+/// Whether an event in the feed of a basin only serves to show a stream a second time.
+pub(crate) fn is_shown_again(event: &SequencedRecord) -> bool {
+    match (
+        event.headers.get(OWN_HEADERS),
+        event.headers.get(INCARNATION_INDEX),
+    ) {
+        (Some(mark), Some(incarnation)) => {
+            mark.name == SHOWN_AGAIN && mark.value == incarnation.value
+        }
+        _ => false,
+    }
+}
+
+/// Number of the headers of an event before those of its record.
+pub(crate) fn own_headers(event: &SequencedRecord) -> usize {
+    OWN_HEADERS + usize::from(is_shown_again(event))
+}
+
 /// Settings of a feed. Only the retention can change later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedConfig {
@@ -231,6 +262,40 @@ impl FeedEvent {
             next_seq_num: u64::from_str_radix(message.next_offset, 16).ok()?,
             timestamp: message.timestamp,
         })
+    }
+
+    /// Whether it stands for one record of its stream.
+    pub(crate) fn has_record(&self) -> bool {
+        self.kind != EventKind::Lost && self.seq_num < self.next_seq_num
+    }
+
+    /// Marks its record in the feed of a basin: see [`is_shown_again`].
+    pub(crate) fn mark_shown_again(&self, record: &mut Record) {
+        let mark = Header {
+            name: SHOWN_AGAIN.into(),
+            value: self.incarnation.to_string().into(),
+        };
+        record.headers.insert(OWN_HEADERS, mark);
+    }
+
+    /// Gives its record in a feed another incarnation, and changes nothing else.
+    pub(crate) fn replace_incarnation(&self, record: &mut Record, new: Incarnation) {
+        if record.headers.is_empty() {
+            // Quotes in the name of the stream are escaped, and the data comes later.
+            let field = |id: Incarnation| format!(r#""incarnation":"{id}""#);
+            let message = String::from_utf8_lossy(&record.body);
+            record.body = message
+                .replacen(&field(self.incarnation), &field(new), 1)
+                .into();
+        }
+        for (index, header) in record.headers.iter_mut().enumerate() {
+            let is_mark = index == OWN_HEADERS
+                && header.name == SHOWN_AGAIN
+                && header.value == self.incarnation.to_string();
+            if is_mark || index == INCARNATION_INDEX {
+                header.value = new.to_string().into();
+            }
+        }
     }
 
     /// The record of the feed, with a copy of `content`.

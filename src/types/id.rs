@@ -87,6 +87,23 @@ random_id! {
     Incarnation, 16
 }
 
+impl Incarnation {
+    /// The bits that a stream keeps through restores and repairs. They tell it from other streams that have had its name.
+    const KEPT: u128 = 0xffff_ffff;
+
+    /// This id, changed so that it is related to an earlier one.
+    pub(crate) fn related_to(self, earlier: Self) -> Self {
+        let own = u128::from_be_bytes(self.0) & !Self::KEPT;
+        let kept = u128::from_be_bytes(earlier.0) & Self::KEPT;
+        Self((own | kept).to_be_bytes())
+    }
+
+    /// Whether two incarnations of one name are equal, or come from restores and repairs of the same stream.
+    pub(crate) fn is_related_to(self, other: Self) -> bool {
+        self.related_to(other) == self
+    }
+}
+
 random_id! {
     /// Id of a chunk, index page or other object that is written once and never changed.
     ObjectId, 16

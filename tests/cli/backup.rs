@@ -477,3 +477,72 @@ async fn an_erasure_shows_in_the_audit_log_the_export_an_inspection_and_a_restor
         assert_eq!(client.read_all("s").await, [body]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_copy_calls_no_receiver_and_a_moved_store_warns_and_goes_on() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let receive = axum::routing::post(async || {
+        CALLS.fetch_add(1, SeqCst);
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, axum::Router::new().route("/", receive)).into_future());
+    let folder = tempfile::tempdir().unwrap();
+    let start = |name: &str| ServerOptions::on_folder(&folder.path().join(name)).start();
+    let subscription = "/basins/shop-basin/subscriptions/ship";
+    let warning = "its subscriptions call the same receivers";
+
+    let mut production = start("production");
+    let client = Client::with_basin_on(&production, "shop-basin").await;
+    client.stream("shop").await;
+    let settings = json!({"url": url, "stream": "shop"});
+    client
+        .put(subscription)
+        .json(&settings)
+        .send()
+        .await
+        .is(201);
+    production.kill_9();
+    let root = folder.path().display();
+    leat(
+        &format!("backup --store {root}/production --to {root}/backup"),
+        &[],
+        0,
+        "1 stream",
+    )
+    .await;
+    leat(
+        &format!("restore --from {root}/backup --store {root}/staging --yes"),
+        &[],
+        0,
+        "1 paused subscription",
+    )
+    .await;
+
+    let staging = start("staging");
+    let client = Client::at(&staging.url, "shop-basin");
+    client.append_bodies("shop", &["test"]).await;
+    assert_eq!(
+        client.get(subscription).send().await.is(200).json()["status"],
+        "paused"
+    );
+
+    std::fs::rename(
+        folder.path().join("production"),
+        folder.path().join("moved"),
+    )
+    .unwrap();
+    let mut moved = start("moved");
+    eventually("the warning", async || moved.log().contains(warning)).await;
+    assert_eq!(CALLS.load(SeqCst), 0);
+    Client::at(&moved.url, "shop-basin")
+        .append_bodies("shop", &["real"])
+        .await;
+    eventually("a call", async || CALLS.load(SeqCst) > 0).await;
+    moved.kill_9();
+
+    std::fs::remove_file(folder.path().join("moved/meta/place")).unwrap();
+    for server in [production, staging, start("moved")] {
+        assert!(!server.log().contains(warning), "{}", server.log());
+    }
+}

@@ -83,11 +83,14 @@ async fn saved(cluster: &Cluster) -> (Process, FeedInfo) {
     (process, feed)
 }
 
-const REBUILT: [&str; 5] = [
+const REBUILT: [&str; 8] = [
     "b:created:0",
     "b:record:0",
     "a:created:0",
     "a:record:0",
+    "gone:created:0",
+    "gone:record:0",
+    "gone:deleted:1",
     "b:record:1",
 ];
 
@@ -227,7 +230,8 @@ async fn a_removed_feed_returns_if_it_is_asked_for_and_its_place_is_free() {
 }
 
 #[apply(simulated_test!)]
-async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_omits_deleted_sources() {
+async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_shows_a_deleted_source_only_as_deleted()
+ {
     let source = small().process();
     source.create("source", &new("a")).await.expect("created");
     let bucket = ContainerName::Bucket(at("source").bucket);
@@ -259,9 +263,10 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_omits_deleted_
     assert_eq!(
         (
             text.matches(r#""stream":"#).count(),
-            text.matches(r#""stream":"fork""#).count()
+            text.matches(r#""stream":"fork""#).count(),
+            text.matches(r#""deleted","stream":"source""#).count()
         ),
-        (2, 2)
+        (3, 2, 1)
     );
 }
 
@@ -444,7 +449,10 @@ async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
         (4, 2, 2),
         "{report}"
     );
-    assert_eq!(events(&frozen, 0).await, REBUILT);
+    // The feed in that backup had collected all changes.
+    let mut collected = REBUILT;
+    collected.swap(6, 7);
+    assert_eq!(events(&frozen, 0).await, collected);
 
     // Damaged ones keep their state of the generation before.
     for listed in source.service_list("subscriptions/").await {

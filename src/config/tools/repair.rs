@@ -33,6 +33,10 @@ pub(crate) struct RepairArgs {
     #[arg(long)]
     new_history: bool,
 
+    /// Repair nothing, but let models and views use the basin's feed, although a restore or repair may have left events out of it
+    #[arg(long, requires = "container", conflicts_with_all = ["stream", "bucket", "new_history", "dry_run"])]
+    accept_feed: bool,
+
     /// Print what would be done and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -51,6 +55,7 @@ pub(crate) struct RepairConfig {
     pub(crate) container: Option<ContainerName>,
     pub(crate) stream: Option<StreamName>,
     pub(crate) new_history: bool,
+    pub(crate) accept_feed: bool,
     pub(crate) dry_run: bool,
     pub(crate) yes: bool,
 }
@@ -61,6 +66,7 @@ impl RepairArgs {
             container: checker.container(self.container.as_deref(), self.bucket),
             stream: checker.stream(self.stream.as_deref()),
             new_history: self.new_history,
+            accept_feed: self.accept_feed,
             dry_run: self.dry_run,
             yes: self.yes,
         };

@@ -13,7 +13,8 @@ use crate::service::error::{Result as ServiceResult, stream_error};
 use crate::service::feed::Feed;
 use crate::service::feed::hints::ChangeHints;
 use crate::service::feed::merge::{Change, Changes};
-use crate::storage::feed_role::Membership;
+use crate::service::feed::repeats::RepeatSearch;
+use crate::storage::feed_role::{Membership, Repeats, Shown};
 use crate::storage::format::amount::Amount;
 use crate::storage::format::feed_checkpoint::Position;
 use crate::storage::format::feed_position::{end, is_deleted, last_change_ms};
@@ -106,6 +107,31 @@ impl Backlog {
         Amount::in_chunks(&self.version.doc, self.first_seq_num(), until_ms)
     }
 
+    /// The records that the feed has shown before.
+    async fn repeats(&self, feed: &Feed) -> ServiceResult<Repeats> {
+        let returned = self.member.repeats.unwrap_or(Repeats::NONE);
+        if returned.shown == Shown::Certainly || returned.end <= self.first_seq_num() {
+            return Ok(returned);
+        }
+        if let Some(known) = feed.repeats.get(&self.member.shown_as) {
+            return Ok(known);
+        }
+        let search = RepeatSearch {
+            feed,
+            events: feed.known()?,
+            stream: &self.stream,
+            manifest: &self.version.doc,
+            member: &self.member,
+        };
+        let found = Box::pin(search.narrow(returned)).await;
+        let found = found.map_err(|error| stream_error(&self.stream.identity.name, error))?;
+        // Until the feed has the event `created`, another collector can add events of the earlier incarnation.
+        if self.position > 0 {
+            feed.repeats.insert(self.member.shown_as, found);
+        }
+        Ok(found)
+    }
+
     /// Reads the next changes. `until_ms` is the latest time of a change that the step can still append. It never increases.
     pub(super) async fn read(
         mut self,
@@ -125,6 +151,7 @@ impl Backlog {
                 stream,
                 manifest,
                 member,
+                repeats: self.repeats(feed).await?,
                 amount,
                 until_ms,
                 next: Vec::new(),
@@ -173,6 +200,7 @@ struct ChangeReader<'a> {
     stream: &'a Stream,
     manifest: &'a Manifest,
     member: &'a Membership,
+    repeats: Repeats,
     amount: Amount,
     until_ms: &'a AtomicU64,
     next: Vec<Change>,
@@ -282,11 +310,19 @@ impl ChangeReader<'_> {
         let is_queryable = form == EventForm::Headers && self.manifest.cipher.is_none();
         let keeps_terms = is_queryable && matches!(kind, EventKind::Record | EventKind::Reference);
         let terms = if keeps_terms { source } else { None };
-        let reference = |event: &FeedEvent| event.encode(form, terms.map(terms_only).as_ref());
+        let is_repeat = form == EventForm::Headers && self.repeats.contains(&event);
+        let encode = |event: &FeedEvent, content: Option<&SequencedRecord>| {
+            let mut record = event.encode(form, content);
+            if is_repeat {
+                event.mark_shown_again(&mut record);
+            }
+            record
+        };
+        let reference = |event: &FeedEvent| encode(event, terms.map(terms_only).as_ref());
         let mut record = match kind {
             EventKind::Reference => reference(&event),
-            _ if self.feed.link.config.bodies => event.encode(form, source),
-            _ => event.encode(form, None),
+            _ if self.feed.link.config.bodies => encode(&event, source),
+            _ => encode(&event, None),
         };
         if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
             event.kind = EventKind::Reference;
@@ -294,7 +330,11 @@ impl ChangeReader<'_> {
         }
         // Even the terms alone may be too large.
         if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
-            record = event.encode(form, None);
+            record = encode(&event, None);
+        }
+        // The former feed would have collected the change soon after its arrival, and not at the time of a restore.
+        if self.at_ms < self.feed.link.rebuilt_ms() {
+            record.timestamp = Some(self.at_ms);
         }
         self.next.push(Change {
             at_ms: self.at_ms,

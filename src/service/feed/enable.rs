@@ -11,13 +11,16 @@ use crate::engine;
 use crate::service::context::Context;
 use crate::service::error::durable::Result;
 use crate::service::error::{Error as ServiceError, Result as ServiceResult, stream_error};
-use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of, unfinished};
+use crate::service::feed::continuation::Continuation;
+use crate::service::feed::{
+    Feeds, Linked, STREAMS_AT_ONCE, being_restored, has_events_of, unfinished,
+};
 use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::{EntryState, Lifecycle, live_version};
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
+use crate::storage::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, durable_state::DurableState, identity::Identity,
     manifest::Manifest,
@@ -49,8 +52,15 @@ pub(crate) struct FeedSetup<'a> {
 pub(super) struct Enabling {
     /// Key of the marker that leads the sweeper to the feed.
     marker_key: String,
-    /// Whether the basin or bucket names the feed. If not, another change came first.
-    has_begun: bool,
+    /// The feed, if the basin or bucket names it. If not, another change came first.
+    pub(super) begun: Option<Linked>,
+}
+
+/// How a new feed begins: see the fields of [`FeedLink`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct Beginning {
+    pub(super) first_seq_num: u64,
+    pub(super) has_saved_events: bool,
 }
 
 impl FeedSetup<'_> {
@@ -97,11 +107,11 @@ impl FeedSetup<'_> {
                     ..config.clone()
                 };
                 let enabling = self
-                    .begin_enabling(container, header, config, 0)
+                    .begin_enabling(container, header, config, Beginning::default())
                     .boxed()
                     .await?;
                 marker = Some(enabling.marker_key);
-                has_begun = enabling.has_begun;
+                has_begun = enabling.begun.is_some();
                 continue;
             };
             let FeedLink {
@@ -180,7 +190,7 @@ impl FeedSetup<'_> {
         while let Some(linked) = self.feeds.load_link(&feed.container).await?
             && linked.link.feed == *feed
         {
-            if linked.link.state == FeedState::Active {
+            if linked.link.state == FeedState::Active || linked.link.is_being_restored() {
                 return Ok(());
             }
             if deadline.has_passed() {
@@ -254,7 +264,7 @@ impl FeedSetup<'_> {
         container: &ContainerName,
         header: DocumentHeader,
         config: FeedConfig,
-        first_seq_num: u64,
+        beginning: Beginning,
     ) -> Result<Enabling> {
         self.check_feed_name(container, &header, &config).await?;
         let feed = FeedRef {
@@ -268,7 +278,8 @@ impl FeedSetup<'_> {
             config,
             state: FeedState::Enabling,
             done_to: None,
-            first_seq_num,
+            first_seq_num: beginning.first_seq_num,
+            has_saved_events: beginning.has_saved_events,
         };
         let change = |now: &DocumentHeader| {
             if *now == header {
@@ -278,38 +289,39 @@ impl FeedSetup<'_> {
             }
         };
         let stored = self.change_link(container, change).await?;
-        let has_begun = stored
-            .feed_link()
-            .is_some_and(|named| named.feed == link.feed);
         Ok(Enabling {
             marker_key: marker,
-            has_begun,
+            begun: Linked::of(&stored).filter(|named| named.link.feed == link.feed),
         })
     }
 
     /// Makes one step of enabling or removing, and stores the progress.
     pub(super) async fn advance_feed(self, linked: &Linked) -> Result<()> {
         let link = &linked.link;
+        if link.is_being_restored() {
+            return Err(being_restored(&link.feed.container).into());
+        }
         let next = if link.state == FeedState::Removing {
             self.feeds.members().end_events(linked).await?;
             let (entries, next) = self.next_catalog_page(linked).await?;
-            self.pass_entries(linked, entries).await?;
+            self.pass_entries(linked, entries, None).await?;
             next
         } else {
             match live_version(&self.context.engine.stream(&linked.identity)).await? {
                 None => return self.create_events(linked).await,
                 Some(found) if has_events_of(&found.doc, &link.feed) => {
-                    let (entries, next) = self.next_catalog_page(linked).await?;
-                    let passed = self.pass_entries(linked, entries.clone()).await;
-                    let undone = self.undo_page_if_removed(linked, entries).await;
-                    passed?;
-                    undone?;
+                    let next = self.join_page(linked, None).await?;
                     next.or_else(|| Some(in_state(link, FeedState::Active)))
                 }
                 // A client has just taken the name.
                 Some(_) => Some(in_state(link, FeedState::Removing)),
             }
         };
+        self.replace_link(link, next).await
+    }
+
+    /// Changes the feed of a basin or bucket, unless another change came first.
+    async fn replace_link(self, link: &FeedLink, next: Option<FeedLink>) -> Result<()> {
         let change = |now: &DocumentHeader| {
             if now.feed_link() == Some(link) {
                 Ok(next.clone())
@@ -320,6 +332,68 @@ impl FeedSetup<'_> {
         self.change_link(&link.feed.container, change)
             .await
             .map(drop)
+    }
+
+    /// Ends the restore of a feed, and lets clients read it.
+    pub(super) async fn activate(self, Linked { link, .. }: &Linked) -> Result<()> {
+        self.replace_link(link, Some(in_state(link, FeedState::Active)))
+            .await
+    }
+
+    /// Begins to remove a feed that no client has read yet.
+    pub(super) async fn give_up(self, Linked { link, .. }: &Linked) -> Result<()> {
+        self.replace_link(link, Some(in_state(link, FeedState::Removing)))
+            .await
+    }
+
+    /// Fails if another process has changed a feed that this one restores.
+    pub(super) async fn check_unchanged(self, Linked { link, .. }: &Linked) -> ServiceResult<()> {
+        let container = &link.feed.container;
+        match self.feeds.load_link(container).await? {
+            Some(now) if now.link == *link => Ok(()),
+            _ => Err(ServiceError::unfinished(format!(
+                "another process has changed the feed of {container} during its restore: run the restore again"
+            ))),
+        }
+    }
+
+    /// Creates the stream with the events of a feed that is being restored.
+    pub(super) async fn ensure_events(self, linked: &Linked) -> Result<()> {
+        let stream = self.context.engine.stream(&linked.identity);
+        let deadline = self.context.deadline();
+        while live_version(&stream).await?.is_none() && !deadline.has_passed() {
+            self.check_unchanged(linked).await?;
+            self.create_events(linked).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets all streams join a feed that is being restored.
+    pub(super) async fn join_all(
+        self,
+        linked: &Linked,
+        saved: &Continuation<'_>,
+    ) -> ServiceResult<()> {
+        let mut progress = linked.clone();
+        while let Some(next) = self.join_page(&progress, Some(saved)).await? {
+            self.check_unchanged(linked).await?;
+            progress.link = next;
+        }
+        Ok(())
+    }
+
+    /// Lets the next streams join. Yields the link with that progress, or `None` after the last.
+    async fn join_page(
+        self,
+        linked: &Linked,
+        saved: Option<&Continuation<'_>>,
+    ) -> ServiceResult<Option<FeedLink>> {
+        let (entries, next) = self.next_catalog_page(linked).await?;
+        let passed = self.pass_entries(linked, entries.clone(), saved).await;
+        let undone = self.undo_page_if_removed(linked, entries).await;
+        passed?;
+        undone?;
+        Ok(next)
     }
 
     /// Takes the streams of a page out of the feed again, if the feed was removed meanwhile. A
@@ -336,7 +410,7 @@ impl FeedSetup<'_> {
             let mut removed = passed.clone();
             removed.link.state = FeedState::Removing;
             self.feeds.members().end_events(&removed).await?;
-            self.pass_entries(&removed, entries).await?;
+            self.pass_entries(&removed, entries, None).await?;
         }
         Ok(())
     }
@@ -353,17 +427,24 @@ impl FeedSetup<'_> {
         };
         let fill = |first: &mut Manifest| {
             let retention_policy = link.config.retention_policy;
-            let timestamping_mode = Some(TimestampingMode::Arrival);
+            // A rebuilt feed gets events of earlier times.
+            let timestamping_mode = if link.is_rebuilt() {
+                Some(TimestampingMode::ClientPrefer)
+            } else {
+                Some(TimestampingMode::Arrival)
+            };
             first.config = StreamConfigLayer {
                 retention_policy,
                 timestamping_mode,
                 ..Default::default()
             }
             .resolve(StorageClass::Standard);
+            first.config.timestamping.uncapped = link.is_rebuilt();
             first.header.set_feed_role(Some(FeedRole::Events {
                 feed: link.feed.clone(),
                 kept_from: 0,
                 first_seq_num: link.first_seq_num,
+                completeness: Completeness::Unstated,
             }));
             first.log.trim_point = link.first_seq_num;
             first.log.next_seq_num = link.first_seq_num;
@@ -408,11 +489,16 @@ impl FeedSetup<'_> {
     }
 
     /// Lets streams join or leave. After an error, it waits for the commits under way, so that they can be undone.
-    async fn pass_entries(self, linked: &Linked, entries: Vec<CatalogEntry>) -> ServiceResult<()> {
+    async fn pass_entries(
+        self,
+        linked: &Linked,
+        entries: Vec<CatalogEntry>,
+        saved: Option<&Continuation<'_>>,
+    ) -> ServiceResult<()> {
         let failure = &OnceLock::new();
         let pass = |entry| async move {
             if failure.get().is_none()
-                && let Err(error) = self.pass_entry(linked, entry).await
+                && let Err(error) = self.pass_entry(linked, entry, saved).await
             {
                 failure.get_or_init(|| error);
             }
@@ -425,7 +511,12 @@ impl FeedSetup<'_> {
 
     /// Lets the stream of one catalog entry join or leave the feed. A creation that is under way may
     /// have read the container before the feed changed, so it is ended here, and starts over.
-    async fn pass_entry(self, linked: &Linked, entry: CatalogEntry) -> ServiceResult<()> {
+    async fn pass_entry(
+        self,
+        linked: &Linked,
+        entry: CatalogEntry,
+        saved: Option<&Continuation<'_>>,
+    ) -> ServiceResult<()> {
         let Linked { link, identity } = linked;
         let stream = self.context.engine.stream(&Identity {
             name: entry.name.clone(),
@@ -449,7 +540,7 @@ impl FeedSetup<'_> {
 
         let members = self.feeds.members();
         if !is_removing {
-            return match members.join(&stream, link).await {
+            return match members.join(&stream, link, saved).await {
                 Err(engine::Error::NoStream) => Ok(()),
                 joined => joined.map_err(|error| stream_error(&entry.name, error)),
             };

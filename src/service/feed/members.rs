@@ -5,12 +5,13 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::continuation::Continuation;
 use crate::service::feed::hints::load_marker;
 use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of};
 use crate::service::lifecycle::{Lifecycle, live_version};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole, is_parked};
+use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole, is_former_feed, is_parked};
 use crate::storage::format::feed_checkpoint::Checkpoint;
 use crate::storage::format::feed_marker::Marked;
 use crate::storage::format::feed_position::{end, is_unreadable, new_member};
@@ -64,9 +65,15 @@ impl Members<'_> {
     }
 
     /// Adds an existing stream to a feed. This releases it from its journal, whose server knows nothing of the feed.
-    pub(super) async fn join(self, stream: &Stream, link: &FeedLink) -> engine::Result<()> {
+    pub(super) async fn join(
+        self,
+        stream: &Stream,
+        link: &FeedLink,
+        saved: Option<&Continuation<'_>>,
+    ) -> engine::Result<()> {
         let found = stream.known_live()?;
-        let has_history = link.has_history_of(&stream.identity.name);
+        let has_history =
+            (link.has_history() || saved.is_some()) && !is_former_feed(&stream.identity.name);
         let mut unexpired = 0;
         if has_history && found.doc.config.retention_policy.age_secs().is_some() {
             let one_record = ReadLimits {
@@ -82,22 +89,38 @@ impl Members<'_> {
                 Err(error) => return Err(error),
             };
         }
-        let joined = |now: &Manifest| {
+        let may_join = |now: &Manifest| {
             let is_later = |role: &FeedRole| role.feed().since_version >= link.feed.since_version;
             // A later incarnation has got its feed at its creation.
-            if now.is_feed()
-                || is_parked(&link.feed.container, &stream.identity.name)
-                || now.header.feed_role().is_some_and(is_later)
-                || now.header.incarnation != found.doc.header.incarnation
-            {
-                return None;
-            }
+            !now.is_feed()
+                && !is_parked(&link.feed.container, &stream.identity.name)
+                && !now.header.feed_role().is_some_and(is_later)
+                && now.header.incarnation == found.doc.header.incarnation
+        };
+        let shows_records =
+            |now: &Manifest| has_history && !is_unreadable(now, self.context.now_ms());
+        let member_of = |now: &Manifest| {
             let mut member = new_member(now, link.feed.clone(), now.created_at_ms);
-            if has_history && !is_unreadable(now, self.context.now_ms()) {
+            if shows_records(now) {
                 member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired);
             } else {
                 member.saved = end(now);
             }
+            member
+        };
+        let mut continued = None;
+        if let Some(saved) = saved
+            && may_join(&found.doc)
+            && shows_records(&found.doc)
+        {
+            let member = saved.member(stream, &found.doc, member_of(&found.doc));
+            continued = Some(Box::pin(member).await?);
+        }
+        let joined = |now: &Manifest| {
+            if !may_join(now) {
+                return None;
+            }
+            let member = continued.clone().unwrap_or_else(|| member_of(now));
             let mut next = now.next();
             next.header.set_feed_role(Some(FeedRole::Member(member)));
             Some(next)

@@ -17,12 +17,15 @@
 //! | `enable`, `members` | enabling and removing; streams join and leave |
 //! | `markers` | lists and writes markers |
 //! | `rebuild` | a new feed in the place of a lost one |
+//! | `refill`, `continuation` | its saved events, and where each stream continues them |
+//! | `repeats` | the records that a feed shows a second time |
 //! | `sweep` | the work of the sweeper |
 
 mod changes;
 mod cleanup;
 mod collection;
 mod collector;
+mod continuation;
 mod enable;
 mod filter;
 mod hints;
@@ -34,6 +37,8 @@ mod merge;
 mod obstacles;
 mod reading;
 mod rebuild;
+mod refill;
+mod repeats;
 mod step;
 mod sweep;
 mod view;
@@ -43,8 +48,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quick_cache::sync::Cache;
 
+pub(crate) use continuation::Uncollected;
 pub(crate) use filter::{Notice, Scanned, Selection};
 pub(crate) use reading::FeedReading;
+pub(crate) use rebuild::Predecessor;
+pub(crate) use refill::FormerFeed;
 pub(crate) use view::View;
 
 use crate::engine::{self, Attempt, Engine, ManifestVersion, Stream, StreamIndex};
@@ -64,7 +72,7 @@ use crate::service::lifecycle::create::{NewStream, PendingStream};
 use crate::service::lifecycle::{Lifecycle, current_version};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, Membership};
+use crate::storage::feed_role::{FeedLink, FeedRef, Membership, Repeats};
 use crate::storage::format::feed_position::end;
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
@@ -78,6 +86,8 @@ use crate::types::record::ReadLimits;
 
 /// Feeds whose positions stay in memory.
 const FEEDS_CACHED_MAX: usize = 256;
+/// Returning streams of a feed for which the result of the search stays in memory.
+const REPEATS_CACHED_MAX: usize = 1_024;
 /// Streams that are loaded or changed at the same time.
 const STREAMS_AT_ONCE: usize = 64;
 /// Damaged streams that the details of a feed name.
@@ -92,6 +102,8 @@ pub(crate) struct Feed {
     ledger: Ledger,
     collector: Collector,
     obstacles: Obstacles,
+    /// What the feed has shown before, by the incarnations under which it shows streams again.
+    repeats: Cache<Incarnation, Repeats>,
     /// Memory that all feeds of the process share.
     memory: Share,
 }
@@ -183,6 +195,12 @@ fn unfinished(container: &ContainerName, what: &str) -> Error {
     Error::unfinished(message)
 }
 
+fn being_restored(container: &ContainerName) -> Error {
+    Error::unfinished(format!(
+        "the feed of {container} is being restored; if `leat restore` has stopped, run it again or remove the feed"
+    ))
+}
+
 /// A feed, as the record of its basin or bucket names it.
 #[derive(Clone, Debug)]
 struct Linked {
@@ -250,14 +268,14 @@ impl Feeds {
         &self.view
     }
 
-    /// Builds a feed again from its streams: see [`rebuild::rebuild_feed`].
+    /// Builds a feed again: see [`rebuild::rebuild_feed`].
     pub(crate) async fn rebuild(
         &self,
         container: &ContainerName,
         config: &FeedConfig,
-        lost: Option<Incarnation>,
+        predecessor: Predecessor<'_>,
     ) -> durable::Result<FeedLink> {
-        rebuild::rebuild_feed(self, container, config, lost).await
+        rebuild::rebuild_feed(self, container, config, predecessor).await
     }
 
     /// Gives the active feed of a basin an event index, unless it has one.
@@ -376,6 +394,9 @@ impl Feeds {
             return Ok(None);
         };
         match linked.link.state {
+            FeedState::Enabling if linked.link.is_being_restored() => {
+                Err(being_restored(&feed.container))
+            }
             FeedState::Enabling => Err(unfinished(&feed.container, "being enabled")),
             FeedState::Active => Ok(Some(self.handle_of(linked))),
             FeedState::Removing => {
@@ -408,20 +429,25 @@ impl Feeds {
         }
     }
 
-    fn handle_of(&self, Linked { link, identity }: Linked) -> Arc<Feed> {
-        let id = link.feed.id;
+    fn handle_of(&self, linked: Linked) -> Arc<Feed> {
+        let id = linked.link.feed.id;
         let Ok(feed) = self.open.get_or_insert_with(&id, || {
-            Ok::<_, std::convert::Infallible>(Arc::new(Feed {
-                engine: self.context.engine.clone(),
-                link,
-                stream: self.context.engine.stream(&identity),
-                ledger: Ledger::default(),
-                collector: Collector::default(),
-                obstacles: Obstacles::default(),
-                memory: self.memory.clone(),
-            }))
+            Ok::<_, std::convert::Infallible>(Arc::new(self.new_handle(linked)))
         });
         feed
+    }
+
+    fn new_handle(&self, Linked { link, identity }: Linked) -> Feed {
+        Feed {
+            engine: self.context.engine.clone(),
+            link,
+            stream: self.context.engine.stream(&identity),
+            ledger: Ledger::default(),
+            collector: Collector::default(),
+            obstacles: Obstacles::default(),
+            repeats: Cache::new(REPEATS_CACHED_MAX),
+            memory: self.memory.clone(),
+        }
     }
 
     /// Collects all changes that were acknowledged before this call. Yields the version of the feed that has them.

@@ -1,4 +1,4 @@
-//! Rebuilds a feed from its streams after a restore or loss.
+//! Rebuilds a feed after a restore or loss.
 //!
 //! The former feed may have had any number of events that are gone. If the new one used their sequence numbers, a reader with a
 //! stored position would skip events. So it begins above all of them, where that reader finds its position expired.
@@ -6,22 +6,37 @@
 use futures::FutureExt;
 
 use crate::service::error::durable::Result;
+use crate::service::feed::enable::Beginning;
+use crate::service::feed::refill::{FormerFeed, refill};
 use crate::service::feed::{Feeds, Linked};
-use crate::storage::feed_role::FeedLink;
+use crate::storage::feed_role::{EVENTS_PER_MS_MAX, FeedLink};
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::{id::Incarnation, name::ContainerName};
 
-/// No feed gets this many events, on average. The numbers stay exact in JavaScript until the year 2255.
-const EVENTS_PER_MS_MAX: u64 = 1_000;
+/// The feed that a new one replaces.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Predecessor<'a> {
+    /// A backup has it. The new feed begins with its events.
+    Saved(&'a FormerFeed),
+    /// Its events are not restored. The new feed has only what its streams have, and is incomplete.
+    Absent,
+    /// It is absent, although its basin or bucket still names it.
+    Lost(Incarnation),
+}
 
-/// Gives a basin or bucket a feed with all that its streams have, if it has none or the `lost` one. Yields its active feed.
+/// Gives a basin or bucket a feed, if it has none or the lost one. Yields its active feed.
 /// Each round makes progress, and there is no deadline.
 pub(crate) async fn rebuild_feed(
     feeds: &Feeds,
     container: &ContainerName,
     config: &FeedConfig,
-    lost: Option<Incarnation>,
+    predecessor: Predecessor<'_>,
 ) -> Result<FeedLink> {
+    let (former, lost) = match predecessor {
+        Predecessor::Saved(former) => (Some(former), None),
+        Predecessor::Absent => (None, None),
+        Predecessor::Lost(id) => (None, Some(id)),
+    };
     loop {
         let (header, _) = feeds.setup().open_header(container).await?;
         match Linked::of(&header) {
@@ -30,17 +45,29 @@ pub(crate) async fn rebuild_feed(
                 feeds.markers().mark_feed(&linked.link.feed).await?;
             }
             Some(linked) if linked.link.state == FeedState::Active => return Ok(linked.link),
+            Some(linked) if linked.link.is_being_restored() => {
+                feeds.setup().give_up(&linked).boxed().await?;
+                continue;
+            }
             Some(linked) => {
                 feeds.setup().advance_feed(&linked).boxed().await?;
                 continue;
             }
             None => {}
         }
-        let first_seq_num = feeds.context.now_ms() * EVENTS_PER_MS_MAX;
-        feeds
+        let beginning = Beginning {
+            first_seq_num: feeds.context.now_ms() * EVENTS_PER_MS_MAX,
+            has_saved_events: former.is_some(),
+        };
+        let enabling = feeds
             .setup()
-            .begin_enabling(container, header, config.clone(), first_seq_num)
+            .begin_enabling(container, header, config.clone(), beginning)
             .boxed()
             .await?;
+        if let Some(former) = former
+            && let Some(linked) = enabling.begun
+        {
+            refill(feeds, &linked, former).boxed().await?;
+        }
     }
 }

@@ -14,7 +14,7 @@ use crate::service::feed::obstacles::Naming;
 use crate::service::feed::{Feeds, has_events_of};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_marker::Marked;
-use crate::storage::format::feed_position::kept_from;
+use crate::storage::format::feed_position::{completeness, kept_from};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store::{self, ListQuery, Pages};
@@ -131,6 +131,7 @@ impl FeedSweep<'_> {
                 feed: named.clone(),
                 kept_from: end,
                 first_seq_num: feed.link.first_seq_num,
+                completeness: completeness(now),
             }));
             Some(next)
         };

@@ -591,6 +591,7 @@ mod tests {
                 feed,
                 kept_from: 0,
                 first_seq_num: 0,
+                completeness: crate::storage::feed_role::Completeness::Unstated,
             })),
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,

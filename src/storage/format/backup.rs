@@ -17,6 +17,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::storage::format::feed_backlog::SavedBacklog;
 use crate::storage::format::{index::Ref, manifest::Manifest, salvage::original_up_to};
 use crate::storage::{frame::Damaged, key};
 use crate::types::id::ObjectId;
@@ -324,6 +325,9 @@ pub(crate) struct Row {
     /// Records of the erasures in a basin or bucket, by their keys in the store.
     #[prost(btree_map = "string, bytes", tag = "7")]
     pub(crate) erasures: BTreeMap<String, Vec<u8>>,
+    /// What the feed of a basin or bucket had still to collect.
+    #[prost(message, optional, tag = "8")]
+    pub(crate) feed_backlog: Option<SavedBacklog>,
 }
 
 impl Row {

@@ -10,7 +10,7 @@ use crate::storage::feed_role::{is_former_feed, parked_name};
 use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::empty_trim};
 use crate::storage::key::{StreamKind, short_hash};
 use crate::types::erasure::{ERASED, LOST};
-use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS};
+use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS, own_headers};
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::name::StreamName;
 use crate::types::query::{ID, TAG, TYPE};
@@ -82,7 +82,7 @@ impl Form {
                 (kept_headers(record, OWN_HEADERS + 1)?, Bytes::new())
             }
             (_, Some(event)) if has_content(&event, record) => {
-                (kept_headers(record, OWN_HEADERS)?, Bytes::new())
+                (kept_headers(record, own_headers(record))?, Bytes::new())
             }
             (_, Some(_)) => return None,
             (_, None) => (kept_headers(record, 0)?, Bytes::new()),
@@ -159,7 +159,7 @@ impl Fingerprints {
             // A client can append the mark of a placeholder beside other headers, which must leave copies and backups, too.
             let leading = match form.event_of(record) {
                 Some(event) if event.kind == EventKind::Lost => OWN_HEADERS + 1,
-                Some(_) => OWN_HEADERS,
+                Some(_) => own_headers(record),
                 None => 0,
             };
             let is_mark = |header: &Header| {
@@ -207,7 +207,7 @@ fn kept_headers(record: &SequencedRecord, leading: usize) -> Option<Vec<Header>>
 fn has_content(event: &FeedEvent, copy: &SequencedRecord) -> bool {
     event.kind == EventKind::Record
         || event.kind == EventKind::Reference
-            && copy.headers.len() > OWN_HEADERS + terms(&copy.headers).count()
+            && copy.headers.len() > own_headers(copy) + terms(&copy.headers).count()
 }
 
 fn is_command(record: &SequencedRecord) -> bool {

@@ -8,7 +8,9 @@
 //! | 2 + `n` | the deletion |
 
 use crate::storage::cas::header::State;
-use crate::storage::feed_role::{FeedRef, FeedRole, Membership, is_former_feed};
+use crate::storage::feed_role::{
+    Completeness, FeedRef, FeedRole, Membership, Repeats, Shown, is_former_feed,
+};
 use crate::storage::format::draft::Draft;
 use crate::storage::format::durable_state::Stage;
 use crate::storage::format::manifest::Manifest;
@@ -96,6 +98,7 @@ pub(crate) fn new_member(manifest: &Manifest, feed: FeedRef, created_ms: u64) ->
         first_seq_num,
         created_ms,
         deleted_ms: None,
+        repeats: None,
     }
 }
 
@@ -115,10 +118,58 @@ pub(crate) fn returning_member(manifest: &Manifest, feed: FeedRef, created_ms: u
     }
 }
 
+/// All records of a returning stream. `None` in a bucket, whose feed cannot be read as events.
+pub(crate) fn returned_records(manifest: &Manifest, shown: Shown) -> Option<Repeats> {
+    manifest.log.durable.is_none().then_some(Repeats {
+        end: manifest.log.next_seq_num,
+        last_timestamp: manifest.log.last_timestamp,
+        shown,
+    })
+}
+
+/// What the manifest of a feed says about its events.
+pub(crate) fn completeness(events: &Manifest) -> Completeness {
+    match events.header.feed_role() {
+        Some(FeedRole::Events { completeness, .. }) => *completeness,
+        _ => Completeness::Unstated,
+    }
+}
+
+/// Whether restores and repairs have left all its events to a feed that begins at this position.
+pub(crate) fn is_complete(events: &Manifest, first_seq_num: u64) -> bool {
+    match completeness(events) {
+        Completeness::Unstated => first_seq_num == 0,
+        Completeness::Complete => true,
+        Completeness::Incomplete => false,
+    }
+}
+
+/// The next version of a feed. `None` if the stream is no feed, or says that already.
+pub(crate) fn with_completeness(events: &Manifest, new: Completeness) -> Option<Manifest> {
+    let mut role = events.header.feed_role()?.clone();
+    match &mut role {
+        FeedRole::Events { completeness, .. } if *completeness != new => *completeness = new,
+        _ => return None,
+    }
+    let mut next = events.next();
+    next.header.set_feed_role(Some(role));
+    Some(next)
+}
+
 /// Makes a stream a new one for its feed, which may have events with sequence numbers that the stream will use again.
 pub(crate) fn show_again(next: &mut Manifest, feed: FeedRef, created_ms: u64) {
+    let earlier = next
+        .header
+        .membership()
+        .filter(|member| member.feed == feed);
+    let shown_as = earlier.map_or(next.header.incarnation, |earlier| earlier.shown_as);
+    let shown = match earlier {
+        Some(earlier) if earlier.saved >= end(next) => Shown::Certainly,
+        _ => Shown::IfCollected,
+    };
     let member = Membership {
-        shown_as: Incarnation::fresh(),
+        shown_as: Incarnation::fresh().related_to(shown_as),
+        repeats: returned_records(next, shown),
         ..returning_member(next, feed, created_ms)
     };
     next.header.set_feed_role(Some(FeedRole::Member(member)));
@@ -126,7 +177,8 @@ pub(crate) fn show_again(next: &mut Manifest, feed: FeedRef, created_ms: u64) {
 
 /// The next version of a stream that has lost its newest records. It begins another history (I-34), and its feed shows it again.
 pub(crate) fn after_loss(now: &Manifest) -> Manifest {
-    let mut next = now.next();
+    // The streams of a feed do not offer the changes again that it has lost.
+    let mut next = with_completeness(now, Completeness::Incomplete).unwrap_or_else(|| now.next());
     next.header.begin_history();
     if let Some(member) = now.header.membership() {
         show_again(&mut next, member.feed.clone(), member.created_ms);
@@ -167,7 +219,8 @@ pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u6
     if is_deleted(next) {
         member.deleted_ms = Some(now_ms);
     }
-    let at_ms = if from == 0 {
+    // A stream that joins can bring changes of any age.
+    let at_ms = if from == 0 || base_end.is_none() {
         member.created_ms
     } else {
         last_change_ms(next, &member)

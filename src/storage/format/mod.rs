@@ -17,6 +17,7 @@ pub(crate) mod erased;
 pub(crate) mod erasure;
 pub(crate) mod erasure_rule;
 pub mod expiry;
+pub(crate) mod feed_backlog;
 pub(crate) mod feed_checkpoint;
 pub(crate) mod feed_marker;
 pub(crate) mod feed_position;

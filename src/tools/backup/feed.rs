@@ -1,36 +1,76 @@
 //! The feed of a basin or bucket in a backup.
 //!
-//! The events of a feed and its streams are saved at different times, so they do not agree. A restore therefore builds a new feed from the
-//! streams, and keeps the saved events as an ordinary stream.
+//! A restore brings the saved events back as an ordinary stream, in which they keep their positions. After all other streams, it
+//! builds a new feed that begins with copies of them.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
+use crate::engine::{ManifestVersion, Stream};
+use crate::service::feed::{FormerFeed, Predecessor, Uncollected};
 use crate::service::{self, durable};
-use crate::storage::feed_role::{FeedLink, FeedRole, former_feed_name};
-use crate::storage::format::{backup::Row, manifest::Manifest};
+use crate::storage::feed_role::{Completeness, FeedLink, FeedRole, Shown, former_feed_name};
+use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row};
+use crate::storage::format::feed_backlog::SavedBacklog;
+use crate::storage::format::feed_position::{is_complete, with_completeness};
+use crate::storage::format::manifest::Manifest;
 use crate::tools::backup::job::Job;
 use crate::tools::backup::restorer::Restorer;
-use crate::tools::backup::subscriptions::SavedSubscriptions;
+use crate::tools::backup::subscriptions::{FeedStart, SavedSubscriptions};
 use crate::tools::backup::table::container_in;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::Container;
-use crate::types::{feed::FeedState, name::ContainerName};
+use crate::types::{feed::FeedState, name::ContainerName, record::ReadLimits};
 
 /// A manifest without the progress of its feed. That progress would change the row of the stream, and keep its trimmed records.
 pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
     let role = match version.header.feed_role() {
         None => return Cow::Borrowed(version),
-        Some(FeedRole::Events { feed, .. }) => Some(FeedRole::Events {
+        Some(FeedRole::Events {
+            feed, completeness, ..
+        }) => Some(FeedRole::Events {
             feed: feed.clone(),
             kept_from: u64::MAX,
             // The row of the basin or bucket has this number.
             first_seq_num: 0,
+            completeness: *completeness,
         }),
         Some(_) => None,
     };
     let mut plain = version.clone();
     plain.header.set_feed_role(role);
     Cow::Owned(plain)
+}
+
+/// What the feed of a basin or bucket in the store has shown of the streams of a saved one; `None` if it has nothing to do with them.
+pub(super) fn shown_by_feed(
+    saved: Option<&Container>,
+    current: Option<&Container>,
+) -> Option<Shown> {
+    let current = current?.header();
+    let link = current.feed_link()?;
+    let Some(saved) = saved.map(Container::header) else {
+        return Some(Shown::Unknown);
+    };
+    if saved
+        .feed_link()
+        .is_some_and(|saved| saved.feed == link.feed)
+    {
+        return Some(Shown::IfCollected);
+    }
+    (link.has_saved_events || saved.incarnation == current.incarnation).then_some(Shown::Unknown)
+}
+
+/// What a generation says about the events of a feed.
+struct SavedEvents {
+    /// Position after the last one.
+    end: u64,
+    last_timestamp: u64,
+    is_complete: bool,
+    /// See [`Uncollected::from_ms`].
+    uncollected_from_ms: u64,
+    /// End of the backup, if the store may have streams that have changed since.
+    saved_ms: u64,
 }
 
 /// A feed that is restored after all streams.
@@ -43,6 +83,13 @@ pub(super) struct SavedFeed {
     /// Whether the saved events are restored as an ordinary stream.
     has_events: bool,
     has_index: bool,
+    /// The record of its basin or bucket in the store. A dry run may have none.
+    record: Option<Container>,
+    /// Whether that is the very basin or bucket that was saved.
+    is_saved_container: bool,
+    /// `None` unless the restore includes the row of the events.
+    events: Option<SavedEvents>,
+    backlog: Option<SavedBacklog>,
     subscriptions: SavedSubscriptions,
 }
 
@@ -61,19 +108,28 @@ impl SavedFeed {
                 .cloned()
         };
         let saved = container_in(row, name)?;
-        let current = current.and_then(link_of);
+        let record = current.cloned();
+        let is_saved_container = current
+            .is_some_and(|current| current.header().incarnation == saved.header().incarnation);
+        let current = current
+            .and_then(link_of)
+            .filter(|link| !link.is_being_restored());
         Ok(link_of(&saved).map(|link| Self {
             link,
             current,
             is_wanted: true,
             has_events: false,
             has_index: false,
+            record,
+            is_saved_container,
+            events: None,
+            backlog: row.feed_backlog.clone(),
             subscriptions: SavedSubscriptions::of_feed(name, row),
         }))
     }
 
     /// Makes an ordinary stream of saved events. `None` if there is nothing to restore.
-    pub(super) fn keep_events(&mut self, mut job: Job) -> Option<Job> {
+    pub(super) fn keep_events(&mut self, mut job: Job, generation: &Generation) -> Option<Job> {
         if *job.saved.header.feed_role()?.feed() != self.link.feed {
             return None;
         }
@@ -81,11 +137,136 @@ impl SavedFeed {
         self.has_index = job.saved.header.event_index().is_some();
         self.link.config.retention_policy = Some(job.saved.config.retention_policy);
         self.has_events = !self.exists() && job.saved.first_held() < job.saved.log.next_seq_num;
+        // Streams join a feed before it becomes active, and the row of a damaged feed may come from an earlier generation.
+        let is_current =
+            self.link.state == FeedState::Active && !generation.may_have_older_row(&job.key);
+        if !is_current {
+            self.backlog = None;
+        }
+        self.events = Some(SavedEvents {
+            end: job.saved.log.next_seq_num,
+            last_timestamp: job.saved.log.last_timestamp,
+            is_complete: is_current && is_complete(&job.saved, self.link.first_seq_num),
+            uncollected_from_ms: self.uncollected_from_ms(&job.saved, generation),
+            saved_ms: match generation.finished_ms {
+                Some(finished_ms) if !job.is_in_new_container => finished_ms,
+                _ => u64::MAX,
+            },
+        });
         job.saved.header.set_feed_role(None);
         if let Some(identity) = &mut job.identity {
             identity.name = former_feed_name(self.link.feed.id);
         }
         self.has_events.then_some(job)
+    }
+
+    /// Time before which the records of a stream without events and without a marker do not belong into the feed.
+    fn uncollected_from_ms(&self, events: &Manifest, generation: &Generation) -> u64 {
+        match &self.backlog {
+            _ if self.link.has_history() => 0,
+            Some(backlog) => {
+                let listed_ms = generation.began_ms().saturating_sub(CLOCK_ERROR_MS_MAX);
+                let omitted_from_ms = backlog.omitted_from_ms.unwrap_or(u64::MAX);
+                listed_ms.max(events.created_at_ms).min(omitted_from_ms)
+            }
+            None if self.link.is_rebuilt() => 0,
+            None => events.created_at_ms,
+        }
+    }
+
+    /// The stream into which the saved events were restored, unless it is missing or something else.
+    async fn restored_events(
+        &self,
+        restorer: &Restorer,
+        saved: &SavedEvents,
+    ) -> Result<Option<(Arc<Stream>, Arc<ManifestVersion>)>> {
+        let Some(record) = &self.record else {
+            return Ok(None);
+        };
+        let identity = record.identity(&former_feed_name(self.link.feed.id));
+        let stream = restorer.target.engine().stream(&identity);
+        let found = match stream.reload().await {
+            // The report names the damage already.
+            Err(error) if error.is_damage() => None,
+            found => found?,
+        };
+        let found = found
+            .filter(|found| found.doc.header.is_live() && found.doc.log.next_seq_num >= saved.end);
+        Ok(found.map(|version| (stream, version)))
+    }
+
+    /// The saved feed, and the position of its first event that has not expired. `None` if its events are not restored.
+    async fn former(&self, restorer: &Restorer) -> Result<Option<(FormerFeed, u64)>> {
+        let Some(saved) = self.events.as_ref().filter(|_| !self.exists()) else {
+            return Ok(None);
+        };
+        let mut events = None;
+        let mut first = None;
+        let mut end = saved.end;
+        if self.has_events {
+            let Some((stream, version)) = self.restored_events(restorer, saved).await? else {
+                return Ok(None);
+            };
+            let batch = match stream
+                .read_batch(&version, 0, ReadLimits::default(), 1)
+                .await
+            {
+                Err(crate::engine::Error::Unreadable { .. }) => return Ok(None),
+                batch => batch?,
+            };
+            first = batch.records.into_iter().next();
+            end = version.doc.log.next_seq_num;
+            events = Some((stream, version));
+        }
+        let kept_from = first.as_ref().map_or(end, |first| first.seq_num);
+        let kept_from_ms = match first {
+            _ if kept_from <= self.link.first_seq_num => 0,
+            Some(first) => first.timestamp,
+            None => saved.last_timestamp + 1,
+        };
+        let former = FormerFeed {
+            events,
+            complete_count: saved
+                .is_complete
+                .then(|| end.saturating_sub(self.link.first_seq_num)),
+            uncollected: Uncollected {
+                backlog: self.backlog.clone().unwrap_or_default(),
+                from_ms: saved.uncollected_from_ms,
+                kept_from_ms,
+                until_ms: saved.saved_ms,
+            },
+        };
+        Ok(Some((former, kept_from)))
+    }
+
+    /// Reports a feed of a basin that models and views refuse.
+    async fn report_if_incomplete(
+        &self,
+        restorer: &Restorer,
+        link: &FeedLink,
+        report: &mut Restored,
+    ) -> Result<()> {
+        let Some(record @ Container::Basin(_)) = &self.record else {
+            return Ok(());
+        };
+        let stream = restorer
+            .target
+            .engine()
+            .stream(&record.identity(&link.config.name));
+        let events = match stream.reload().await {
+            Ok(Some(events)) if events.doc.is_feed() => events,
+            Err(error) if !error.is_damage() => return Err(error.into()),
+            _ => return Ok(()),
+        };
+        // A program has created the basin and its feed before the restore, so that feed has none of the saved events.
+        if self.events.is_some() && !self.is_saved_container && !link.is_rebuilt() {
+            let change = |now: &Manifest| with_completeness(now, Completeness::Incomplete);
+            stream.update(change).await?;
+        } else if is_complete(&events.doc, link.first_seq_num) {
+            return Ok(());
+        }
+        report.incomplete_feeds.add(link.feed.container.to_string());
+        Ok(())
     }
 
     /// Whether the store still has the very feed that was saved.
@@ -108,9 +289,16 @@ impl SavedFeed {
             }
             return Ok(());
         }
+        let mut kept_from = 0;
         if restorer.mode == Mode::Apply {
+            let former = Box::pin(self.former(restorer)).await?;
+            let mut predecessor = Predecessor::Absent;
+            if let Some((former, first_kept)) = &former {
+                predecessor = Predecessor::Saved(former);
+                kept_from = *first_kept;
+            }
             let feeds = restorer.target.feeds();
-            match Box::pin(feeds.rebuild(container, &self.link.config, None)).await {
+            match Box::pin(feeds.rebuild(container, &self.link.config, predecessor)).await {
                 Err(durable::Error::Other(
                     why @ (service::Error::AlreadyExists { .. } | service::Error::Storage { .. }),
                 )) => {
@@ -126,28 +314,34 @@ impl SavedFeed {
                 let started = feeds.start_index(container).await;
                 started.map_err(|error| Error::Creation(durable::Error::from(error).into()))?;
             }
+            if let Some(link) = current.as_ref().filter(|_| !self.exists()) {
+                Box::pin(self.report_if_incomplete(restorer, link, report)).await?;
+            }
         }
         report.feeds += u64::from(self.current.is_none());
         if !self.exists() {
             report.changed_feeds.add(self.describe(current.as_ref()));
         }
         // The saved positions of subscriptions mean nothing in another feed, so there the subscriptions begin at the first event.
-        let position = current
+        let start = current
             .as_ref()
             .filter(|link| link.feed != self.link.feed)
-            .map(|link| link.first_seq_num);
+            .map(|link| FeedStart {
+                first: link.first_seq_num,
+                kept_from,
+            });
         self.subscriptions
-            .restore(restorer, current.map(|link| link.feed.id), position, report)
+            .restore(restorer, current.map(|link| link.feed.id), start, report)
             .await
     }
 
     /// Tells the operator what has become of the saved feed.
     fn describe(&self, current: Option<&FeedLink>) -> String {
         let how = match current {
-            None => "its feed is built again from the streams".to_owned(),
+            None => "its feed is built again".to_owned(),
             Some(link) if link.is_rebuilt() => {
                 format!(
-                    "its feed is built again from the streams, and begins at {}",
+                    "its feed is built again, and begins at {}",
                     link.first_seq_num
                 )
             }
@@ -157,7 +351,7 @@ impl SavedFeed {
         };
         let name = former_feed_name(self.link.feed.id);
         let events = if self.has_events {
-            format!("; the stream {name:?} has the saved events")
+            format!("; the stream {name:?} has the saved events at their former positions")
         } else {
             String::new()
         };

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use crate::storage::feed_role::Shown;
 use crate::storage::format::durable_state::StreamId;
 use crate::storage::format::erased::Form;
 use crate::storage::format::erasure_rule::Rule;
@@ -29,6 +30,24 @@ pub(super) struct Job {
     pub(super) erasures: Vec<Rule>,
     /// The kind of its records, which decides what an erasure leaves of them.
     pub(super) form: Form,
+    /// What the feed in the store has shown of the saved streams; `None` if it has nothing to do with them.
+    pub(super) shown: Option<Shown>,
+}
+
+impl Job {
+    /// What the feed in the store has shown of this stream, whose name may have a tombstone.
+    pub(super) fn shown_before(&self, tombstone: Option<&Manifest>) -> Option<Shown> {
+        let Some(Manifest { header, .. }) = tombstone else {
+            return self.shown;
+        };
+        let saved = &self.saved.header;
+        let is_deleted = header.incarnation == saved.incarnation && !header.was_lost_since(saved);
+        match self.shown {
+            // A tombstone follows the last event of its stream (I-27).
+            Some(Shown::IfCollected) if is_deleted => Some(Shown::Certainly),
+            shown => shown.or(Some(Shown::Unknown)),
+        }
+    }
 }
 
 /// What has become of a job.

@@ -30,6 +30,7 @@ mod earlier;
 mod erased_rows;
 mod erasures;
 mod feed;
+mod feed_backlog;
 mod job;
 mod loss;
 mod marker;

@@ -7,12 +7,13 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
 use crate::storage::cas::header::State;
+use crate::storage::feed_role::Shown;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
 use crate::storage::format::erased::Form;
 use crate::storage::format::identity::Identity;
 use crate::tools::backup::erasures::{Erasures, begun_since};
-use crate::tools::backup::feed::SavedFeed;
+use crate::tools::backup::feed::{SavedFeed, shown_by_feed};
 use crate::tools::backup::job::{Job, Outcome};
 use crate::tools::backup::restorer::Restorer;
 use crate::tools::backup::subscriptions::SavedSubscriptions;
@@ -38,6 +39,8 @@ pub(super) struct Pass {
     is_new_container: bool,
     /// Incarnation of the record or tombstone that the name of that basin or bucket had before this pass.
     found_container: Option<Incarnation>,
+    /// What its feed in the store has shown of the saved streams.
+    shown: Option<Shown>,
     running: FuturesUnordered<BoxFuture<'static, (Job, Result<Outcome>)>>,
     /// Forks, which wait for their sources, each with the saved incarnation of its source.
     forks: Vec<(Incarnation, Job)>,
@@ -63,6 +66,7 @@ impl Pass {
             known_erasures: Vec::new(),
             is_new_container: false,
             found_container: None,
+            shown: None,
             running: FuturesUnordered::new(),
             forks: Vec::new(),
             sources: HashMap::new(),
@@ -119,13 +123,18 @@ impl Pass {
             chunks: row.chunk_keys(&saved),
             erasures: self.erasures.rules(generation, &row, &saved),
             form: Form::of(&saved),
+            shown: self.shown,
             key: row.key,
             saved,
         };
         match source {
             Some(source) => self.forks.push((source, job)),
             None if job.saved.is_feed() => {
-                if let Some(job) = self.feeds.last_mut().and_then(|feed| feed.keep_events(job)) {
+                if let Some(job) = self
+                    .feeds
+                    .last_mut()
+                    .and_then(|feed| feed.keep_events(job, generation))
+                {
                     self.start(job).await?;
                 }
             }
@@ -166,6 +175,7 @@ impl Pass {
         }
         self.found_container = current.as_ref().map(|found| found.header().incarnation);
         self.is_new_container = !current.as_ref().is_some_and(Container::is_open);
+        self.shown = shown_by_feed(saved.as_ref(), current.as_ref());
         let record = match (current, saved) {
             (Some(found), _) if found.is_open() => Some(found),
             (Some(found), _) if found.header().state == State::Deleting => {

@@ -281,6 +281,8 @@ pub struct Restored {
     pub subscriptions: u64,
     /// Feeds in which the positions of the saved one do not apply.
     pub changed_feeds: Findings,
+    /// Basins whose feeds may lack events, so that models and views refuse them. A dry run does not find these.
+    pub incomplete_feeds: Findings,
     /// Number of streams that the store has already.
     pub existing: u64,
     /// Streams with records that have expired since the backup.
@@ -364,6 +366,7 @@ impl Restored {
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.changed_feeds
             .write_below(f, "Readers of these feeds must start over")?;
+        self.incomplete_feeds.write_below(f, "These feeds may lack events, so models and views refuse them; `leat repair BASIN --accept-feed` accepts that")?;
         let title = if self.keeps_expired {
             "Expired, and kept without a time limit"
         } else if self.dry_run {

@@ -162,6 +162,7 @@ impl Restorer {
         if self.erases_in(job) && !content.tail.0.is_empty() {
             tail = Some(move_tail(&mut content).map_err(|why| Error::damaged(&job.key, why))?);
         }
+        let shown = job.shown_before(current);
         let begun = Restoration::begin(
             self.target.restore(),
             &job.container,
@@ -173,6 +174,9 @@ impl Restorer {
         let Some(mut restoration) = begun.map_err(Error::Creation)? else {
             return Ok(None);
         };
+        if let Some(shown) = shown {
+            restoration.note_repeats(shown);
+        }
         let chunks: Vec<_> = backup::chunks(&content).collect();
         let copies = stream::iter(chunks)
             .map(|chunk| self.copy_chunk(job, &restoration, chunk, tail.as_ref()));

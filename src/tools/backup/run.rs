@@ -15,6 +15,7 @@ use crate::store::{Listed, list_all};
 use crate::tools::backup::copier::{CopiedStream, Copier};
 use crate::tools::backup::earlier::{Earlier, EarlierRow};
 use crate::tools::backup::erasures::Erasures;
+use crate::tools::backup::feed_backlog::load_backlog;
 use crate::tools::backup::table::{self, TableWriter};
 use crate::tools::backup::{Error, Findings, Result, archive::missing};
 use crate::tools::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
@@ -196,6 +197,9 @@ impl Run {
             self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
         }
         row.erasures = erasures.to_saved();
+        if let Some(link) = container.header().feed_link() {
+            row.feed_backlog = Some(Box::pin(load_backlog(&self.source, &link.feed)).await?);
+        }
         let feed = container.header().feed_link().map(|link| link.feed.id);
         let store = self.source.store().clone();
         for entry in subscriptions::entries(&*store, &container.name()).await? {

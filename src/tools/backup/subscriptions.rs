@@ -21,6 +21,24 @@ pub(super) struct SavedSubscriptions {
     documents: BTreeMap<String, Bytes>,
 }
 
+/// The start of a feed that replaces the saved one.
+#[derive(Clone, Copy)]
+pub(super) struct FeedStart {
+    pub(super) first: u64,
+    /// The saved events before this position have not returned.
+    pub(super) kept_from: u64,
+}
+
+impl FeedStart {
+    /// A subscription that has missed events begins before the feed, so that its receiver is told.
+    fn position_for(self, document: &Bytes) -> u64 {
+        match Subscription::decode_any(document) {
+            Ok(saved) if saved.progress.position < self.kept_from => self.first.saturating_sub(1),
+            _ => self.first,
+        }
+    }
+}
+
 fn followed_stream(document: &Bytes) -> Option<String> {
     Subscription::decode_any(document).ok()?.settings.stream
 }
@@ -55,12 +73,12 @@ impl SavedSubscriptions {
             .retain(|_, saved| followed_stream(saved).is_some_and(|followed| followed == stream));
     }
 
-    /// Creates the subscriptions that the store lacks. They are paused, at `position` or else at their saved position.
+    /// Creates the subscriptions that the store lacks. They are paused, at the `start` of another feed or else at their saved position.
     pub(super) async fn restore(
         &self,
         restorer: &Restorer,
         feed: Option<Incarnation>,
-        position: Option<u64>,
+        start: Option<FeedStart>,
         report: &mut Restored,
     ) -> Result<()> {
         if self.documents.is_empty() {
@@ -98,6 +116,7 @@ impl SavedSubscriptions {
             {
                 continue;
             }
+            let position = start.map(|start| start.position_for(saved));
             let created = match restorer.mode {
                 Mode::DryRun => Ok(()),
                 Mode::Apply => {

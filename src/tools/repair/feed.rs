@@ -6,16 +6,21 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 
+use crate::engine::Engine;
+use crate::service::feed::Predecessor;
 use crate::service::{Options, Service, durable};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
+use crate::storage::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
 use crate::storage::format::feed_checkpoint::{Checkpoint, Collected};
 use crate::storage::format::feed_marker::{FeedMarker, Marked};
+use crate::storage::format::feed_position::{is_complete, with_completeness};
 use crate::storage::format::{feed_position::show_again, identity::Identity, manifest::Manifest};
 use crate::storage::{damaged::salvage, format::salvage::Salvaged, subscriptions};
+use crate::tools::inspect;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::walk::{self, Container, Found, Names};
 use crate::types::feed::{EventKind, FeedConfig, FeedEvent, FeedState};
+use crate::types::name::ContainerName;
 use crate::types::{error::describe, limits::BATCH_METERED_BYTES_MAX, record::ReadLimits};
 
 /// Builds a feed again whose events are gone.
@@ -23,7 +28,7 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     let container = &lost.feed.container;
     let mut documents = Vec::new();
     work.does("build the feed again from the streams");
-    work.loses("the positions of its readers, which must start over, and changes of its retention");
+    work.loses("the positions of its readers, which must start over, changes of its retention, the times of its events, and those that its streams lack; models and views refuse it until `--accept-feed`");
     let entries = subscriptions::entries(work.store(), container).await?;
     for entry in entries.into_iter().filter(|entry| entry.stream.is_none()) {
         let name = entry.name.to_string();
@@ -56,7 +61,7 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     let failed = |error: durable::Error| Error::Impossible(describe(&error));
     let rebuilt = service
         .feeds()
-        .rebuild(container, &lost.config, Some(lost.feed.id))
+        .rebuild(container, &lost.config, Predecessor::Lost(lost.feed.id))
         .await
         .map_err(failed)?;
     for document in &documents {
@@ -71,6 +76,24 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     // Nothing says whether the lost feed had an index, and views need one.
     let started = service.feeds().start_index(container).await;
     started.map_err(|error| failed(error.into()))
+}
+
+/// Lets models and views use a feed that may lack events. Returns whether there was such a feed.
+pub(super) async fn accept(engine: &Engine, container: &ContainerName) -> inspect::Result<bool> {
+    let Some(record) = Container::load(&**engine.store(), container).await? else {
+        return Ok(false);
+    };
+    let link = record.header().feed_link();
+    let Some(link) = link.filter(|link| link.state == FeedState::Active) else {
+        return Ok(false);
+    };
+    let stream = engine.stream(&record.identity(&link.config.name));
+    if is_complete(&stream.refresh_live().await?.doc, link.first_seq_num) {
+        return Ok(false);
+    }
+    let change = |now: &Manifest| with_completeness(now, Completeness::Complete);
+    Box::pin(stream.update(change)).await?;
+    Ok(true)
 }
 
 /// Writes a checkpoint before the oldest event. Collectors then find the positions in the events.
@@ -230,6 +253,7 @@ pub(super) async fn header_with_feed(
             state: FeedState::Active,
             done_to: None,
             first_seq_num: *first_seq_num,
+            has_saved_events: *first_seq_num > 0,
         };
         header.version = header.version.max(feed.since_version);
         header.set_feed_role(Some(FeedRole::Container(link)));

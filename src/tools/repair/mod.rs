@@ -218,6 +218,11 @@ impl Repairer {
         renewed
     }
 
+    /// Lets models and views use a feed that may lack events after a restore or repair. Returns whether there was such a feed.
+    pub async fn accept_feed(&self, container: &ContainerName) -> inspect::Result<bool> {
+        feed::accept(&self.engine(), container).await
+    }
+
     /// Erases again what a repair or an earlier copy may have brought back. Returns the problem if that fails.
     pub(crate) async fn repeat_erasures(&self) -> Option<Problem> {
         let options = service::Options {

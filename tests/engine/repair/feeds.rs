@@ -3,6 +3,7 @@
 use leat::storage::{format::manifest::Manifest, key};
 use leat::{FeedConfig, FeedInfo, RetentionPolicy};
 
+use super::feed_folds::{accept, assert_refused};
 use super::*;
 use crate::backups::{DAY, keeping};
 use crate::cluster::{basin, name};
@@ -23,7 +24,7 @@ async fn with_feed() -> (Cluster, FeedInfo) {
     (cluster, feed)
 }
 
-async fn manifest_of(cluster: &Cluster, stream: &str) -> Manifest {
+pub(super) async fn manifest_of(cluster: &Cluster, stream: &str) -> Manifest {
     for key in keys(cluster, "manifest/").await {
         let object = cluster.store.get(&key).await.expect("read").expect("there");
         let manifest = Manifest::decode_any(&object.bytes).expect("intact");
@@ -138,6 +139,8 @@ async fn a_feed_without_its_manifest_is_built_again_above_its_positions() {
         });
         assert_loss(&shown.await, Some("the positions of its readers"));
         repair(&cluster).await;
+        assert_refused(&cluster.process()).await;
+        accept(&cluster.process()).await;
         assert_has_lost_nothing(&cluster.process()).await;
     }
 }
@@ -185,6 +188,7 @@ async fn a_feed_that_was_built_again_keeps_its_start_when_the_record_of_its_basi
         let manifest = key::manifest(&manifest_of(&cluster, "$all").await.hash);
         harm(&cluster, &manifest, Harm::Removed).await;
         repair(&cluster).await;
+        accept(&cluster.process()).await;
         if is_swept {
             cluster.clock.advance_ms(2 * DAY);
             cluster.process().sweep().await.expect("swept");

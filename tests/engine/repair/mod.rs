@@ -1,6 +1,7 @@
 //! `leat repair` and `leat inspect --verify`: each kind of damage, with interruptions and failed requests.
 
 mod catalogs;
+mod feed_folds;
 mod feeds;
 mod journals;
 mod manifests;

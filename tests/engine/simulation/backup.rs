@@ -126,6 +126,7 @@ pub(super) async fn check_generation(client: &Client, started_at: &str, calls: &
         service,
         ..client.clone()
     };
+    super::feed::fold(copy.clone()).await;
     for (stream, (&call, kind)) in calls.iter().zip(&client.plan.streams).enumerate() {
         if is_deleted && !kind.is_durable() {
             continue;

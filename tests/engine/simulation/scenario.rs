@@ -488,12 +488,16 @@ impl Scenario {
             self.call(reader, stream, READ_ALL);
         }
         self.call_feeds(reader, FeedJob::Read { follow_ms: 0 });
+        self.site.complete(reader, feed::fold);
     }
 
     /// Saves and deletes everything, restores it with faults and in several processes at once, and compares.
     fn restore_drill(&mut self) {
         self.site.start_all();
+        let shown_from = feed::shown_from(&self.site.history.lock());
         let before = self.contents();
+        let folded = self.site.complete(0, feed::fold);
+        let saved_feed = self.site.complete(0, feed::feed_id);
         self.operations
             .complete(&mut self.site, Command::any_backup());
         for stream in 0..self.plan.streams.len() {
@@ -507,6 +511,8 @@ impl Scenario {
                 },
             );
         }
+        let current_feed = self.site.complete(0, feed::feed_id);
+        let has_other_feed = current_feed.is_some() && current_feed != saved_feed;
         self.site.set_faults(true);
         let pause_ms = pick(&[MINUTE, 3 * DAY, 40 * DAY]);
         for _ in 0..3 {
@@ -537,7 +543,19 @@ impl Scenario {
         };
         self.clean_up();
         assert_eq!(self.contents(), before, "the restored streams differ");
-        feed::check_restored(&self.plan, &self.site.history.lock());
+        feed::check_restored(&self.plan, &self.site.history.lock(), &shown_from);
+        let retention = self
+            .plan
+            .feed
+            .as_ref()
+            .and_then(|feed| feed.retention_policy);
+        if retention == Some(leat::RetentionPolicy::Infinite) {
+            let restored = self.site.complete(0, feed::fold);
+            // A feed that a client has enabled in the place of the saved one may be refused.
+            if restored.is_some() || !has_other_feed {
+                feed::check_same_fold(folded.as_deref(), restored.as_deref());
+            }
+        }
     }
 
     /// Verifies the backup, and reads all streams.

@@ -49,8 +49,43 @@ pub(in crate::simulation) fn check(plan: &Plan, history: &History, spread_ms: u6
     }
 }
 
+/// For each stream that the current feeds show, the sequence number from which they have its records.
+pub(in crate::simulation) fn shown_from(history: &History) -> BTreeMap<usize, u64> {
+    let mut first = BTreeMap::new();
+    for is_durable in [false, true] {
+        let feeds = history
+            .feeds
+            .seen
+            .values()
+            .filter(|feed| feed.is_durable == is_durable);
+        let current = feeds.max_by_key(|feed| feed.ends.iter().map(|end| end.began_ms).max());
+        for event in current.iter().flat_map(|feed| feed.events.values()) {
+            let stream = event.change.stream;
+            match event.change.step {
+                Step::Created => {
+                    first.insert(stream, 0);
+                }
+                Step::Record(seq_num) => {
+                    first.entry(stream).or_insert(seq_num);
+                }
+                Step::Closed => {
+                    first.entry(stream).or_insert(u64::MAX);
+                }
+                Step::Deleted => {
+                    first.remove(&stream);
+                }
+            }
+        }
+    }
+    first
+}
+
 /// Checks that the feeds end with what readers find in the restored streams. The history has only those reads.
-pub(in crate::simulation) fn check_restored(plan: &Plan, history: &History) {
+pub(in crate::simulation) fn check_restored(
+    plan: &Plan,
+    history: &History,
+    shown_from: &BTreeMap<usize, u64>,
+) {
     let Some(config) = plan
         .feed
         .as_ref()
@@ -58,6 +93,7 @@ pub(in crate::simulation) fn check_restored(plan: &Plan, history: &History) {
     else {
         return;
     };
+    let has_history = config.history;
     let config = &FeedConfig {
         history: true,
         ..config.clone()
@@ -84,15 +120,28 @@ pub(in crate::simulation) fn check_restored(plan: &Plan, history: &History) {
             .rfind(|change| change.stream == stream)
             .filter(|last| last.step != Step::Deleted);
         let restored = read.response.status().incarnation;
+        // A new feed leaves out the records that are older than the saved one, unless that had `history`.
+        let is_rebuilt = history.feeds.seen.values().any(|feed| {
+            feed.is_durable == plan.streams[stream].is_durable()
+                && feed.ends.iter().any(|end| end.tail > 1 << 50)
+        });
+        let first = if is_rebuilt && !has_history {
+            shown_from.get(&stream).copied()
+        } else {
+            Some(0)
+        };
         assert_eq!(
             last.is_some(),
-            restored.is_some(),
+            restored.is_some() && first.is_some(),
             "the feed ends with {last:?}, unlike {read}"
         );
-        let Some((last, restored)) = last.zip(restored) else {
+        let (Some(last), Some(restored), Some(first)) = (last, restored, first) else {
             continue;
         };
-        for ((_, seq_num), _) in history.records.range((restored, 0)..=(restored, u64::MAX)) {
+        for ((_, seq_num), _) in history
+            .records
+            .range((restored, first)..=(restored, u64::MAX))
+        {
             let change = Change {
                 step: Step::Record(*seq_num),
                 ..*last

@@ -5,18 +5,21 @@
 //! | `client` | enables, reads and removes feeds |
 //! | `changes` | when each change to a stream can have happened, according to the calls for that stream |
 //! | `check` | compares the events with those changes |
+//! | `fold` | what a model gets after restores and repairs |
 
 mod changes;
 mod check;
 mod client;
+mod fold;
 
 use std::collections::BTreeMap;
 
 use leat::types::id::Incarnation;
 
 use self::changes::Change;
-pub(super) use self::check::{check, check_restored};
+pub(super) use self::check::{check, check_restored, shown_from};
 pub(super) use self::client::{FeedJob, LAG_MS_MAX};
+pub(super) use self::fold::{check_same_fold, feed_id, fold};
 
 /// What clients have found out about feeds.
 #[derive(Debug, Default)]

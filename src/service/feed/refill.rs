@@ -1,0 +1,165 @@
+//! Fills a new feed with the saved events, and lets its streams continue them.
+//!
+//! Only the restore that has begun the feed does this. If it is interrupted, the next one begins another feed.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+
+use crate::engine::{self, ManifestVersion, Stream};
+use crate::service::error::durable::Result;
+use crate::service::error::{Error, Result as ServiceResult, stream_error};
+use crate::service::feed::continuation::{Continuation, Uncollected};
+use crate::service::feed::{Feed, Feeds, Linked, has_events_of};
+use crate::storage::feed_role::Completeness;
+use crate::storage::format::feed_position::with_completeness;
+use crate::storage::format::manifest::Manifest;
+use crate::storage::key::StreamKind;
+use crate::types::feed::{EventForm, FeedEvent};
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
+use crate::types::record::{AppendInput, ReadLimits, Record, Rejection};
+
+/// Size at which events are appended.
+const APPEND_BYTES: u64 = 4 * 1024 * 1024;
+/// Attempts for an append whose outcome is unknown.
+const ATTEMPTS_MAX: usize = 4;
+
+/// A feed in a backup.
+#[derive(Debug)]
+pub(crate) struct FormerFeed {
+    /// The ordinary stream into which its events were restored.
+    pub(crate) events: Option<(Arc<Stream>, Arc<ManifestVersion>)>,
+    /// Number of all events that it has ever had; `None` if even those do not make it complete.
+    pub(crate) complete_count: Option<u64>,
+    pub(crate) uncollected: Uncollected,
+}
+
+/// Takes a feed that was just begun to the state `Active`.
+pub(super) async fn refill(feeds: &Feeds, linked: &Linked, former: &FormerFeed) -> Result<()> {
+    let setup = feeds.setup();
+    setup.ensure_events(linked).boxed().await?;
+    // Readers must not find this handle before the feed is active.
+    let feed = &feeds.new_handle(linked.clone());
+    let mut writer = EventWriter {
+        feed,
+        end: linked.link.first_seq_num,
+        records: Vec::new(),
+        bytes: 0,
+    };
+    let mut continuation = Continuation::new(&linked.link.feed, &former.uncollected);
+    let copied = copy(former, &mut continuation, &mut writer).boxed().await?;
+    setup.join_all(linked, &continuation).boxed().await?;
+    let form = match linked.identity.kind {
+        StreamKind::S2 => EventForm::Headers,
+        StreamKind::Durable => EventForm::Json,
+    };
+    for deletion in continuation.deletions(form) {
+        writer.push(deletion).await?;
+    }
+    writer.flush().await?;
+
+    // The manifests of the streams have all positions.
+    feed.ledger.collected().end = writer.end;
+    feed.ledger.write_checkpoint(feed).boxed().await?;
+    if former.complete_count == Some(copied) && continuation.is_exact() {
+        setup.check_unchanged(linked).await?;
+        let complete = |now: &Manifest| {
+            if !has_events_of(now, &linked.link.feed) {
+                return None;
+            }
+            with_completeness(now, Completeness::Complete)
+        };
+        let updated = feed.stream.update(complete).boxed().await;
+        updated.map_err(|error| feed.error(error))?;
+    }
+    setup.activate(linked).boxed().await
+}
+
+/// Copies the saved events with their timestamps. Returns their number.
+async fn copy(
+    former: &FormerFeed,
+    continuation: &mut Continuation<'_>,
+    writer: &mut EventWriter<'_>,
+) -> ServiceResult<u64> {
+    let Some((stream, version)) = &former.events else {
+        return Ok(0);
+    };
+    let mut copied = 0;
+    let mut from = 0;
+    while from < version.doc.log.next_seq_num {
+        let read = stream.read_batch(
+            version,
+            from,
+            ReadLimits::default(),
+            BATCH_METERED_BYTES_MAX,
+        );
+        let batch = read
+            .await
+            .map_err(|error| stream_error(&stream.identity.name, error))?;
+        from = batch.next_seq_num;
+        for saved in batch.records {
+            let event = FeedEvent::parse(&saved);
+            let mut record = Record {
+                timestamp: Some(saved.timestamp),
+                headers: saved.headers,
+                body: saved.body,
+            };
+            // A placeholder stays as it is.
+            if let Some(event) = event {
+                continuation.add(&event, saved.timestamp);
+                event.replace_incarnation(&mut record, continuation.renewed(event.incarnation));
+            }
+            writer.push(record).await?;
+            copied += 1;
+        }
+    }
+    Ok(copied)
+}
+
+/// Appends to a feed that nothing else appends to.
+struct EventWriter<'a> {
+    feed: &'a Feed,
+    /// Position of the first of `records`.
+    end: u64,
+    records: Vec<Record>,
+    bytes: u64,
+}
+
+impl EventWriter<'_> {
+    async fn push(&mut self, record: Record) -> ServiceResult<()> {
+        self.bytes += record.metered_bytes();
+        self.records.push(record);
+        if self.bytes >= APPEND_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> ServiceResult<()> {
+        let records = std::mem::take(&mut self.records);
+        let first = self.end;
+        self.end += records.len() as u64;
+        self.bytes = 0;
+        let mut base = self.feed.known()?;
+        let conditions = base.doc.log.durable.as_ref().map(|_| Box::default());
+        let input = Arc::new(AppendInput::for_feed(records, first, conditions));
+        for _ in 0..ATTEMPTS_MAX {
+            if base.doc.log.next_seq_num == self.end {
+                return Ok(());
+            }
+            let incarnation = Some(base.doc.header.incarnation);
+            match self.feed.stream.append(input.clone(), incarnation).await {
+                Ok(_) => return Ok(()),
+                Err(
+                    engine::Error::Rejected(Rejection::SeqNumMismatch { .. })
+                    | engine::Error::Indefinite { .. },
+                ) => base = self.feed.refresh().await?,
+                Err(error) => return Err(self.feed.error(error)),
+            }
+        }
+        Err(Error::unfinished(format!(
+            "the saved events could not be added to the feed of {}: run the restore again",
+            self.feed.container()
+        )))
+    }
+}

@@ -1,0 +1,48 @@
+//! What a feed had still to collect when a backup began (*pure*).
+
+use std::collections::BTreeMap;
+
+use crate::storage::feed_role::{FeedRole, FeedRoleProto, Membership};
+use crate::storage::format::manifest::Manifest;
+
+/// The streams that had markers before the events of their feed were saved. Backups up to release 0.1.6 lack it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SavedBacklog {
+    /// By the names of the streams.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub(crate) streams: BTreeMap<String, MarkedStream>,
+    /// Time of the oldest marker whose stream is left out.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) omitted_from_ms: Option<u64>,
+}
+
+/// A stream with changes that its feed may lack.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct MarkedStream {
+    #[prost(message, optional, tag = "1")]
+    role: Option<FeedRoleProto>,
+    /// Sequence number after its last record.
+    #[prost(uint64, tag = "2")]
+    pub(crate) tail: u64,
+    /// Time of its creation, which a restore keeps.
+    #[prost(uint64, tag = "3")]
+    pub(crate) created_at_ms: u64,
+}
+
+impl MarkedStream {
+    /// `None` if the stream is in no feed.
+    pub(crate) fn of(stream: &Manifest) -> Option<Self> {
+        Some(Self {
+            role: Some(stream.header.feed_role()?.to_proto()),
+            tail: stream.log.next_seq_num,
+            created_at_ms: stream.created_at_ms,
+        })
+    }
+
+    pub(crate) fn member(&self) -> Option<Membership> {
+        match FeedRole::from_proto(self.role.as_ref()?)? {
+            FeedRole::Member(member) => Some(member),
+            FeedRole::Container(_) | FeedRole::Events { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Notes the streams whose changes a feed has still to collect.
+//!
+//! A backup only reads the store, so it cannot collect them. With this note, a restore finds out whether its feed lacks any.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+
+use crate::engine::{Engine, FoundByHash, ManifestVersion};
+use crate::storage::feed_role::FeedRef;
+use crate::storage::format::feed_backlog::{MarkedStream, SavedBacklog};
+use crate::storage::format::feed_marker::Marked;
+use crate::storage::format::feed_position::is_deleted;
+use crate::tools::backup::Result;
+use crate::tools::walk::{self, STREAMS_AT_ONCE};
+use crate::types::id::StreamHash;
+
+/// Streams beyond which only deleted ones are noted. The others bring their records with them.
+const STREAMS_MAX: usize = 10_000;
+
+/// Call it before the events of the feed are loaded: they then have all earlier changes of the other streams.
+pub(super) async fn load_backlog(source: &Engine, feed: &FeedRef) -> Result<SavedBacklog> {
+    let prefix = Marked::prefix(feed.id);
+    let markers = walk::objects(&**source.store(), &prefix, None);
+    let loads = markers.map_ok(|listed| {
+        let source = source.clone();
+        walk::spawned(async move {
+            let Some((_, Marked::Stream(hash, id))) = Marked::parse(&listed.key) else {
+                return Ok(None);
+            };
+            Ok(Some((id.at_ms, load_marked(&source, hash).await)))
+        })
+    });
+    let mut loads = loads.try_buffered(STREAMS_AT_ONCE);
+    let mut backlog = SavedBacklog::default();
+    while let Some(loaded) = loads.try_next().await? {
+        let Some((at_ms, version)) = loaded else {
+            continue;
+        };
+        let has_room = backlog.streams.len() < STREAMS_MAX;
+        match version {
+            Ok(Some(version)) if has_room || is_deleted(&version.doc) => {
+                if let Some(marked) = MarkedStream::of(&version.doc)
+                    && let Some(identity) = &version.doc.identity
+                {
+                    backlog.streams.insert(identity.name.to_string(), marked);
+                }
+            }
+            Ok(None) => {}
+            Err(error) if !error.is_damage() => return Err(error),
+            // The oldest marker is listed first.
+            Ok(Some(_)) | Err(_) => {
+                backlog.omitted_from_ms.get_or_insert(at_ms);
+            }
+        }
+    }
+    Ok(backlog)
+}
+
+async fn load_marked(source: &Engine, hash: StreamHash) -> Result<Option<Arc<ManifestVersion>>> {
+    match source.find_stream(&hash).await? {
+        FoundByHash::Stream(stream) => Ok(walk::load_stream(source, &stream.identity).await?),
+        FoundByHash::Tombstone | FoundByHash::Nothing => Ok(None),
+    }
+}
