@@ -3077,7 +3077,7 @@ components:
           description: The `after` of the next page, or its `before` in a backward read
           $ref: '#/components/schemas/OptionalPosition'
         has_more: { type: boolean }
-        oldest: { type: integer, description: 'First position that the stream keeps, or 0 if none of its events was trimmed or has expired' }
+        oldest: { type: integer, description: 'First position that the stream keeps, or 0 if none of its events was trimmed or has expired. Above 0 also in a feed that a restore or repair has left incomplete, as `warning` then says' }
         history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
         edition: { type: string, description: 'Changes with erasures, repairs, trims and expiry. Only streams with an index have one' }
         mark: { type: string, description: Stands for all erasures so far. Each page with an `edition` has one }

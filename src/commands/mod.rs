@@ -6,6 +6,7 @@
 
 mod backup;
 mod events;
+mod place;
 mod repair;
 mod retention;
 mod transfer;
@@ -164,6 +165,7 @@ async fn run_server(
         sweep_interval: config.sweep_interval,
     };
     let (store, opened) = open(stores, process.open_mode(), &clock).await?;
+    place::warn_if_copied(&*store, stores).await;
     let listener = serve::listen(&config.listen).await?;
     let own_address = listener.local_addr()?;
     let mut options = config.service.options;
@@ -289,6 +291,9 @@ async fn run_lambda(
     };
     let open = Box::pin(open(stores, Process::Function.open_mode(), &clock));
     let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
+    if subscriptions.is_delivery_function {
+        place::warn_if_copied(&*store, stores).await;
+    }
     let options = config.service.options;
     let leat = Leat::start(store, stores, clock.clone(), options, Process::Function);
     leat.allow_receivers(&auth, subscriptions.receivers, Loopback::Never);

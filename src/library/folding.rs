@@ -15,6 +15,7 @@ use crate::service::{Error, Result};
 use crate::storage::key::long_hash;
 use crate::types::error::describe;
 use crate::types::event::{EventPage, EventRead, History};
+use crate::types::feed::INCOMPLETE_FEED;
 use crate::types::id::random_hex;
 use crate::types::limits::{BATCH_RECORDS_MAX, STATE_BYTES_MAX};
 use crate::types::state::{Edition, Fold, SavedState, StateName};
@@ -312,6 +313,9 @@ impl<'a> Folding<'a> {
 
     /// The state after a page; `None` if the model cannot use the state before it.
     fn apply(&self, before: Option<Folded>, page: &EventPage) -> Result<Option<Folded>> {
+        if page.is_incomplete_feed && self.part.beginning == Beginning::Start {
+            return Err(Error::invalid(INCOMPLETE_FEED.to_owned()));
+        }
         if page.oldest > 0 && self.part.beginning == Beginning::Start {
             return Err(Error::invalid(format!(
                 "the events before position {} were trimmed or have expired, so the state of `{}` may be wrong: if it is right without them, use `Model::beginning_at_oldest`",

@@ -9,6 +9,7 @@ use crate::api::http::respond::{json, write_json};
 use crate::types::display::duration;
 use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
 use crate::types::event_json::{EventJson, join_lines};
+use crate::types::feed::INCOMPLETE_FEED;
 use crate::types::mark::Positions;
 
 /// Header of the response to an append that an earlier request has stored.
@@ -55,6 +56,7 @@ impl<'a> From<&'a EventPage> for PageJson<'a> {
             next,
             has_more,
             oldest,
+            is_incomplete_feed,
             history,
             retention_secs,
             edition,
@@ -79,7 +81,11 @@ impl<'a> From<&'a EventPage> for PageJson<'a> {
             has_more: *has_more,
             oldest: *oldest,
             history: history.map(|history| history.to_string()),
-            warning: retention_secs.map(expiry_warning),
+            warning: if *is_incomplete_feed {
+                Some(INCOMPLETE_FEED.to_owned())
+            } else {
+                retention_secs.map(expiry_warning)
+            },
         }
     }
 }

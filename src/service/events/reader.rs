@@ -9,8 +9,9 @@ use crate::service::events::Events;
 use crate::service::feed::FeedReading;
 use crate::service::lifecycle::container::Called;
 use crate::service::s2::StreamRef;
-use crate::storage::format::state;
+use crate::storage::format::{erased::Form, feed_position::is_complete, state};
 use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
+use crate::types::feed::is_shown_again;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::mark::Mark;
 use crate::types::query::{Pattern, Query, Source};
@@ -289,7 +290,8 @@ impl EventReader {
         }
         let asks_for_removed = after.is_some() && range.start < oldest.min(range.end);
         let has_reached_them = read.direction == Direction::Forwards || rest.is_empty();
-        if asks_for_removed && has_reached_them {
+        let ends_in_former_feed = (1..opened.first_position()).contains(&range.end);
+        if asks_for_removed && has_reached_them || ends_in_former_feed {
             return Ok(Err(Declined::EventsGone { oldest }));
         }
         let erased = read.since.and_then(|since| began.doc.erased_since(since));
@@ -308,6 +310,8 @@ impl EventReader {
                 (end.checked_sub(1), read.before)
             }
         };
+        let has_first_event = oldest <= opened.first_position();
+        let is_complete = is_complete(manifest, opened.first_position());
         let events = records
             .into_iter()
             .map(|record| StoredEvent::new(record, manifest.source()))
@@ -317,11 +321,12 @@ impl EventReader {
             head,
             next,
             has_more: !rest.is_empty() || is_behind,
-            oldest: if opened.has_lost_nothing(oldest) {
+            oldest: if has_first_event && is_complete {
                 0
             } else {
-                oldest
+                oldest.max(1)
             },
+            is_incomplete_feed: has_first_event && !is_complete,
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
             edition: state::edition(&began.doc, oldest),
@@ -377,10 +382,9 @@ impl EventReader {
 }
 
 impl Opened {
-    /// Whether the stream has never had an event before this position. A feed that was built again begins far above 0.
-    fn has_lost_nothing(&self, oldest: u64) -> bool {
-        let first = self.feed.as_ref().map_or(0, |feed| feed.first_position());
-        oldest <= first
+    /// Position of the first event that the stream has ever had. A feed that was built again begins far above 0.
+    fn first_position(&self) -> u64 {
+        self.feed.as_ref().map_or(0, |feed| feed.first_position())
     }
 
     /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
@@ -458,19 +462,19 @@ impl Opened {
             Some(feed) if limit.count > 0 => feed.selection(),
             _ => None,
         };
-        let Some(selection) = selection else {
-            return events
-                .read(
-                    version,
-                    Pattern::Query(&read.query),
-                    read.direction,
-                    range.clone(),
-                    limit,
-                )
-                .await;
-        };
+        if selection.is_none() {
+            let pattern = Pattern::Query(&read.query);
+            let page = events
+                .read(version, pattern, read.direction, range.clone(), limit)
+                .await?;
+            // What a feed shows a second time must not use up the limit.
+            if !page.records.iter().any(is_shown_again) || !Form::of(&version.doc).has_copies() {
+                return Ok(page);
+            }
+        }
         // With the index, the ends of pages would show where the query matches events that the caller may not see.
-        let query = if self.sees_all || selection.includes_streams_of(&read.query) {
+        let sees_matches = selection.is_none_or(|it| it.includes_streams_of(&read.query));
+        let query = if self.sees_all || sees_matches {
             &read.query
         } else {
             &all
@@ -499,15 +503,15 @@ impl Opened {
             page.rest = found.rest;
             page.oldest = found.oldest;
             let matches = |record: &&SequencedRecord| {
-                Header::terms(&record.headers, Source::Feed)
-                    .is_some_and(|terms| read.query.matches(&terms))
+                !is_shown_again(record)
+                    && Header::terms(&record.headers, Source::Feed)
+                        .is_some_and(|terms| read.query.matches(&terms))
             };
-            for record in found
-                .records
-                .iter()
-                .filter(matches)
-                .filter_map(|record| selection.select(record))
-            {
+            let select = |record: &SequencedRecord| match selection {
+                Some(selection) => selection.select(record),
+                None => Some(record.clone()),
+            };
+            for record in found.records.iter().filter(matches).filter_map(select) {
                 bytes += record.metered_bytes();
                 if page.records.len() == limit.count
                     || bytes > limit.bytes && !page.records.is_empty()

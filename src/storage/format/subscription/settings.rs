@@ -7,7 +7,7 @@ use prost::{Enumeration, Message};
 use crate::storage::format::query::{self, QueryItemProto};
 use crate::types::query::{Query, Source};
 use crate::types::record::{Header, SequencedRecord};
-use crate::types::{feed::FeedEvent, subscription::matches_pattern};
+use crate::types::{feed::FeedEvent, feed::is_shown_again, subscription::matches_pattern};
 
 /// What a subscription sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -144,6 +144,7 @@ impl Settings {
         let query = self.to_query();
         move |(event, record)| {
             event.stream.as_str().starts_with(&self.prefix)
+                && !(self.has_event_format && is_shown_again(record))
                 && (self.types.is_empty()
                     || self.types.iter().any(|name| name == event.kind.as_str()))
                 && (self.query.is_empty()
