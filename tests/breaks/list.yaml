@@ -1378,3 +1378,29 @@
     - file: src/storage/format/subscription/progress.rs
       old: self.wake.take_if(|wake| wake.has_failed)
       new: self.wake.take()
+
+- name: restored-feed-with-new-times
+  invariant: none
+  description: The saved events of a feed get the time of their restore.
+  edits:
+    - file: src/service/feed/refill.rs
+      old: Some(saved.timestamp)
+      new: None
+
+- name: returning-records-count-twice
+  invariant: none
+  description: A feed does not mark the records that it shows a second time.
+  edits:
+    - file: src/service/feed/changes.rs
+      old: self.repeats.contains(&event)
+      new: 'false'
+
+- name: incomplete-feed-passes
+  invariant: none
+  description: A feed that lacks the saved events claims to be complete.
+  test: simulation::seeds_pass_with::erasure_and_tools
+  edits:
+    - file: src/storage/format/feed_position.rs
+      function: is_complete
+      old: 'false'
+      new: 'true'
