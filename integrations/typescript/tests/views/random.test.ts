@@ -275,9 +275,12 @@ async function saveAtOnce(world: World, workers: Worker[], below: (bound: number
 async function eraseAhead(world: World, worker: Worker, place: Order["place"]): Promise<void> {
   const erasures: Promise<void>[] = [];
   let held: { after: number; release: () => void } | undefined;
-  await world.append(Array(20).fill("noted"));
+  // A bad event would make the build request its pages again.
+  const firstPlain = world.notes.length;
+  await world.append(Array(40).fill("noted"));
+  await check(world, worker, { place, call: "select", dieAfter: 1e9 });
   world.onRange = async (after, forward) => {
-    if (erasures.length >= 3) return forward();
+    if (after < firstPlain || erasures.length > 0) return forward();
     if (!held) {
       // This range reaches Leat after the erasure in a later one, if a later one comes.
       await Promise.race([new Promise<void>((release) => (held = { after, release })), sleep(300)]);
@@ -286,8 +289,7 @@ async function eraseAhead(world: World, worker: Worker, place: Order["place"]): 
       return forward();
     }
     const answer = await forward();
-    const note = world.notes[after + 1];
-    if (world.onRange && held && held.after < after && note?.type === "noted" && !note.erased) {
+    if (world.onRange && held && held.after < after) {
       erasures.push(world.erase([after + 1]));
       held.release();
     }
@@ -325,9 +327,7 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
     if (world.step === 25) await world.backUp();
     else if (world.step === 45) await world.restore();
     else if (world.step === 60) await worker.kill();
-    else if (world.step === STEPS - 1) {
-      await eraseAhead(world, workers[0]!, PLACES[(seed - 1) % PLACES.length] ?? place);
-    } else if (world.step % 18 === 0 && hasCopies) await saveAtOnce(world, workers, below);
+    else if (world.step % 18 === 0 && hasCopies) await saveAtOnce(world, workers, below);
     else if (choice < 30) await world.append(range(1 + below(6)).map(() => TYPES[below(TYPES.length)]!));
     else if (choice < 42) await world.erase(range(1 + below(6)).map(() => below(world.notes.length)));
     else if (choice < 44) calls.push(...inAllPlaces(worker, { call: "rebuild" }));
@@ -340,6 +340,9 @@ async function run(world: World, workers: Worker[], seed: number, signal: AbortS
   const outcomes = await Promise.all(calls);
   assert.deepEqual(world.faults, []);
   assert.ok(outcomes.filter(Boolean).length > (PLACES.length * STEPS) / 4, "most reads have failed");
+  if (workers[0]!.isDead) await revive(0);
+  await eraseAhead(world, workers[0]!, PLACES[(seed + PLACES.length - 1) % PLACES.length]!);
+  world.step++;
   world.isCalm = true;
   for (const index of workers.keys()) {
     const selectAll = () =>
