@@ -9,7 +9,7 @@ use http::Uri;
 use crate::api::events::input::parse_query;
 use crate::api::events::last_position::LastPosition;
 use crate::api::http::feed_filter;
-use crate::api::http::uri::{Query, echo};
+use crate::api::http::uri::{Query, decimal, echo};
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::max_age::max_age;
 use crate::types::error::Invalid;
@@ -85,7 +85,7 @@ impl Params {
                 query: selection(query)?,
                 after: position(query, "after")?,
                 before: position(query, "before")?,
-                until: query.u64("until")?,
+                until: until(query)?,
                 history,
                 direction: direction(query)?,
                 max_age: max_age(query)?,
@@ -177,6 +177,19 @@ fn position(query: &Query, name: &'static str) -> Result<Option<u64>> {
         Some("" | "null") => Ok(None),
         _ => Ok(query.u64(name)?),
     }
+}
+
+fn until(query: &Query) -> Result<Option<u64>> {
+    let Some(text) = query.text("until")? else {
+        return Ok(None);
+    };
+    decimal(&text).map(Some).ok_or_else(|| {
+        let message = format!(
+            "query parameter `until` must be a whole number of milliseconds since 1970, got `{}`",
+            echo(&text)
+        );
+        Error::new(Code::BadQuery, message)
+    })
 }
 
 fn history(query: &Query) -> Result<Option<History>> {

@@ -1,10 +1,37 @@
-//! Refuses the queries and streams that events cannot use.
+//! Refuses the queries, times and streams that events cannot use.
+
+use std::ops::Range;
 
 use crate::engine::ManifestVersion;
 use crate::service::error::{Error, Result};
 use crate::types::error::Invalid;
 use crate::types::name::StreamName;
 use crate::types::query::Query;
+
+/// The years 1973 to 2099, in seconds. No two units give a time in them the same number.
+const USUAL_SECS: Range<u64> = 100_000_000..4_102_444_800;
+/// Units that are mistaken for milliseconds: their number in a second, their name, and the remedy.
+const OTHER_UNITS: [(u64, &str, &str); 3] = [
+    (1, "seconds", "multiply it by 1,000"),
+    (1_000_000, "microseconds", "divide it by 1,000"),
+    (1_000_000_000, "nanoseconds", "divide it by 1,000,000"),
+];
+
+/// Refuses a time in another unit, which would select no event or all. Writers of records can choose their timestamps, so a stream
+/// whose last one is not in milliseconds takes any number.
+pub(super) fn check_until(until: u64, last_timestamp: Option<u64>) -> Result<()> {
+    if last_timestamp.is_some_and(|last| !USUAL_SECS.contains(&(last / 1_000))) {
+        return Ok(());
+    }
+    for (per_second, unit, remedy) in OTHER_UNITS {
+        if USUAL_SECS.contains(&(until / per_second)) {
+            return Err(Error::Invalid(format!(
+                "`until` must be in milliseconds since 1970, but {until} looks like {unit}: {remedy}"
+            )));
+        }
+    }
+    Ok(())
+}
 
 pub(super) fn check_no_stream(query: &Query) -> std::result::Result<(), Invalid> {
     if query.names_stream() {

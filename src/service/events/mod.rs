@@ -15,7 +15,7 @@ use metrics::counter;
 use crate::engine::{self, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex};
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::events::checks::{check_no_stream, check_queryable, encrypted};
+use crate::service::events::checks::{check_no_stream, check_queryable, check_until, encrypted};
 use crate::service::events::reader::Opened;
 use crate::service::events::states::SavedStates;
 use crate::service::feed::FeedReading;
@@ -235,6 +235,9 @@ impl Events {
                 None
             }
         };
+        if let Some(until) = read.until {
+            check_until(until, opened.as_ref().and_then(Opened::last_timestamp))?;
+        }
         if let (Some(opened), Some(until)) = (&opened, read.until) {
             let end = Box::pin(opened.first_position_from(until)).await?;
             read.before = Some(read.before.map_or(end, |before| before.min(end)));

@@ -387,6 +387,12 @@ impl Opened {
         self.feed.as_ref().map_or(0, |feed| feed.first_position())
     }
 
+    /// Timestamp of the last event, if the stream has ever had one.
+    pub(super) fn last_timestamp(&self) -> Option<u64> {
+        let log = &self.reader.manifest().log;
+        (log.next_seq_num > 0).then_some(log.last_timestamp)
+    }
+
     /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
     pub(super) async fn first_position_from(&self, timestamp: u64) -> Result<u64> {
         if self.feed.is_some() {

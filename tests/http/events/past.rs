@@ -58,7 +58,8 @@ async fn until_is_refused_where_it_would_mislead() {
     for query in ["until=5&state=sum", "until=5&wait=1"] {
         get(&client, query).await.refused(422, "invalid", "`until`");
     }
-    get(&client, "until=2026-03-31").await.is(400);
+    let date = get(&client, "until=2026-03-31").await;
+    date.refused(400, "bad_query", "milliseconds since 1970");
     let follow = client.get(&format!("{EVENTS}?until=5"));
     let follow = follow.header("accept", "text/event-stream");
     follow.send().await.refused(422, "invalid", "`until`");
@@ -67,4 +68,32 @@ async fn until_is_refused_where_it_would_mislead() {
     enable.send().await.is(200);
     let of_feed = client.get("/streams/$all/events?until=5");
     of_feed.send().await.refused(422, "invalid", "collected");
+}
+
+#[apply(simulated_test!)]
+async fn until_in_another_unit_is_refused_with_that_unit() {
+    let client = server().await;
+    for timestamps in [&[][..], &[1_600_000_000_000]] {
+        fill(&client, timestamps).await;
+        for (query, cause) in [
+            ("until=1700000000", "like seconds"),
+            ("until=1700000000000000", "like microseconds"),
+            ("until=1700000000000000000", "like nanoseconds"),
+        ] {
+            get(&client, query).await.refused(422, "invalid", cause);
+        }
+    }
+    // The largest numbers of the usual languages stand for no bound.
+    for until in [1_700_000_000_000, (1 << 53) - 1, u64::MAX / 2, u64::MAX] {
+        let found = page(&client, &format!("until={until}")).await;
+        assert_eq!(positions(&found), [0]);
+    }
+    assert!(positions(&page(&client, "until=0").await).is_empty());
+}
+
+#[apply(simulated_test!)]
+async fn until_may_have_the_unit_that_the_writers_have_chosen() {
+    let client = server().await;
+    fill(&client, &[1_600_000_000, 1_700_000_000]).await;
+    assert_eq!(positions(&page(&client, "until=1700000000").await), [0]);
 }
