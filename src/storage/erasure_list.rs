@@ -15,8 +15,10 @@ use prost::Message;
 
 use crate::types::mark::{Mark, Positions};
 
-/// Ranges of the entry of one commit. Whatever its positions, such an entry fits into a list.
-const COMMIT_RANGES_MAX: usize = 100;
+/// Size to which the ranges of one commit are widened. It is half of a list.
+const COMMIT_BYTES_MAX: usize = 1_024;
+/// Ranges that a commit may have beyond that size. Whatever their positions, they fit into a list.
+const COMMIT_RANGES_MIN: usize = 100;
 /// Ranges of the entry into which old ones are joined. It leaves most of the list to the newest entries.
 const JOINED_RANGES_MAX: usize = 32;
 
@@ -62,7 +64,15 @@ pub(crate) struct ErasedRanges(Vec<Positions>);
 impl FromIterator<u64> for ErasedRanges {
     fn from_iter<I: IntoIterator<Item = u64>>(positions: I) -> Self {
         let ranges = positions.into_iter().map(|position| position..=position);
-        Self(widen(union(ranges), COMMIT_RANGES_MAX))
+        // A range takes at least two bytes.
+        let mut ranges = widen(union(ranges), COMMIT_BYTES_MAX / 2);
+        while ranges.len() > COMMIT_RANGES_MIN
+            && Entry::new(0, &ranges).encoded_len() > COMMIT_BYTES_MAX
+        {
+            let fewer = ranges.len() - 1;
+            ranges = widen(ranges, fewer);
+        }
+        Self(ranges)
     }
 }
 
@@ -96,6 +106,12 @@ impl ErasureList {
         while self.encoded_len() > bytes_max
             && let [oldest, second, ..] = self.entries.as_mut_slice()
         {
+            // This may make enough room, so that the second entry stays exact.
+            if oldest.ranges().count() > JOINED_RANGES_MAX {
+                let wider = widen(oldest.ranges().collect(), JOINED_RANGES_MAX);
+                *oldest = Entry::new(oldest.epoch, &wider);
+                continue;
+            }
             let both = union(oldest.ranges().chain(second.ranges()));
             *second = Entry::new(second.epoch, &widen(both, JOINED_RANGES_MAX));
             self.entries.remove(0);
@@ -311,6 +327,17 @@ mod tests {
         let erased = list_of(&commits).since(mark(990)).unwrap();
         assert_eq!(erased.len(), 400);
         assert!(erased.iter().all(|range| range.start() == range.end()));
+    }
+
+    #[test]
+    fn the_last_of_several_large_erasures_stays_exact() {
+        let night = |n: u64| (0..338).map(|customer| customer * 7_500 + n * 2).collect();
+        let commits: Vec<Vec<u64>> = (0..4).map(night).collect();
+        for count in 1..=commits.len() {
+            let erased = list_of(&commits[..count]).since(mark(count as u64 - 1));
+            let exact = commits[count - 1].iter().map(|at| *at..=*at).collect();
+            assert_eq!(erased, Some(exact));
+        }
     }
 
     #[test]
