@@ -8,8 +8,9 @@ use crate::types::error::Invalid;
 use crate::types::name::StreamName;
 use crate::types::query::Query;
 
-/// The years 1973 to 2099, in seconds. No two units give a time in them the same number.
-const USUAL_SECS: Range<u64> = 100_000_000..4_102_444_800;
+/// The years 2002 to 2099, in seconds. In no unit do they have a number that stands for "no end", such as the year 9999 in
+/// milliseconds, or one that has only nines.
+const USUAL_SECS: Range<u64> = 1_009_843_200..4_102_444_800;
 /// Units that are mistaken for milliseconds: their number in a second, their name, and the remedy.
 const OTHER_UNITS: [(u64, &str, &str); 3] = [
     (1, "seconds", "multiply it by 1,000"),

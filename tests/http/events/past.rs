@@ -83,8 +83,15 @@ async fn until_in_another_unit_is_refused_with_that_unit() {
             get(&client, query).await.refused(422, "invalid", cause);
         }
     }
-    // The largest numbers of the usual languages stand for no bound.
-    for until in [1_700_000_000_000, (1 << 53) - 1, u64::MAX / 2, u64::MAX] {
+    // The largest dates and numbers of the usual languages stand for no bound.
+    for until in [
+        1_700_000_000_000,
+        253_402_300_799_999,
+        999_999_999_999_999,
+        (1 << 53) - 1,
+        u64::MAX / 2,
+        u64::MAX,
+    ] {
         let found = page(&client, &format!("until={until}")).await;
         assert_eq!(positions(&found), [0]);
     }
