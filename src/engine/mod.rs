@@ -46,7 +46,7 @@ pub use error::{Error, Result};
 pub(crate) use journal::JournalChanges;
 pub use journal::{JournalOptions, JournalSummary};
 pub use options::Options;
-pub(crate) use query::{Limit, SegmentFault};
+pub(crate) use query::{Effort, Limit, SegmentFault};
 pub(crate) use read::held::{Arrived, Wanted};
 pub use read::records::Batch;
 pub(crate) use read::retry::ReadRetries;

@@ -43,6 +43,8 @@ pub(crate) const PAGE_HEADERS_MAX: usize = 32 * 1024;
 pub(crate) const ERASED_POSITIONS_MAX: usize = 1_000;
 /// Matches that the items of one condition may tolerate together.
 pub(crate) const TOLERATED_MAX: u32 = 1_000;
+/// Reads of events in one request.
+pub(crate) const READS_MAX: usize = 8;
 /// JSON of a saved state.
 pub(crate) const STATE_BYTES_MAX: usize = 1024 * 1024;
 /// Items of one query.

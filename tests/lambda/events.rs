@@ -163,3 +163,24 @@ async fn a_function_erases_events() {
         assert_eq!(page["erased"], json!([[0, 0]]), "{gateway:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn several_reads_get_the_pages_that_pass_their_gateway_together() {
+    let function = Function::with_basin(&[("LEAT_RESPONSES", "buffer")]).await;
+    let large = json!({"events": [{"type": "large", "data": "x".repeat(400_000)}]});
+    let append = call("POST", EVENTS).json(&large);
+    function.call(Gateway::Url, append).await.is(200);
+    let reads =
+        ["large", "large", "large", "other"].map(|name| json!({"query": [{"types": [name]}]}));
+    let request = call("POST", &format!("{EVENTS}/query")).json(&json!({"reads": reads}));
+    let mut left_out = Vec::new();
+    for gateway in GATEWAYS {
+        let answer = function.call(gateway, request.clone()).await.is(200).json();
+        let pages = answer["pages"].as_array().unwrap();
+        assert_eq!(pages[0]["events"][0]["position"], 0, "{gateway:?}");
+        assert_eq!(pages[3]["events"], json!([]), "{gateway:?}");
+        left_out.push(pages.iter().filter(|page| page.is_null()).count());
+    }
+    // Only a load balancer has no room for them.
+    assert_eq!(left_out, [0, 0, 0, 2]);
+}

@@ -1,6 +1,6 @@
 //! Events, conditions and queries in the JSON of requests (*pure*).
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, num::NonZeroUsize};
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
@@ -12,8 +12,8 @@ use crate::types::capped::{Capped, is_too_many};
 use crate::types::due::DueTime;
 use crate::types::erasure::Erase;
 use crate::types::error::Invalid;
-use crate::types::event::{Condition, NewEvent};
-use crate::types::limits::{BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX};
+use crate::types::event::{Condition, EventRead, NewEvent};
+use crate::types::limits::{BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX, READS_MAX};
 use crate::types::query::{ONLY_CONDITIONS_TOLERATE, Query, QueryItem, parse_items, parse_terms};
 use crate::types::record::Header;
 use crate::types::state::{SavedState, StateName};
@@ -82,6 +82,25 @@ struct GivenItem {
     tolerate: Option<u32>,
 }
 
+/// Body of a request to read.
+pub(super) enum ReadBody {
+    One(Query),
+    Several(Vec<GivenRead>),
+}
+
+/// One of several reads in a request.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GivenRead {
+    query: GivenQuery,
+    after: Option<u64>,
+    before: Option<u64>,
+    pub(super) limit: Option<NonZeroUsize>,
+    history: Option<String>,
+    state: Option<String>,
+    since: Option<String>,
+}
+
 /// Body of a request to save a state.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -145,15 +164,46 @@ pub(super) fn parse_query(json: &str) -> Result<Query> {
 }
 
 /// Parses the body of a read.
-pub(super) fn parse_read(json: &[u8]) -> Result<Query> {
+pub(super) fn parse_read(json: &[u8]) -> Result<ReadBody> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct GivenRead {
-        query: GivenQuery,
+    struct GivenBody {
+        query: Option<GivenQuery>,
+        reads: Option<Capped<Object<GivenRead>, READS_MAX>>,
     }
 
-    let GivenRead { query } = parse(json)?;
-    to_query(Some(query))
+    let GivenBody { query, reads } = parse(json)?;
+    match (&query, &reads) {
+        (Some(_), None) => to_query(query).map(ReadBody::One),
+        (None, Some(_)) => {
+            let reads = elements(reads, "a request", "reads")?.into_iter();
+            Ok(ReadBody::Several(reads.map(|Object(read)| read).collect()))
+        }
+        _ => Err(Error::new(
+            Code::BadJson,
+            "body: it needs either the field `query` or the field `reads`",
+        )),
+    }
+}
+
+impl TryFrom<GivenRead> for EventRead {
+    type Error = Error;
+
+    fn try_from(given: GivenRead) -> Result<Self> {
+        let invalid = |Invalid(why)| Error::invalid(why);
+        let history = given.history.map(|text| text.parse()).transpose();
+        let state = given.state.map(StateName::new).transpose();
+        let since = given.since.map(|text| text.parse()).transpose();
+        Ok(Self {
+            query: to_query(Some(given.query))?,
+            after: given.after,
+            before: given.before,
+            history: history.map_err(invalid)?,
+            state: state.map_err(invalid)?,
+            since: since.map_err(|Invalid(why)| Error::invalid(format!("`since` {why}")))?,
+            ..Self::default()
+        })
+    }
 }
 
 /// Checks the body of a request for an index, which is empty or `{}`.

@@ -8,6 +8,7 @@ mod last_position;
 mod output;
 mod pages;
 mod params;
+mod several;
 mod states;
 
 pub(super) use output::{HISTORY, REPEAT};
@@ -22,6 +23,7 @@ use http::{HeaderMap, StatusCode, request::Parts};
 
 use crate::api::events::append_body::AppendBody;
 use crate::api::events::follow::Follow;
+use crate::api::events::input::ReadBody;
 use crate::api::events::last_position::last_position;
 use crate::api::events::pages::PagesRequest;
 use crate::api::events::params::{FEED_FILTER, Params};
@@ -131,7 +133,7 @@ async fn read(
     respond(api, request, &parts.headers).await
 }
 
-/// `POST /v1/streams/{stream}/events/query`: a read whose query may be too long for a URL.
+/// `POST /v1/streams/{stream}/events/query`: a read whose query may be too long for a URL, or several reads.
 async fn query(
     State(api): State<Api>,
     access: Access,
@@ -143,13 +145,17 @@ async fn query(
     let mut request = pages_request(access, basin, &name, &parts).await?;
     headers::check_json_content_type(&parts.headers)?;
     let body = body_bytes(&api, &parts.headers, body, Code::BadJson).await?;
-    request
-        .params
-        .select(cpu::run(body.len(), move || input::parse_read(&body)).await?)?;
+    let body = cpu::run(body.len(), move || input::parse_read(&body)).await?;
     if let Some(memory) = parts.extensions.get::<BodyMemory>() {
         memory.release();
     }
-    respond(api, request, &parts.headers).await
+    match body {
+        ReadBody::One(query) => {
+            request.params.select(query)?;
+            respond(api, request, &parts.headers).await
+        }
+        ReadBody::Several(reads) => Box::pin(several::respond(request, reads, &parts)).await,
+    }
 }
 
 /// Checks the access and the parameters of a read.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use crate::api::events::output::{page_bytes, page_json};
 use crate::api::events::params::Params;
@@ -24,7 +25,7 @@ use crate::types::time::Deadline;
 /// Longest time for which a page waits for memory.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Memory that must be available before a page is searched.
-const PAGE_BYTES: usize = 1024 * 1024;
+pub(super) const PAGE_BYTES: usize = 1024 * 1024;
 /// Memory of a large page and its JSON, for each of its metered bytes.
 const LARGE_PAGE_FACTOR: usize = 3;
 /// Memory of a header, however short it is.
@@ -127,6 +128,33 @@ impl Pages {
         Ok(page)
     }
 
+    /// The JSON of the next page, for a caller that holds other pages and so must not wait for memory. `None` if there is no
+    /// memory, or if the read fails for a reason of its own.
+    pub(super) async fn try_next_json(&mut self) -> Result<Option<Bytes>> {
+        self.reader.search_briefly();
+        let mut page = match Box::pin(self.reader.try_next_page(self.limit)).await {
+            Ok(Ok(page)) => page,
+            Err(error) if error.is_outage() => return Err(error.into()),
+            Ok(Err(_)) | Err(_) => return Ok(None),
+        };
+        self.held = self.memory.try_take(memory_of(&page));
+        if self.held.is_none() {
+            return Ok(None);
+        }
+        self.permitted.limit_page(&mut page);
+        self.encode(page, page_json).await.map(Some)
+    }
+
+    /// Waits for the memory that must be available before a page is searched.
+    pub(super) async fn wait_for_memory(&self) -> Result<Held> {
+        self.take(PAGE_BYTES, Deadline::after(MEMORY_TIMEOUT)).await
+    }
+
+    /// See [`EventReader::load_beside_state`].
+    pub(super) fn load_beside_state(&self) -> Option<BoxFuture<'static, ()>> {
+        self.reader.load_beside_state()
+    }
+
     /// Takes the memory before the search; `None` unless as much remains for others, and the page passes the gateway.
     async fn next_large(&mut self) -> Result<Option<EventPage>> {
         let Some(size) = self.large else {
@@ -155,8 +183,7 @@ impl Pages {
     async fn next_ordinary(&mut self) -> Result<EventPage> {
         let deadline = Deadline::after(MEMORY_TIMEOUT);
         // Readers wait here, while they hold nothing. Most pages are small, so each takes its memory only when its size is known.
-        let memory = self.take(PAGE_BYTES, deadline).await?;
-        drop(memory);
+        drop(self.wait_for_memory().await?);
         let bookmark = self.reader.bookmark();
         let mut page = Box::pin(self.reader.try_next_page(self.limit)).await??;
         let bytes = memory_of(&page);

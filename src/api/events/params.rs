@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::Uri;
 
-use crate::api::events::input::parse_query;
+use crate::api::events::input::{GivenRead, parse_query};
 use crate::api::events::last_position::LastPosition;
 use crate::api::http::feed_filter;
 use crate::api::http::uri::{Query, decimal, echo};
@@ -59,6 +59,12 @@ pub(super) fn check_none(uri: &Uri) -> Result<()> {
     Ok(Query::new(uri.query().unwrap_or_default()).check_known(&COMMON)?)
 }
 
+/// Checks that the query of a request with several reads has only what concerns all of them.
+pub(super) fn check_shared(uri: &Uri) -> Result<()> {
+    let known = [&["max_age_ms"][..], &FEED_FILTER, &COMMON].concat();
+    Ok(Query::new(uri.query().unwrap_or_default()).check_known(&known)?)
+}
+
 impl Params {
     pub(super) fn parse(query: &Query) -> Result<Self> {
         query.check_known(&[&READ[..], &FEED_FILTER, &COMMON].concat())?;
@@ -98,7 +104,40 @@ impl Params {
             needs_feed: filter
                 .is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
         };
-        let read = &params.read;
+        params.check()?;
+        Ok(params)
+    }
+
+    /// Those of one of the reads in the body of this request.
+    pub(super) fn of_one(&self, given: GivenRead) -> Result<Self> {
+        let limit = given.limit;
+        let read = EventRead {
+            max_age: self.read.max_age,
+            ..EventRead::try_from(given)?
+        };
+        read.query
+            .check()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        let params = Self {
+            is_slice: limit.is_some() && read.history.is_none() && read.since.is_none(),
+            read,
+            limit: limit.map_or(BATCH_RECORDS_MAX, usize::from),
+            wait: None,
+            needs_feed: self.needs_feed,
+        };
+        params.check()?;
+        Ok(params)
+    }
+
+    /// Refuses what cannot be combined.
+    fn check(&self) -> Result<()> {
+        let Self { read, wait, .. } = self;
+        if read.state.is_some() && read.since.is_some() {
+            return Err(Error::new(
+                Code::BadQuery,
+                "`since` cannot be combined with `state`: continue with the `mark` of the page that has the state",
+            ));
+        }
         let is_whole =
             read.after.is_none() && read.before.is_none() && read.direction == Direction::Forwards;
         if read.state.is_some() && (!is_whole || wait.is_some()) {
@@ -111,7 +150,7 @@ impl Params {
                 "`until` reads the past, and cannot be combined with `state` or `wait`",
             ));
         }
-        Ok(params)
+        Ok(())
     }
 
     /// Adapts them to server-sent events, which continue after the id of the last one.
@@ -209,12 +248,6 @@ fn since(query: &Query) -> Result<Option<Mark>> {
     let Some(text) = query.text("since")? else {
         return Ok(None);
     };
-    if query.text("state")?.is_some() {
-        return Err(Error::new(
-            Code::BadQuery,
-            "`since` cannot be combined with `state`: continue with the `mark` of the page that has the state",
-        ));
-    }
     let malformed = |Invalid(why)| {
         let message = format!("query parameter `since` {why}, got `{}`", echo(&text));
         Error::new(Code::BadQuery, message)

@@ -12,8 +12,8 @@ use crate::runtime::telemetry::count_cache;
 use crate::storage;
 use crate::storage::format::chunk::{Encoded, Footer, open_block};
 use crate::storage::format::index::Page;
-use crate::storage::format::segment::{Filter, Segment};
-use crate::storage::format::segment_blocks::StoredSegment;
+use crate::storage::format::segment::Segment;
+use crate::storage::format::segment_blocks::{Outline, StoredSegment};
 use crate::types::id::{Incarnation, ObjectId};
 
 /// Index pages, chunk footers, chunk blocks and segments by object id. An id always stands for the same content, so no entry is
@@ -28,7 +28,7 @@ enum Part {
     Block(Bytes),
     Segment(StoredSegment),
     SegmentBlock(Arc<Segment>),
-    Filter(Arc<Filter>),
+    Outline(Arc<Outline>),
     /// Time at which the store did not have a segment.
     Absent(u64),
 }
@@ -44,7 +44,7 @@ impl Weighter<(ObjectId, u32), Part> for ByBytes {
             Part::Block(run) => run.len(),
             Part::Segment(segment) => segment.bytes(),
             Part::SegmentBlock(block) => block.bytes(),
-            Part::Filter(filter) => filter.bytes(),
+            Part::Outline(outline) => outline.bytes(),
             Part::Absent(_) => 0,
         };
         bytes as u64 + 128
@@ -56,7 +56,7 @@ const SHARDS: usize = 8;
 /// Part number of a page or a footer. Blocks are numbered from 0.
 const WHOLE: u32 = u32::MAX;
 /// Part numbers of what is known about a segment.
-const FILTER: u32 = 0;
+const OUTLINE: u32 = 0;
 const ABSENT: u32 = 1;
 
 /// A cache that is bounded by bytes. Its keys are random, so that its hash needs no seed, and it evicts the same in each run of a
@@ -108,13 +108,26 @@ impl ObjectCache {
         ))
     }
 
-    pub(crate) fn page(&self, id: ObjectId) -> Option<Arc<Page>> {
-        let found = match self.0.get(&(id, WHOLE)) {
-            Some(Part::Page(page)) => Some(page),
-            _ => None,
+    /// Returns an index page, and loads it if it is not in memory. Others that need it meanwhile wait for the same load.
+    pub(crate) async fn load_page(
+        &self,
+        id: ObjectId,
+        load: impl Future<Output = Result<Page>>,
+    ) -> Result<Arc<Page>> {
+        let mut is_hit = true;
+        let load = async {
+            is_hit = false;
+            load.await.map(|page| Part::Page(Arc::new(page)))
         };
-        count_cache("page", found.is_some());
-        found
+        let part = self.0.get_or_insert_async(&(id, WHOLE), load).await;
+        count_cache("page", is_hit);
+        match part? {
+            Part::Page(page) => Ok(page),
+            _ => Err(Error::invariant(
+                "index page",
+                "another part of an object has its key",
+            )),
+        }
     }
 
     pub(crate) fn keep_page(&self, id: ObjectId, page: Arc<Page>) {
@@ -177,9 +190,9 @@ impl ObjectCache {
         }
     }
 
-    pub(crate) fn filter(&self, id: ObjectId) -> Option<Arc<Filter>> {
-        if let Part::Filter(filter) = self.0.get(&(id, FILTER))? {
-            Some(filter)
+    pub(crate) fn outline(&self, id: ObjectId) -> Option<Arc<Outline>> {
+        if let Part::Outline(outline) = self.0.get(&(id, OUTLINE))? {
+            Some(outline)
         } else {
             None
         }
@@ -189,12 +202,13 @@ impl ObjectCache {
     pub(crate) async fn load_segment<E: From<Error>>(
         &self,
         id: ObjectId,
-        load: impl Future<Output = std::result::Result<(StoredSegment, Option<Filter>), E>>,
+        load: impl Future<Output = std::result::Result<(StoredSegment, Option<Outline>), E>>,
     ) -> std::result::Result<StoredSegment, E> {
         let load = async {
-            let (segment, filter) = load.await?;
-            if let Some(filter) = filter {
-                self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+            let (segment, outline) = load.await?;
+            if let Some(outline) = outline {
+                self.0
+                    .insert((id, OUTLINE), Part::Outline(Arc::new(outline)));
             }
             Ok::<_, E>(Part::Segment(segment))
         };
@@ -204,7 +218,7 @@ impl ObjectCache {
         }
     }
 
-    /// Returns a block of a divided segment, and loads it if it is not in memory. Each block has an id of its own.
+    /// Returns a block of a segment, and loads it if it is not in memory. Each block has an id of its own.
     pub(crate) async fn load_segment_block<E: From<Error>>(
         &self,
         id: ObjectId,
@@ -217,6 +231,15 @@ impl ObjectCache {
         }
     }
 
+    pub(crate) fn keep_segment_block(&self, id: ObjectId, block: Segment) {
+        self.0
+            .insert((id, WHOLE), Part::SegmentBlock(Arc::new(block)));
+    }
+
+    pub(crate) fn forget_outline(&self, id: ObjectId) {
+        self.0.remove(&(id, OUTLINE));
+    }
+
     pub(crate) fn forget_segment(&self, id: ObjectId) {
         self.0.remove(&(id, WHOLE));
     }
@@ -225,10 +248,11 @@ impl ObjectCache {
         self.0.insert((id, WHOLE), Part::Segment(segment));
     }
 
-    /// Notes that this process has written a segment, and keeps its filter.
-    pub(crate) fn note_written(&self, id: ObjectId, filter: Option<Filter>) {
-        if let Some(filter) = filter {
-            self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+    /// Notes that this process has written a segment, and keeps its outline.
+    pub(crate) fn note_written(&self, id: ObjectId, outline: Option<Outline>) {
+        if let Some(outline) = outline {
+            self.0
+                .insert((id, OUTLINE), Part::Outline(Arc::new(outline)));
         }
         self.0.remove(&(id, ABSENT));
     }

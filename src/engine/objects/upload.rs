@@ -134,12 +134,10 @@ pub(crate) async fn load_page_of(
     incarnation: Incarnation,
     page: &Ref,
 ) -> Result<Arc<Page>> {
-    if let Some(page) = shared.objects.page(page.id) {
-        return Ok(page);
-    }
     let fetch = || StoredPage::fetch(&*shared.store, hash, incarnation, page);
-    let stored = hedged(shared.latency.hedge_after(), fetch).await?;
-    let loaded = Arc::new(stored.decode()?.ok_or(Error::Missing(page.id))?);
-    shared.objects.keep_page(page.id, loaded.clone());
-    Ok(loaded)
+    let load = async {
+        let stored = Box::pin(hedged(shared.latency.hedge_after(), fetch)).await?;
+        stored.decode()?.ok_or(Error::Missing(page.id))
+    };
+    shared.objects.load_page(page.id, load).await
 }

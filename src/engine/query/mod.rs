@@ -5,6 +5,7 @@
 //! | file | content |
 //! |---|---|
 //! | `search` | finds the records that match, with the segments that exist and without them |
+//! | `candidates` | combines what the segments of one span say about the terms of a query |
 //! | `indexer` | decides which segments this process builds, in the background |
 //! | `builder` | builds segments from records and from smaller segments |
 //! | `segments` | loads, lists and writes segments |
@@ -12,6 +13,7 @@
 //! | `weight` | estimates the size of records, which decides where fine segments exist |
 
 mod builder;
+mod candidates;
 mod indexer;
 mod search;
 mod segments;
@@ -20,8 +22,8 @@ mod weight;
 
 pub(super) use builder::Builder;
 pub(super) use indexer::Indexer;
-pub(crate) use search::Limit;
 pub(super) use search::Search;
+pub(crate) use search::{Effort, Limit};
 pub(super) use segments::Segments;
 pub(crate) use verify::SegmentFault;
 pub(super) use verify::verify;

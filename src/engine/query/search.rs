@@ -8,37 +8,43 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::{StreamExt, TryStreamExt, stream};
 use roaring::RoaringBitmap;
 
 use crate::engine::Shared;
 use crate::engine::error::Result;
+use crate::engine::objects::upload::load_page;
+use crate::engine::query::candidates::{Hashes, candidates_in};
 use crate::engine::query::indexer::Indexer;
-use crate::engine::query::segments::{NotLoaded, Positions, Segments};
+use crate::engine::query::segments::{NotLoaded, Segments};
+use crate::engine::query::weight::refs_within;
 use crate::engine::read::runs::{Run, RunLoader};
 use crate::engine::versions::ManifestVersion;
+use crate::runtime::beside::beside;
 use crate::storage::event_index::{LEVEL_MAX, Span};
-use crate::storage::format::segment::Term;
+use crate::storage::format::index::Ref;
 use crate::types::event::Direction;
 use crate::types::id::ObjectId;
 use crate::types::limits::PAGE_HEADERS_MAX;
-use crate::types::query::{Pattern, QueryItem, Terms};
+use crate::types::query::{Pattern, Terms};
 use crate::types::record::SequencedRecord;
 use crate::types::time::Deadline;
 
 /// Spans that one step looks up at the same time. They are fewer if the terms would need more than `LOOKUPS_PER_STEP` segments.
 const SPANS_AT_ONCE: usize = 16;
 const LOOKUPS_PER_STEP: usize = 128;
-/// Items of a query, and types of an item, that are looked up in one span at the same time.
-const TERMS_AT_ONCE: usize = 8;
 /// Steps of one search. Each loads some segments and a few MiB of records.
 const STEPS_MAX: u32 = 32;
 /// Time after which a search that has made progress begins no further step.
 const TIME_MAX: Duration = Duration::from_secs(1);
+/// Size of the loaded records from which on a brief search begins no further step. One full step loads more.
+const BRIEF_BYTES: usize = 3 * 1024 * 1024;
 /// Size of the matches with which a search still waits for memory.
 const WAITING_BYTES_MAX: u64 = 16 * 1024;
 /// Records that the first step reads where there is no segment, unless the index is tiny. Each further step reads twice as many.
 const SCAN_FIRST: u64 = 1_024;
+/// Size of the newest records, and number of index pages, up to which they are loaded before it is known that they are needed.
+const AHEAD_BYTES_MAX: u64 = 512 * 1024;
+const AHEAD_PAGES_MAX: usize = 2;
 
 /// The most that a search returns.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +52,15 @@ pub(crate) struct Limit {
     pub(crate) count: usize,
     /// Metered bytes, unless the first record alone has more.
     pub(crate) bytes: u64,
+}
+
+/// The work after which a search returns what it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effort {
+    /// About a second.
+    Usual,
+    /// A few MiB of records, because other results wait for this one.
+    Brief,
 }
 
 /// Result of a search.
@@ -60,6 +75,8 @@ pub(crate) struct Found {
     is_full: bool,
     bytes: u64,
     headers: usize,
+    /// Size of the records that were loaded to find them.
+    loaded_bytes: usize,
 }
 
 /// A search in one version.
@@ -89,54 +106,6 @@ enum Candidates {
     /// These offsets from the start of a span.
     Listed(u64, RoaringBitmap),
     All,
-}
-
-/// Hashes of terms: a match has all of `all`, and one of `any` unless that is empty.
-#[derive(Default)]
-struct Hashes {
-    all: Vec<u64>,
-    any: Vec<u64>,
-}
-
-impl Hashes {
-    fn of(pattern: Pattern<'_>) -> Vec<Self> {
-        let of_item = |item: &QueryItem| {
-            let QueryItem {
-                types,
-                tags,
-                stream,
-                ..
-            } = item;
-            let tags = tags.iter().map(|tag| Term::Tag.hash(tag.as_bytes()));
-            let all = tags
-                .chain(
-                    stream
-                        .iter()
-                        .map(|stream| Term::Stream.hash(stream.as_bytes())),
-                )
-                .collect();
-            Self {
-                all,
-                any: types
-                    .iter()
-                    .map(|event_type| Term::Type.hash(event_type.as_bytes()))
-                    .collect(),
-            }
-        };
-        match pattern {
-            Pattern::Query(query) => query.items().iter().map(of_item).collect(),
-            Pattern::Id(id) => vec![Self {
-                all: vec![Term::Id.hash(id.as_bytes())],
-                any: Vec::new(),
-            }],
-            Pattern::BareReference => {
-                vec![Self {
-                    all: vec![Term::BareReference.hash(&[])],
-                    any: Vec::new(),
-                }]
-            }
-        }
-    }
 }
 
 impl Part {
@@ -175,8 +144,74 @@ impl Search<'_> {
     /// Searches a range that the version holds, until it has enough or has done enough work. It fails only if it cannot get beyond
     /// the start; otherwise the next search begins with the error.
     pub(crate) async fn run(&self, range: Range<u64>, limit: Limit) -> Result<Found> {
+        self.run_with(range, limit, Effort::Usual).await
+    }
+
+    /// Like [`Search::run`], with a choice of how much work is enough.
+    pub(crate) async fn run_with(
+        &self,
+        range: Range<u64>,
+        limit: Limit,
+        effort: Effort,
+    ) -> Result<Found> {
         let parts = self.plan(&range).await;
-        self.run_parts(parts, range, limit).await
+        let indexed_to = indexed_to(&parts);
+        let search = Box::pin(self.run_parts(parts, range.clone(), limit, effort));
+        let ahead = async {
+            if let Some(indexed_to) = indexed_to {
+                Box::pin(self.load_beside_segments(&range, indexed_to)).await;
+            }
+        };
+        beside(search, ahead).await
+    }
+
+    /// Loads into the cache what the first step of a search needs. The search itself reports any failure.
+    pub(crate) async fn load_ahead(&self, range: Range<u64>) {
+        let mut parts = self.plan(&range).await;
+        let Some(indexed_to) = indexed_to(&parts) else {
+            return;
+        };
+        let hashes = Hashes::of(self.pattern);
+        let _ = tokio::join!(
+            self.look_up(&mut parts, &hashes),
+            self.load_beside_segments(&range, indexed_to)
+        );
+    }
+
+    /// Loads into the cache what does not depend on the segments: the records after them, and the pages that lead to their candidates.
+    async fn load_beside_segments(&self, range: &Range<u64>, indexed_to: u64) {
+        // An id is seldom found, and a backward search often ends among the newest records.
+        if !matches!(self.pattern, Pattern::Query(_)) || self.direction == Direction::Backwards {
+            return;
+        }
+        let manifest = &self.version.doc;
+        let refs = refs_within(manifest.levels.iter().flatten(), range);
+        let pages: Vec<_> = refs.filter(Ref::is_page).collect();
+        let load_pages = async {
+            if pages.len() <= AHEAD_PAGES_MAX {
+                join_all(
+                    pages
+                        .iter()
+                        .map(|page| load_page(self.shared, manifest, page)),
+                )
+                .await;
+            }
+        };
+        let newest = indexed_to..range.end.min(manifest.tail_base());
+        let load_newest = async {
+            let Some(segments) = self.segments() else {
+                return;
+            };
+            if newest.is_empty() || segments.weigh(&newest).await > AHEAD_BYTES_MAX {
+                return;
+            }
+            let loader = RunLoader {
+                memory_wait: Duration::ZERO,
+                ..RunLoader::new(self.shared, manifest, self.direction)
+            };
+            let _ = loader.load(std::slice::from_ref(&newest)).await;
+        };
+        tokio::join!(load_pages, load_newest);
     }
 
     /// Like [`Search::run`], for sorted and disjoint ranges. They share their segments, so many cost little more than one.
@@ -192,8 +227,13 @@ impl Search<'_> {
             parts.retain(|part| !part.range.is_empty());
         }
         parts.sort_by_key(|part| part.range.start);
-        self.run_parts(self.ordered(parts.into_iter()).collect(), all, limit)
-            .await
+        self.run_parts(
+            self.ordered(parts.into_iter()).collect(),
+            all,
+            limit,
+            Effort::Usual,
+        )
+        .await
     }
 
     async fn run_parts(
@@ -201,6 +241,7 @@ impl Search<'_> {
         mut parts: VecDeque<Part>,
         range: Range<u64>,
         limit: Limit,
+        effort: Effort,
     ) -> Result<Found> {
         let mut found = Found {
             records: Vec::new(),
@@ -209,11 +250,10 @@ impl Search<'_> {
             is_full: limit.count == 0,
             bytes: 0,
             headers: 0,
+            loaded_bytes: 0,
         };
         let deadline = Deadline::after(TIME_MAX);
-        found.has_used_index = parts
-            .iter()
-            .any(|part| matches!(part.candidates, Candidates::In { .. }));
+        found.has_used_index = indexed_to(&parts).is_some();
         let hashes = if found.has_used_index {
             Hashes::of(self.pattern)
         } else {
@@ -223,6 +263,7 @@ impl Search<'_> {
             if found.is_full
                 || found.rest.is_empty()
                 || found.rest != range && deadline.has_passed()
+                || effort == Effort::Brief && found.loaded_bytes >= BRIEF_BYTES
             {
                 break;
             }
@@ -349,10 +390,7 @@ impl Search<'_> {
             Candidates::In { span, .. } => Some(candidates_in(segments, span, hashes).await),
             _ => None,
         };
-        let terms: usize = hashes
-            .iter()
-            .map(|item| item.all.len() + item.any.len())
-            .sum();
+        let terms: usize = hashes.iter().map(Hashes::count).sum();
         let spans = (LOOKUPS_PER_STEP / terms.max(1)).clamp(1, SPANS_AT_ONCE);
         let outcomes = join_all(parts.iter().take(spans).map(look_up)).await;
         let first: Vec<_> = parts.drain(..outcomes.len()).collect();
@@ -435,6 +473,7 @@ impl Search<'_> {
         }
         let loaded = loader.load(&wanted).await?;
         for run in &loaded.runs {
+            found.loaded_bytes += run.bytes.len();
             if !found.is_full {
                 self.check_run(run, &wanted, &within, found, limit)?;
             }
@@ -503,6 +542,16 @@ impl Search<'_> {
     }
 }
 
+/// The end of the last part that needs segments, if there is one.
+fn indexed_to(parts: &VecDeque<Part>) -> Option<u64> {
+    let needs_segments = |part: &&Part| matches!(part.candidates, Candidates::In { .. });
+    parts
+        .iter()
+        .filter(needs_segments)
+        .map(|part| part.range.end)
+        .max()
+}
+
 /// The parts that take the place of one whose segment is missing, in ascending order.
 async fn without_segment(segments: Segments<'_>, part: Part) -> Vec<Part> {
     let Candidates::In { span, is_last_try } = part.candidates else {
@@ -535,52 +584,4 @@ async fn without_segment(segments: Segments<'_>, part: Part) -> Vec<Part> {
         });
     }
     parts
-}
-
-/// The candidates that the segments of a span name.
-async fn candidates_in(
-    segments: Segments<'_>,
-    span: Span,
-    items: &[Hashes],
-) -> std::result::Result<RoaringBitmap, NotLoaded> {
-    let positions = async |hash: u64| segments.look_up(span, hash).await;
-    let of_item = async |Hashes { all, any }: &Hashes| {
-        let mut common = None::<RoaringBitmap>;
-        let mut always = RoaringBitmap::new();
-        for hash in all {
-            let Positions {
-                of_term: mut found,
-                always: always_in_segment,
-            } = positions(*hash).await?;
-            always = always_in_segment;
-            if let Some(common) = common {
-                found = common & found;
-            }
-            if found.is_empty() {
-                return Ok(always);
-            }
-            common = Some(found);
-        }
-        let mut united = RoaringBitmap::new();
-        let lookups = any.iter().copied().map(positions).collect::<Vec<_>>();
-        let mut lookups = stream::iter(lookups).buffer_unordered(TERMS_AT_ONCE);
-        while let Some(found) = lookups.try_next().await? {
-            united |= found.of_term;
-            always = found.always;
-        }
-        let matching = match common {
-            Some(common) if any.is_empty() => common,
-            Some(common) => common & united,
-            None => united,
-        };
-        Ok::<_, NotLoaded>(matching | always)
-    };
-    if let [item] = items {
-        return of_item(item).await;
-    }
-    let lookups: Vec<_> = items.iter().map(of_item).collect();
-    stream::iter(lookups)
-        .buffer_unordered(TERMS_AT_ONCE)
-        .try_fold(RoaringBitmap::new(), async |all, more| Ok(all | more))
-        .await
 }

@@ -1,6 +1,7 @@
 //! Loads, lists and writes the segments of one event index.
 
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,8 +18,8 @@ use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
 use crate::storage::event_index::{EventIndex, SegmentId, Span};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::segment::{Filter, Segment};
-use crate::storage::format::segment_blocks::{Block, Directory, Divided, StoredSegment};
+use crate::storage::format::segment::Segment;
+use crate::storage::format::segment_blocks::{Block, Directory, Divided, Outline, StoredSegment};
 use crate::storage::format::segment_set::{SegmentKeys, SegmentSet};
 use crate::storage::key::short_hash;
 use crate::store::{ListQuery, Listed, Pages};
@@ -129,26 +130,31 @@ impl<'a> Segments<'a> {
         ObjectId::from_bytes((index ^ place ^ u128::from(part) << 64).to_le_bytes())
     }
 
-    /// Looks up a term in a span: in a filter, in a whole segment, or in one block of a divided one.
+    /// The candidates of a span for a term, if a filter in memory shows that the span lacks it.
+    pub(super) fn known_to_lack(&self, span: Span, hash: u64) -> Option<RoaringBitmap> {
+        let id = self.index.segment_of(span, hash);
+        let filter = &self.shared.objects.outline(self.object_id(id))?.filter;
+        (!filter.may_have(hash)).then(|| filter.always.clone())
+    }
+
+    /// Looks up a term in a span: in a filter, in a whole segment, or in one block.
     pub(super) async fn look_up(
         &self,
         span: Span,
         hash: u64,
     ) -> std::result::Result<Positions, NotLoaded> {
         let id = self.index.segment_of(span, hash);
-        if let Some(filter) = self.shared.objects.filter(self.object_id(id))
-            && !filter.may_have(hash)
-        {
-            return Ok(Positions {
-                of_term: RoaringBitmap::new(),
-                always: filter.always.clone(),
-            });
+        if let Some(positions) = self.look_up_by_outline(id, hash).await {
+            return Ok(positions);
         }
         let stored = self.load(id).await?;
         let of_term = match &stored {
-            StoredSegment::Whole(segment) => segment.positions(hash),
+            StoredSegment::Whole(segment) => {
+                self.shrink_in_cache(segment, hash);
+                segment.positions(hash)
+            }
             StoredSegment::Divided(directory) => {
-                Box::pin(self.look_up_in_block(directory, hash)).await?
+                Box::pin(self.look_up_in_divided(directory, hash)).await?
             }
         };
         Ok(Positions {
@@ -157,34 +163,92 @@ impl<'a> Segments<'a> {
         })
     }
 
+    /// Looks up a term without its whole segment. `None` if that is needed.
+    async fn look_up_by_outline(&self, id: SegmentId, hash: u64) -> Option<Positions> {
+        let cache = &self.shared.objects;
+        let outline = cache.outline(self.object_id(id))?;
+        let mut of_term = RoaringBitmap::new();
+        if outline.filter.may_have(hash) {
+            let directory = self.blocks_to_use(&outline)?;
+            let key = self.keys().key(id);
+            let Ok(Some(found)) = Box::pin(self.look_up_in_block(&key, directory, hash)).await
+            else {
+                // The whole segment shows whether it was removed, damaged or built again.
+                cache.forget_outline(self.object_id(id));
+                return None;
+            };
+            of_term = found;
+        }
+        let always = outline.filter.always.clone();
+        Some(Positions { of_term, always })
+    }
+
+    /// The blocks of a shard, if the index is too large for the cache. All shards have about the same size and number of records.
+    fn blocks_to_use<'b>(&self, outline: &'b Outline) -> Option<&'b Directory> {
+        let directory = outline.directory.as_ref()?;
+        let records = self.manifest.log.next_seq_num - self.manifest.first_held();
+        let shards = records / self.index.span(self.index.whole_level, 0).end;
+        let index_bytes = directory.object_bytes().saturating_mul(shards);
+        (index_bytes > self.shared.options.cache_bytes_max / 4 * 3).then_some(directory)
+    }
+
+    /// Keeps only the block of a term, if whole shards would displace the outlines of the others.
+    fn shrink_in_cache(&self, whole: &Segment, hash: u64) {
+        let cache = &self.shared.objects;
+        let object_id = self.object_id(whole.id);
+        let outline = cache.outline(object_id);
+        let Some(directory) = outline.as_ref().and_then(|it| self.blocks_to_use(it)) else {
+            return;
+        };
+        cache.forget_segment(object_id);
+        if let Some(block) = directory.block_with(hash)
+            && let Some(copy) = directory.copy_block(block, whole)
+        {
+            cache.keep_segment_block(self.block_id(whole.id, block), copy);
+        }
+    }
+
     /// The positions of a term in a divided segment. If its block is missing or damaged, the whole segment counts as damaged.
-    async fn look_up_in_block(
+    async fn look_up_in_divided(
         &self,
         directory: &Directory,
         hash: u64,
     ) -> std::result::Result<RoaringBitmap, NotLoaded> {
         let id = directory.id;
-        let blocks = directory.blocks_with(&(hash..hash + 1));
-        let Some(block) = blocks.first() else {
-            return Ok(RoaringBitmap::new());
+        let key = self.keys().blocks_key(id);
+        if let Some(found) = self.look_up_in_block(&key, directory, hash).await? {
+            return Ok(found);
+        }
+        let cache = &self.shared.objects;
+        cache.note_absent(self.object_id(id), self.shared.clock.local_ms());
+        cache.forget_segment(self.object_id(id));
+        Err(self.discard_damaged(id, "a block is missing or damaged"))
+    }
+
+    /// The positions of a term, from its block in the object with this key. `None` if the object does not have that block.
+    async fn look_up_in_block(
+        &self,
+        key: &str,
+        directory: &Directory,
+        hash: u64,
+    ) -> Result<Option<RoaringBitmap>> {
+        let id = directory.id;
+        let Some(block) = directory.block_with(hash) else {
+            return Ok(Some(RoaringBitmap::new()));
+        };
+        let load = async {
+            let loaded = self.fetch_blocks(key, id, slice::from_ref(block)).await?;
+            loaded.and_then(|mut all| all.pop()).ok_or(NotLoaded::Lost)
         };
         let cache = &self.shared.objects;
-        let load = async {
-            if let Some(loaded) = self
-                .fetch_blocks(id, blocks)
-                .await?
-                .and_then(|mut all| all.pop())
-            {
-                return Ok(loaded);
-            }
-            cache.note_absent(self.object_id(id), self.shared.clock.local_ms());
-            cache.forget_segment(self.object_id(id));
-            Err(self.discard_damaged(id, "a block is missing or damaged"))
-        };
-        Ok(cache
+        match cache
             .load_segment_block(self.block_id(id, block), load)
-            .await?
-            .positions(hash))
+            .await
+        {
+            Ok(loaded) => Ok(Some(loaded.positions(hash))),
+            Err(NotLoaded::Absent | NotLoaded::Lost) => Ok(None),
+            Err(NotLoaded::Failed(error)) => Err(error),
+        }
     }
 
     /// The parts of a segment that have the terms with these hashes, and perhaps others. `None` if one is missing or damaged.
@@ -196,7 +260,8 @@ impl<'a> Segments<'a> {
         match stored {
             StoredSegment::Whole(segment) => Ok(Some(vec![segment.clone()])),
             StoredSegment::Divided(directory) => {
-                self.fetch_blocks(directory.id, directory.blocks_with(hashes))
+                let key = self.keys().blocks_key(directory.id);
+                self.fetch_blocks(&key, directory.id, directory.blocks_with(hashes))
                     .await
             }
         }
@@ -205,6 +270,7 @@ impl<'a> Segments<'a> {
     /// Loads consecutive blocks with one request. `None` if one is missing or damaged.
     async fn fetch_blocks(
         &self,
+        key: &str,
         id: SegmentId,
         blocks: &[Block],
     ) -> Result<Option<Vec<Arc<Segment>>>> {
@@ -212,11 +278,10 @@ impl<'a> Segments<'a> {
             return Ok(Some(Vec::new()));
         };
         let Shared { store, latency, .. } = &**self.shared;
-        let key = self.keys().blocks_key(id);
         let range = first.bytes.start..last.bytes.end;
         // Many blocks take longer than a manifest.
         let part = hedged(latency.hedge_after() * 4, || {
-            store.get_range(&key, range.clone())
+            store.get_range(key, range.clone())
         })
         .await?;
         let Some(part) = part else { return Ok(None) };
@@ -279,7 +344,7 @@ impl<'a> Segments<'a> {
     async fn fetch(
         &self,
         id: SegmentId,
-    ) -> std::result::Result<(StoredSegment, Option<Filter>), NotLoaded> {
+    ) -> std::result::Result<(StoredSegment, Option<Outline>), NotLoaded> {
         let key = self.keys().key(id);
         let index = self.index;
         let Some(bytes) = self.get(&key).await? else {
@@ -347,7 +412,7 @@ impl<'a> Segments<'a> {
             StoredSegment::decode(&bytes, index, id)
         })
         .await;
-        let (segment, filter) =
+        let (segment, outline) =
             decoded.map_err(|why| Error::invariant("segment", why.to_string()))?;
         if !self.is_shard(id) {
             self.shared
@@ -355,7 +420,9 @@ impl<'a> Segments<'a> {
                 .keep_segment(self.object_id(id), segment.clone());
         }
         self.put_object(&self.keys().key(id), stored).await?;
-        self.shared.objects.note_written(self.object_id(id), filter);
+        self.shared
+            .objects
+            .note_written(self.object_id(id), outline);
         counter!(INDEX_SEGMENTS, "outcome" => "written").increment(1);
         Ok(segment)
     }

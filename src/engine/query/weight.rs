@@ -52,7 +52,7 @@ fn weigh_inline(manifest: &Manifest, range: &Range<u64>) -> u64 {
 }
 
 /// The refs that have positions of a range.
-fn refs_within<'a>(
+pub(super) fn refs_within<'a>(
     refs: impl Iterator<Item = &'a Ref>,
     range: &Range<u64>,
 ) -> impl Iterator<Item = Ref> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, Error, Result};
 use crate::engine::freshness::Ticket;
-use crate::engine::query::{Limit, Search};
+use crate::engine::query::{Effort, Limit, Search};
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
@@ -59,6 +59,20 @@ impl StreamEvents<'_> {
         range: Range<u64>,
         limit: Limit,
     ) -> Result<MatchPage> {
+        self.read_with(version, pattern, direction, range, limit, Effort::Usual)
+            .await
+    }
+
+    /// Like [`StreamEvents::read`], with a choice of how much work is enough.
+    pub(crate) async fn read_with(
+        self,
+        version: &Arc<ManifestVersion>,
+        pattern: Pattern<'_>,
+        direction: Direction,
+        range: Range<u64>,
+        limit: Limit,
+        effort: Effort,
+    ) -> Result<MatchPage> {
         let versions = &self.0.versions;
         let end = range.end.min(version.doc.log.next_seq_num);
         let mut version = version.clone();
@@ -76,7 +90,7 @@ impl StreamEvents<'_> {
                     missing,
                 };
                 let start = range.start.max(oldest).min(end);
-                Ok((search.run(start..end, limit).await?, oldest))
+                Ok((search.run_with(start..end, limit, effort).await?, oldest))
             };
             let (found, oldest) = match read.await {
                 Err(Error::Missing(id)) => {
@@ -103,6 +117,19 @@ impl StreamEvents<'_> {
 
         versions.shared.meter.count_read(&page.records);
         Ok(page)
+    }
+
+    /// Loads into the cache what a read of a query from the start of a version needs first.
+    pub(crate) async fn load_ahead(self, version: &Arc<ManifestVersion>, query: &Query) {
+        let search = Search {
+            shared: &self.0.versions.shared,
+            version,
+            pattern: Pattern::Query(query),
+            direction: Direction::Forwards,
+            missing: None,
+        };
+        let held = version.doc.first_held()..version.doc.log.next_seq_num;
+        search.load_ahead(held).await;
     }
 
     /// Appends a batch unless it is a repeat, or its condition fails. With `ids_among`, only an event of that query can have its id.

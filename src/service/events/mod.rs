@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use metrics::counter;
 
-use crate::engine::{self, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex};
+use crate::engine::{
+    self, Effort, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex,
+};
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::checks::{check_no_stream, check_queryable, check_until, encrypted};
@@ -297,6 +299,7 @@ impl Events {
             reader: Reader::new(stream, version, 0),
             feed,
             sees_all: self.0.feeds.view().has_streams(),
+            effort: Effort::Usual,
         }))
     }
 

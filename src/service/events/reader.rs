@@ -3,7 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::engine::{self, Limit, MatchPage, Reader, States};
+use futures::future::BoxFuture;
+
+use crate::engine::{self, Effort, Limit, MatchPage, Reader, States};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::Events;
 use crate::service::feed::FeedReading;
@@ -41,6 +43,7 @@ pub(super) struct Opened {
     pub(super) feed: Option<Box<FeedReading>>,
     /// Whether the caller may see all events of a feed.
     pub(super) sees_all: bool,
+    pub(super) effort: Effort,
 }
 
 /// A read of events. Its futures may be dropped at any time.
@@ -100,6 +103,13 @@ impl EventReader {
         self.page_bytes_max = bytes_max.min(BATCH_METERED_BYTES_MAX);
     }
 
+    /// Ends a page once a few MiB of records were searched for it.
+    pub(crate) fn search_briefly(&mut self) {
+        if let Some(opened) = &mut self.opened {
+            opened.effort = Effort::Brief;
+        }
+    }
+
     /// Lets a read that begins beyond the end return an empty page, whose `head` is below its `after`.
     pub(crate) fn allow_start_beyond_end(&mut self) {
         self.may_begin_beyond_end = true;
@@ -133,6 +143,22 @@ impl EventReader {
         self.opened
             .as_ref()
             .is_some_and(|opened| opened.feed.is_some())
+    }
+
+    /// For a read that asks for a state: work that loads the segments which it needs if there is none.
+    pub(crate) fn load_beside_state(&self) -> Option<BoxFuture<'static, ()>> {
+        let opened = self.opened.as_ref()?;
+        if self.read.state.is_none() || opened.feed.is_some() {
+            return None;
+        }
+        let stream = opened.reader.stream().clone();
+        let version = opened.reader.version().clone();
+        let query = self.read.query.clone();
+        Some(Box::pin(async move {
+            engine::StreamEvents(&stream)
+                .load_ahead(&version, &query)
+                .await;
+        }))
     }
 
     /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
@@ -471,7 +497,14 @@ impl Opened {
         if selection.is_none() {
             let pattern = Pattern::Query(&read.query);
             let page = events
-                .read(version, pattern, read.direction, range.clone(), limit)
+                .read_with(
+                    version,
+                    pattern,
+                    read.direction,
+                    range.clone(),
+                    limit,
+                    self.effort,
+                )
                 .await?;
             // What a feed shows a second time must not use up the limit.
             if !page.records.iter().any(is_shown_again) || !Form::of(&version.doc).has_copies() {

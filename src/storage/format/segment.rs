@@ -289,7 +289,7 @@ pub(crate) struct Segment {
     pub(crate) id: SegmentId,
     pub(crate) always: RoaringBitmap,
     /// Stored form of the terms.
-    terms: Bytes,
+    pub(super) terms: Bytes,
     /// For every few terms, the hash of the term before and the offset in `terms`.
     marks: Vec<(u64, usize)>,
 }

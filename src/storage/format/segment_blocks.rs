@@ -25,6 +25,8 @@ use crate::storage::frame::{self, Damaged};
 const KIND: u8 = b'd';
 /// Position of the kind in a frame.
 const KIND_AT: usize = 4;
+/// Blocks of a whole shard in its outline, about.
+const OUTLINE_BLOCKS: usize = 32;
 
 /// The object under the key of a segment, in memory.
 #[derive(Clone, Debug)]
@@ -33,7 +35,7 @@ pub(crate) enum StoredSegment {
     Divided(Arc<Directory>),
 }
 
-/// Says which block of a divided segment has a term.
+/// Says which block of a segment has a term.
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) id: SegmentId,
@@ -42,7 +44,15 @@ pub(crate) struct Directory {
     blocks: Vec<Block>,
 }
 
-/// Consecutive terms of a divided segment.
+/// What a process remembers of a whole segment for longer than the segment itself. It is computed, and never stored.
+#[derive(Debug)]
+pub(crate) struct Outline {
+    pub(crate) filter: Filter,
+    /// For a shard with terms: blocks within its own object, so that a lookup can load one of them.
+    pub(crate) directory: Option<Directory>,
+}
+
+/// Consecutive terms of a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Block {
     /// Hash of the last term of the block before, or 0.
@@ -61,15 +71,21 @@ pub(crate) struct Divided {
 }
 
 impl StoredSegment {
-    /// Reads the stored form, and checks that it is this segment of this index. Only a whole segment has a filter.
+    /// Reads the stored form, and checks that it is this segment of this index. Only a whole segment has an outline.
     pub(crate) fn decode(
         bytes: &Bytes,
         index: EventIndex,
         id: SegmentId,
-    ) -> Result<(Self, Option<Filter>), Damaged> {
+    ) -> Result<(Self, Option<Outline>), Damaged> {
         if bytes.get(KIND_AT) != Some(&KIND) {
             let (segment, filter) = Segment::decode(bytes, index, id)?;
-            return Ok((Self::Whole(Arc::new(segment)), Some(filter)));
+            let directory = if id.span.level > index.whole_level {
+                Directory::of_whole(&segment, bytes.len())
+            } else {
+                None
+            };
+            let outline = Outline { filter, directory };
+            return Ok((Self::Whole(Arc::new(segment)), Some(outline)));
         }
         let (always, rest) = open(KIND, bytes, index, id)?;
         let blocks = parse_blocks(&rest).ok_or_else(malformed)?;
@@ -98,11 +114,40 @@ impl StoredSegment {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Whole(segment) => segment.bytes(),
-            Self::Divided(directory) => {
-                size_of_val(&*directory.blocks) + directory.always.serialized_size()
-            }
+            Self::Divided(directory) => directory.bytes(),
         }
     }
+}
+
+impl Outline {
+    /// Size in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.filter.bytes() + self.directory.as_ref().map_or(0, Directory::bytes)
+    }
+}
+
+/// Divides stored terms, which begin at byte `start` of their object. `None` if there are none, or if they are malformed.
+fn divide(mut rest: &[u8], mut start: u64, bytes_target: usize) -> Option<Vec<Block>> {
+    let mut blocks = Vec::new();
+    let mut last_hash = 0u64;
+    while !rest.is_empty() {
+        let from_start = rest;
+        let hash_before = last_hash;
+        while !rest.is_empty() && from_start.len() - rest.len() < bytes_target {
+            last_hash = last_hash.checked_add(take_varint(&mut rest)?)?;
+            skip_positions(&mut rest)?;
+        }
+        let terms = from_start.get(..from_start.len() - rest.len())?;
+        let end = start + terms.len() as u64;
+        blocks.push(Block {
+            hash_before,
+            last_hash,
+            bytes: start..end,
+            crc: crc32c::crc32c(terms),
+        });
+        start = end;
+    }
+    (!blocks.is_empty()).then_some(blocks)
 }
 
 fn parse_blocks(mut rest: &[u8]) -> Option<Vec<Block>> {
@@ -131,21 +176,12 @@ impl Divided {
             return None;
         }
         let (always, blocks) = open(segment::KIND, whole, index, id).ok()?;
-        if blocks.is_empty() {
-            return None;
-        }
         let mut out = head(index, id);
         put_positions(&mut out, always.iter());
-        let mut rest = &*blocks;
-        while !rest.is_empty() {
-            let from_start = rest;
-            let mut hash_delta = 0u64;
-            while !rest.is_empty() && from_start.len() - rest.len() < sizes.block_bytes_target {
-                hash_delta = hash_delta.checked_add(take_varint(&mut rest)?)?;
-                skip_positions(&mut rest)?;
-            }
-            let block = from_start.get(..from_start.len() - rest.len())?;
-            for number in [hash_delta, block.len() as u64, crc32c::crc32c(block).into()] {
+        for block in divide(&blocks, 0, sizes.block_bytes_target)? {
+            let hash_delta = block.last_hash - block.hash_before;
+            let length = block.bytes.end - block.bytes.start;
+            for number in [hash_delta, length, block.crc.into()] {
                 encode_varint(number, &mut out);
             }
         }
@@ -157,6 +193,37 @@ impl Divided {
 }
 
 impl Directory {
+    /// Blocks within the object of a whole segment, which has this size and ends with the terms.
+    fn of_whole(segment: &Segment, object_bytes: usize) -> Option<Self> {
+        let terms = &segment.terms;
+        let start = object_bytes.checked_sub(terms.len())? as u64;
+        Some(Self {
+            id: segment.id,
+            always: segment.always.clone(),
+            blocks: divide(terms, start, terms.len().div_ceil(OUTLINE_BLOCKS))?,
+        })
+    }
+
+    /// Size in memory.
+    fn bytes(&self) -> usize {
+        size_of_val(&*self.blocks) + self.always.serialized_size()
+    }
+
+    /// Size of the object with the blocks.
+    pub(crate) fn object_bytes(&self) -> u64 {
+        self.blocks.last().map_or(0, |last| last.bytes.end)
+    }
+
+    /// Copies one of the blocks of an outline from its segment.
+    pub(crate) fn copy_block(&self, block: &Block, whole: &Segment) -> Option<Segment> {
+        block.decode(self.id, &whole.terms, self.blocks.first()?.bytes.start)
+    }
+
+    /// The block that can have a term.
+    pub(crate) fn block_with(&self, hash: u64) -> Option<&Block> {
+        self.blocks_with(&(hash..hash + 1)).first()
+    }
+
     /// The blocks that can have terms with these hashes. They are none if the segment has no hash that is as large.
     pub(crate) fn blocks_with(&self, hashes: &Range<u64>) -> &[Block] {
         let first = self

@@ -227,3 +227,21 @@ async fn many_small_tokens_stay_in_memory_and_only_a_few_large_ones() {
     }
     assert!(reloads[0] == 0 && reloads[1] >= 35, "{reloads:?}");
 }
+
+#[apply(simulated_test!)]
+async fn several_reads_get_only_the_pages_for_which_there_is_memory() {
+    let server = Small::new().await;
+    add(&server.client, "a", &["x"]).await;
+    let data = server.save_large_state().await;
+    let read = json!({"query": [{"tags": ["x"]}], "state": "n"});
+    let body = json!({"reads": vec![read; 8]});
+    let count_pages = async || {
+        let request = server.client.post(&format!("{EVENTS}/query")).json(&body);
+        let answer = request.send().await.is(200).json();
+        let pages = answer["pages"].as_array().unwrap().iter();
+        pages.filter(|page| page["state"]["data"] == data).count()
+    };
+    assert_eq!(count_pages().await, 4, "a response has at most 4 MiB");
+    let _others = server.leave(3 * MIB).await;
+    assert_eq!(count_pages().await, 1);
+}

@@ -16,6 +16,7 @@ mod permitted;
 mod random_access;
 mod read;
 mod retention;
+mod several;
 mod since;
 mod states;
 mod tenants;

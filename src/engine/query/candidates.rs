@@ -1,0 +1,117 @@
+//! Finds the candidates for a pattern in the segments of one span.
+
+use futures::{StreamExt, TryStreamExt, stream};
+use roaring::RoaringBitmap;
+
+use crate::engine::query::segments::{NotLoaded, Segments};
+use crate::storage::event_index::Span;
+use crate::storage::format::segment::Term;
+use crate::types::query::{Pattern, QueryItem};
+
+/// Items of a query, and terms of an item, that are looked up in one span at the same time.
+const TERMS_AT_ONCE: usize = 8;
+
+/// Hashes of terms: a match has all of `all`, and one of `any` unless that is empty.
+pub(super) struct Hashes {
+    all: Vec<u64>,
+    any: Vec<u64>,
+}
+
+impl Hashes {
+    pub(super) fn of(pattern: Pattern<'_>) -> Vec<Self> {
+        let of_item = |item: &QueryItem| {
+            let QueryItem {
+                types,
+                tags,
+                stream,
+                ..
+            } = item;
+            let tags = tags.iter().map(|tag| Term::Tag.hash(tag.as_bytes()));
+            let all = tags
+                .chain(
+                    stream
+                        .iter()
+                        .map(|stream| Term::Stream.hash(stream.as_bytes())),
+                )
+                .collect();
+            Self {
+                all,
+                any: types
+                    .iter()
+                    .map(|event_type| Term::Type.hash(event_type.as_bytes()))
+                    .collect(),
+            }
+        };
+        match pattern {
+            Pattern::Query(query) => query.items().iter().map(of_item).collect(),
+            Pattern::Id(id) => vec![Self {
+                all: vec![Term::Id.hash(id.as_bytes())],
+                any: Vec::new(),
+            }],
+            Pattern::BareReference => {
+                vec![Self {
+                    all: vec![Term::BareReference.hash(&[])],
+                    any: Vec::new(),
+                }]
+            }
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.all.len() + self.any.len()
+    }
+
+    /// The candidates for one item. Its terms may lie in different shards, which are loaded at the same time.
+    async fn candidates_in(
+        &self,
+        segments: Segments<'_>,
+        span: Span,
+    ) -> Result<RoaringBitmap, NotLoaded> {
+        let known_to_lack = |hash: &u64| segments.known_to_lack(span, *hash);
+        if let Some(always) = self.all.iter().find_map(known_to_lack) {
+            return Ok(always);
+        }
+        let hashes = self.all.iter().chain(&self.any);
+        let lookups: Vec<_> = hashes.map(|hash| segments.look_up(span, *hash)).collect();
+        let mut lookups = stream::iter(lookups).buffered(TERMS_AT_ONCE).enumerate();
+        let mut common = None::<RoaringBitmap>;
+        let mut united = RoaringBitmap::new();
+        let mut always = RoaringBitmap::new();
+        while let Some((index, found)) = lookups.next().await {
+            let found = found?;
+            always = found.always;
+            if index >= self.all.len() {
+                united |= found.of_term;
+            } else if let Some(common) = &mut common {
+                *common &= found.of_term;
+            } else {
+                common = Some(found.of_term);
+            }
+        }
+        let matching = match common {
+            Some(common) if self.any.is_empty() => common,
+            Some(common) => common & united,
+            None => united,
+        };
+        Ok(matching | always)
+    }
+}
+
+/// The candidates that the segments of a span name.
+pub(super) async fn candidates_in(
+    segments: Segments<'_>,
+    span: Span,
+    items: &[Hashes],
+) -> Result<RoaringBitmap, NotLoaded> {
+    if let [item] = items {
+        return item.candidates_in(segments, span).await;
+    }
+    let lookups: Vec<_> = items
+        .iter()
+        .map(|item| item.candidates_in(segments, span))
+        .collect();
+    stream::iter(lookups)
+        .buffer_unordered(TERMS_AT_ONCE)
+        .try_fold(RoaringBitmap::new(), async |all, more| Ok(all | more))
+        .await
+}
