@@ -27,6 +27,13 @@ pub(crate) const STANDARD: Class = Class {
     list: (30.0, 100.0),
     prices: (5.0, 0.4),
 };
+/// S3 Standard with the latencies that `infra/COSTS.md` assumes.
+pub(crate) const OF_COSTS: Class = Class {
+    put: (60.0, 120.0),
+    get: (25.0, 50.0),
+    list: (60.0, 120.0),
+    ..STANDARD
+};
 /// An express store beside a main store of class `STANDARD`.
 pub(crate) const EXPRESS: Class = Class {
     put: (7.0, 18.0),

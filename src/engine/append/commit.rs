@@ -88,6 +88,10 @@ impl Committer<'_> {
             let may_fill = base.doc.place == Place::Main && matches!(route, Route::Owned(_));
             self.memory.roller.start_ahead(versions, &next, may_fill);
         }
+        // Other processes can take a stream from its journal at any time, and need no hint for that.
+        if base.doc.journal.is_none() {
+            self.memory.hints.read_if_busy(shared, &base.doc);
+        }
         let index_age = next
             .header
             .event_index()
@@ -103,7 +107,10 @@ impl Committer<'_> {
             .await;
 
         self.memory.has_failed = attempt.is_err();
-        if !is_current && let Ok(attempt) = &attempt {
+        if !is_current
+            && route.start() == Start::Known
+            && let Ok(attempt) = &attempt
+        {
             self.note_stale(*attempt == Attempt::Conflict);
         }
         match attempt {
@@ -145,6 +152,7 @@ impl Committer<'_> {
         let known = self.versions.known_live().ok();
         if let Some(known) = &known
             && (is_current
+                || start == Start::Current && self.was_just_loaded(&known.doc)
                 || start == Start::Known && !self.needs_upload_after_idleness(&known.doc, group))
             && !self.memory.has_failed
         {
@@ -161,6 +169,12 @@ impl Committer<'_> {
             version: current,
             is_current: true,
         })
+    }
+
+    /// Whether a version has only just arrived, as for the search of a condition. Another load would be no more likely to win the race.
+    fn was_just_loaded(&self, known: &Manifest) -> bool {
+        let about_a_get = self.versions.latency().estimate() * 2 / 3;
+        self.versions.is_known_within(about_a_get) && !self.was_idle(known)
     }
 
     /// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an

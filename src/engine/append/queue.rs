@@ -237,10 +237,7 @@ impl WriterMemory {
         self.alternation
             .committed(&shared.clock, base, next, submissions);
         self.roller.committed();
-        // Other processes can take a stream from its journal at any time, and need no hint for that.
-        if next.journal.is_none() {
-            self.hints.committed(shared, next);
-        }
+        self.hints.committed();
         self.contention.committed(&base.inbox, &next.inbox);
     }
 }

@@ -4,12 +4,38 @@ use crate::engine::append::admit::{Facts, admit, outcomes};
 use crate::engine::append::commit::Committer;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::route::Route;
-use crate::engine::contention::{InboxReader, InboxUse, ListedSubmission, Submission, Waited};
+use crate::engine::contention::{
+    Contention, InboxReader, InboxUse, ListedSubmission, Submission, Waited,
+};
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::versions::{Attempt, Versions};
 use crate::storage::cas::commit::check_writer;
 use crate::types::limits::COMBINED_BATCHES_MAX;
+
+/// The route of a new group, if the known version shows that several processes use the inbox.
+pub(super) async fn route_among_many(
+    versions: &Versions,
+    contention: &Contention,
+    group: &BatchGroup,
+) -> Result<Route> {
+    let put = versions.latency().estimate();
+    if !versions.is_known_within(put) {
+        // They may have stopped since, and a submission needs a recent version anyway.
+        in_time(group.deadline(), versions.refresh()).await?;
+    }
+    let route = Route::choose(versions, contention, 0);
+    let now_ms = versions.shared.clock.now_ms();
+    let goes_next = versions
+        .known()
+        .is_some_and(|known| contention.goes_next(&known.doc.inbox, now_ms));
+    if !goes_next || !matches!(route, Route::Submit) {
+        return Ok(route);
+    }
+    // It needs no submission of its own, but those of the others take this time to arrive.
+    tokio::time::sleep(put).await;
+    Ok(Route::with(InboxUse::Combine, versions, contention))
+}
 
 /// Puts a group into the inbox, and waits until a commit has decided about it. Batches that were rejected remain in the group:
 /// the caller checks them again, on the version that rejected them or a newer one.

@@ -12,7 +12,7 @@ use crate::engine::append::commit::Committer;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::queue::{Queue, WriterMemory};
 use crate::engine::append::route::Route;
-use crate::engine::append::submit::{combine, submit};
+use crate::engine::append::submit::{combine, route_among_many, submit};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::journal::JournalWriter;
@@ -180,7 +180,16 @@ impl Writer {
             memory,
             prepared,
         };
+        let clock = &versions.shared.clock;
+        committer
+            .memory
+            .contention
+            .begin(clock.local_ms(), versions.latency().estimate());
         let mut route = yield_to_others(&mut committer, group).await;
+        if let Route::Submit = route {
+            let contention = &committer.memory.contention;
+            route = Box::pin(route_among_many(versions, contention, group)).await?;
+        }
         let mut conflicts = 0;
         loop {
             if let Route::Combine(_) = route {
@@ -193,6 +202,7 @@ impl Writer {
                 conflicts += 1;
             }
             if group.is_empty() {
+                committer.memory.contention.end(clock.local_ms());
                 return Ok(());
             }
             route = Route::choose(versions, &committer.memory.contention, conflicts);

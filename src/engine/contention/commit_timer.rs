@@ -10,6 +10,10 @@ use crate::types::time::{Deadline, monotonic};
 
 /// Time in which an epoch is usually closed, in durations of a commit.
 const COMMITS_PER_EPOCH_MAX: u32 = 8;
+/// Further submissions that random arrivals explain. Postponing a commit costs another LIST.
+const CHANCE_WRITERS: u64 = 6;
+/// Writers from which on the late ones are worth that LIST.
+const AWAITED_WRITERS_MIN: u64 = 8;
 
 /// The time at which the process of a submission commits all submissions, unless another process has done so.
 pub(super) struct CommitTimer<'a> {
@@ -76,13 +80,16 @@ impl<'a> CommitTimer<'a> {
         contention: &Contention,
         submissions: u64,
     ) -> bool {
-        if submissions > 2 * (self.writers + 1) {
+        if submissions > 2 * self.writers + CHANCE_WRITERS {
             // So many processes wait that most of them must leave it to others.
             self.writers = submissions;
             self.quiet_since = monotonic();
             self.at = self.quiet_since + self.patience(contention);
             true
-        } else if submissions * 2 <= self.writers && !self.has_waited_for_more {
+        } else if submissions * 2 <= self.writers
+            && self.writers >= AWAITED_WRITERS_MIN
+            && !self.has_waited_for_more
+        {
             // The others are likely to come in a moment.
             self.has_waited_for_more = true;
             self.at = monotonic() + self.commit_time() / 2;

@@ -58,13 +58,19 @@ pub(crate) struct HintReader {
 }
 
 impl HintReader {
-    /// Remembers a commit of this process. While the writer is busy, reads new hints now and then.
-    pub(crate) fn committed(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
+    /// Remembers a commit of this process.
+    pub(crate) fn committed(&mut self) {
+        self.committed_at = Some(monotonic());
+    }
+
+    /// While the writer is busy, reads new hints now and then. The read runs beside a commit, because the answer of a function
+    /// would wait for one that follows it.
+    pub(crate) fn read_if_busy(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
         let now = monotonic();
         let is_older = |at: Option<Instant>, than| {
             at.is_none_or(|at| now.saturating_duration_since(at) >= than)
         };
-        if is_older(self.committed_at.replace(now), BUSY) {
+        if is_older(self.committed_at, BUSY) {
             self.read_at = Some(now);
         }
         if self.reading.is_none() && is_older(self.read_at, READ_EVERY) {

@@ -3,7 +3,8 @@
 //! One manifest takes 15 to 25 commits a second on S3 Standard, however many writers there are. Two writers do best if they
 //! commit directly and repeat a lost race. With more, one commit must carry the batches of many processes.
 //!
-//! The constants were chosen with `cargo test --test engine measure_contention -- --ignored --nocapture`.
+//! The constants were chosen with `cargo test --test engine measure_contention -- --ignored --nocapture`, and with
+//! `measure_random_arrivals`.
 
 use std::time::Duration;
 
@@ -14,6 +15,10 @@ const RECENT_MS: u64 = 2_500;
 /// Share of outdated manifests above which looking first is cheaper: a lost PUT costs twelve times a GET.
 const STALE_SHARE_MAX: u32 = SHARE_ONE / 12;
 const SHARE_ONE: u32 = 1 << 16;
+/// Submissions in an epoch up to which the inbox costs occasional writers more than their lost races.
+const FEW_WRITERS: u64 = 3;
+/// Pause between two groups, in durations of a PUT, beyond which a writer is occasional.
+const PAUSE_PUTS: u32 = 3;
 
 /// What a group of batches does with the inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,10 @@ pub(crate) struct Contention {
     combines_next: bool,
     /// How often the known manifest of the stream was outdated.
     stale_share: Option<u32>,
+    /// When the last group was answered.
+    answered_ms: Option<u64>,
+    /// Whether the current group has followed a pause. The other writers then probably come at random times, too.
+    is_occasional: bool,
 }
 
 impl Contention {
@@ -50,9 +59,14 @@ impl Contention {
     ) -> InboxUse {
         let leader = leader(inbox, now_ms);
         let is_leader = leader.is_some() && leader == self.closed;
+        // Waiting makes a few occasional writers meet, so they would keep each other in the inbox.
+        let direct_writers_max = if self.is_occasional { FEW_WRITERS } else { 1 };
         if (self.combines_next || is_leader) && conflicts < conflicts_max.max(1) {
             InboxUse::Combine
-        } else if conflicts >= conflicts_max || leader.is_some() || writers(inbox, now_ms) > 1 {
+        } else if conflicts >= conflicts_max
+            || leader.is_some()
+            || writers(inbox, now_ms) > direct_writers_max
+        {
             InboxUse::Submit
         } else {
             InboxUse::None
@@ -77,6 +91,9 @@ impl Contention {
             (combine * 2, spread)
         } else if last.is_some() && last == self.first_in {
             (Duration::ZERO, Duration::ZERO)
+        } else if writers > 1 && self.is_occasional {
+            // The first process may not come back.
+            (combine * 3 / 4, spread)
         } else if writers > 1 {
             (combine * 3 / 2, spread)
         } else {
@@ -84,9 +101,31 @@ impl Contention {
         }
     }
 
+    /// Remembers that a group begins. `put` is the duration of a PUT.
+    pub(crate) fn begin(&mut self, now_ms: u64, put: Duration) {
+        let pause = self
+            .answered_ms
+            .map(|at_ms| Duration::from_millis(now_ms.saturating_sub(at_ms)));
+        self.is_occasional = pause.is_none_or(|pause| pause > put * PAUSE_PUTS);
+    }
+
+    /// Remembers that a group has been answered.
+    pub(crate) fn end(&mut self, now_ms: u64) {
+        self.answered_ms = Some(now_ms);
+    }
+
+    /// Whether this process commits the inbox next, and needs no submission for that. Among few writers it still makes one, because
+    /// they count each other by their submissions.
+    pub(crate) fn goes_next(&self, inbox: &Inbox, now_ms: u64) -> bool {
+        last_recent(inbox, now_ms).is_some_and(|last| {
+            !last.continues && last.writers > FEW_WRITERS && Some(last.epoch) == self.first_in
+        })
+    }
+
     /// Remembers a commit of this process.
     pub(crate) fn committed(&mut self, before: &Inbox, after: &Inbox) {
         self.combines_next = false;
+        self.first_in = None;
         if after.epoch == before.epoch + 1 {
             self.closed = Some(before.epoch);
         }

@@ -36,7 +36,7 @@ pub(crate) struct Submission<'a> {
     upload: Uploading<()>,
     deadline: Deadline,
     timer: CommitTimer<'a>,
-    /// Time between two loads of the manifest.
+    /// Time until the next load of the manifest.
     poll_interval: Duration,
     /// Races for the manifest that this process has lost to direct commits.
     conflicts: u32,
@@ -73,7 +73,8 @@ impl<'a> Submission<'a> {
         } else {
             None
         };
-        let poll_interval = versions.latency().estimate();
+        // An outcome takes at least the upload and a commit.
+        let poll_interval = versions.latency().estimate() * 2;
         Self {
             versions,
             pending,
@@ -139,6 +140,7 @@ impl<'a> Submission<'a> {
                 return Ok(Waited::MustCommit(version));
             }
             tokio::time::sleep(left.min(self.poll_interval).min(deadline.remaining())).await;
+            self.poll_interval = versions.latency().estimate();
             InboxReader { versions, deadline }.try_refresh().await;
         }
     }
