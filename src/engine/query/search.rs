@@ -44,7 +44,7 @@ const WAITING_BYTES_MAX: u64 = 16 * 1024;
 const SCAN_FIRST: u64 = 1_024;
 /// Size of the newest records, and number of index pages, up to which they are loaded before it is known that they are needed.
 const AHEAD_BYTES_MAX: u64 = 512 * 1024;
-const AHEAD_PAGES_MAX: usize = 2;
+const AHEAD_PAGES_MAX: usize = 4;
 
 /// The most that a search returns.
 #[derive(Clone, Copy, Debug)]
