@@ -13,6 +13,8 @@ from .routes import Routes, count_up_to, cursor_of
 PAUSE_PAGES_MAX = 16
 # A first page from fewer positions was cheap, so the second one is an ordinary page, too.
 COSTLY_PAGE_POSITIONS = 10_000
+# Leat ends a page early if its request has several reads. An ordinary page gets up to this many times as far.
+SHARED_PAGE_FACTOR = 8
 
 
 class LongRead:
@@ -21,8 +23,9 @@ class LongRead:
     def __init__(self, routes: Routes, query: Query) -> None:
         self._routes = routes
         self._query = query
-        # The page that the caller has got last.
+        # The page that the caller has got last, and how many positions a full page like it covers.
         self._last: Fetched | None = None
+        self._positions = 0.0
         self._since: str | None = None
         self._ranges: Ranges | None = None
         self._pause_pages = 1
@@ -50,7 +53,10 @@ class LongRead:
             await self._drop_ranges()
             self._pages_until_ranges -= 1
             fetched = await self._fetch(after, **options)
-        if self._last is None and fetched.positions < COSTLY_PAGE_POSITIONS:
+        self._positions = fetched.positions
+        if options.get("answer"):
+            self._positions *= min(RECORDS_MAX / max(len(fetched.page["events"]), 1), SHARED_PAGE_FACTOR)
+        if self._last is None and self._positions < COSTLY_PAGE_POSITIONS:
             self._pages_until_ranges = 1
         self._last = fetched
         return fetched.page
@@ -83,14 +89,14 @@ class LongRead:
         """Divides the positions up to the last match, unless one more page will probably have them all."""
         extra_reads = self._routes.extra_reads
         # A page with a state does not show how many positions fill a page.
-        if "state" in last.page or last.end <= last.start or not Ranges.has_capacity(extra_reads):
+        if "state" in last.page or self._positions <= 0 or not Ranges.has_capacity(extra_reads):
             return
         self._pause_pages = min(2 * self._pause_pages, PAUSE_PAGES_MAX)
         self._pages_until_ranges = self._pause_pages
         history = last.page["history"]
         limit = options.get("limit")
         whole = range(last.end, await self._last_match(cursor_of(last.page), options.get("before")))
-        size = PageSize(last.positions, limit or RECORDS_MAX, last.bytes)
+        size = PageSize(self._positions, limit or RECORDS_MAX, last.bytes)
 
         async def fetch(wanted: range) -> Fetched:
             after = Cursor(wanted.start - 1, history)

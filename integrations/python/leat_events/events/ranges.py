@@ -165,7 +165,10 @@ class Ranges:
         may_go_ahead = not THROTTLING.is_recent and expected_bytes + size.bytes <= WAITING_BYTES_MAX
         if self._free[0].start != self._next and not may_go_ahead:
             return None
-        share = sum(map(len, self._free)) / (1 + self._plan.extra_reads)
+        requests = 1 + self._plan.extra_reads
+        even_share = len(self._plan.whole) / requests
+        fits_one_round = even_share <= SHARE_OF_PAGE_MAX * size.positions
+        share = even_share if fits_one_round else sum(map(len, self._free)) / requests
         length = math.ceil(min(max(share, SHARE_OF_PAGE_MIN * size.positions), SHARE_OF_PAGE_MAX * size.positions))
         first = self._free.pop(0)
         self._give_back(first[length:])

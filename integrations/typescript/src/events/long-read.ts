@@ -11,13 +11,15 @@ import type { Range } from "./ranges.js";
 const PAUSE_PAGES_MAX = 16;
 /** A first page from fewer positions was cheap, so the second one is an ordinary page, too. */
 const COSTLY_PAGE_POSITIONS = 10_000;
+/** Leat ends a page early if its request has several reads. An ordinary page gets up to this many times as far. */
+const SHARED_PAGE_FACTOR = 8;
 
 /** Takes the place of `Reader.page`. Its calls may have any cursor and `since`, but must have the same `before`. */
 export class LongRead {
   readonly #reader: Reader;
   readonly #query: Query;
-  /** The page that the caller has got last, and the position at which it began. */
-  #last: { page: Page; start: number } | undefined;
+  /** The page that the caller has got last, and how many positions a full page like it covers. */
+  #last: { page: Page; positions: number } | undefined;
   #since: string | undefined;
   #ranges: Ranges | undefined;
   #pausePages = 1;
@@ -44,9 +46,10 @@ export class LongRead {
       this.#pagesUntilRanges--;
       page = await this.#reader.page(this.#query, cursor, options);
     }
-    const start = (cursor.position ?? -1) + 1;
-    if (!this.#last && positionsOf(page, start) < COSTLY_PAGE_POSITIONS) this.#pagesUntilRanges = 1;
-    this.#last = { page, start };
+    const factor = options.answer ? Math.min(PAGE_EVENTS_MAX / page.events.length, SHARED_PAGE_FACTOR) : 1;
+    const positions = factor * positionsOf(page, (cursor.position ?? -1) + 1);
+    if (!this.#last && positions < COSTLY_PAGE_POSITIONS) this.#pagesUntilRanges = 1;
+    this.#last = { page, positions };
     return page;
   }
 
@@ -58,9 +61,9 @@ export class LongRead {
 
   async #pageAhead(cursor: Cursor, options: PageOptions): Promise<Page | undefined> {
     if (!this.#last) return undefined;
-    const { page: last, start } = this.#last;
+    const { page: last, positions } = this.#last;
     if (!last.has_more || last.head !== cursor.position || last.history !== cursor.history) return undefined;
-    if (!this.#ranges && this.#pagesUntilRanges <= 0) await this.#planRanges(last, start, options);
+    if (!this.#ranges && this.#pagesUntilRanges <= 0) await this.#planRanges(last, positions, options);
     const fetched = await untilAborted(this.#ranges?.take(endOf(last)), options.signal);
     if (!fetched) return undefined;
     const page = { ...fetched.page, has_more: true };
@@ -71,16 +74,16 @@ export class LongRead {
   }
 
   /** Divides the positions up to the last match, unless one more page will probably have them all. */
-  async #planRanges(last: Page, start: number, options: PageOptions): Promise<void> {
+  async #planRanges(last: Page, positions: number, options: PageOptions): Promise<void> {
     const { extraReads } = this.#reader;
     // A page with a state does not show how many positions fill a page.
-    if (last.state || endOf(last) <= start || !Ranges.hasCapacity(extraReads)) return;
+    if (last.state || positions <= 0 || !Ranges.hasCapacity(extraReads)) return;
     this.#pausePages = Math.min(2 * this.#pausePages, PAUSE_PAGES_MAX);
     this.#pagesUntilRanges = this.#pausePages;
     const { history, bytes = 0 } = last;
     const { limit, keepsMarks } = options;
     const whole = { start: endOf(last), end: await this.#lastMatchAfter(last, options) };
-    const size = { positions: positionsOf(last, start), events: limit ?? PAGE_EVENTS_MAX, bytes };
+    const size = { positions, events: limit ?? PAGE_EVENTS_MAX, bytes };
     const isOutdated = this.#isClosed || this.#ranges || this.#last?.page !== last;
     if (isOutdated || whole.end - whole.start <= size.positions) return;
     const fetch = async (range: Range, signal: AbortSignal) => {

@@ -116,7 +116,10 @@ export class Ranges {
   #lengthWithin({ start, end }: Range): number {
     const { positions } = this.#size;
     const free = this.#free.reduce((sum, range) => sum + range.end - range.start, 0);
-    const share = free / (1 + this.#plan.extraReads);
+    const { whole, extraReads } = this.#plan;
+    const evenShare = (whole.end - whole.start) / (1 + extraReads);
+    const fitsOneRound = evenShare <= SHARE_OF_PAGE_MAX * positions;
+    const share = fitsOneRound ? evenShare : free / (1 + extraReads);
     const length = Math.min(Math.max(share, SHARE_OF_PAGE_MIN * positions), SHARE_OF_PAGE_MAX * positions);
     return Math.min(Math.ceil(length), end - start);
   }
