@@ -66,10 +66,11 @@ class CommandId:
 
     def in_use(self, earlier: Sequence[StoredEvent]) -> LeatError:
         position = earlier[0].position
+        hint = " Those events have no hash of this command_name, input and input_key." if self.input_hash else ""
         message = (
             f"The command_id {self._id!r} has stored events at position {position} of {self._routes.name!r}, and this "
-            "call does not decide the same. Another command needs another id. If this is a repeat, its events are "
-            "stored. Keep the id, and keep the time and random values out of the tags and data of its events"
+            f"call does not decide the same.{hint} Another command needs another id. If this is a repeat, its events "
+            "are stored. Keep the id, and keep the time and random values out of the tags and data of its events"
         )
         return LeatError(message, answer={"position": position}, code="id_in_use")
 

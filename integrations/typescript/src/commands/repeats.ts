@@ -114,7 +114,8 @@ export class CommandId {
       "Another command needs another id. " +
       "If this is a repeat, its events are stored. Keep the id, and keep the time and random values out of the " +
       "tags and data of its events.";
-    return new LeatError("id_in_use", `${fact} ${remedy}`, { ...details, position });
+    const hint = this.inputHash ? " Those events have no hash of this commandName, input and inputKey." : "";
+    return new LeatError("id_in_use", `${fact}${hint} ${remedy}`, { ...details, position });
   }
 }
 
