@@ -89,7 +89,8 @@ test("the hash counts until the last event of its command is erased", async () =
 });
 
 test("an input that could be taken for another one is refused", async () => {
-  const { stream } = await setUp();
+  const { stream, open } = await setUp();
+  assert.throws(() => open({ inputKey: "secret" } as object), /Pass it to decide/);
   class Transfer {
     to = "ann";
     readonly #cents = 5;

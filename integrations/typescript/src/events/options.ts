@@ -92,6 +92,10 @@ export function checkClientOptions(options: Options<"deliver">): void {
   if (!["error", "skip"].includes(lost)) {
     throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
   }
+  // A mere warning would leave the hashes of personal data without a key.
+  if ("inputKey" in options) {
+    throw new TypeError("inputKey is no option of a client. Pass it to decide, with the input.");
+  }
   if (typeof codeVersion !== "string") {
     throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
   }
