@@ -249,8 +249,9 @@ class S3:
                 bucket, _, key = unquote(path[1:]).partition("/")
                 query = dict(parse_qsl(parameters, keep_blank_values=True))
                 response = await self.respond(Request(method, bucket, key, query, headers, body))
-                headers = response.headers | {
+                headers = {
                     "date": formatdate(usegmt=True),
+                    **response.headers,
                     "content-length": str(len(response.body)),
                 }
                 head = encode_head(f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}", headers)

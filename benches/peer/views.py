@@ -87,6 +87,18 @@ class Bench:
         await self.run_cold("build sums, and save copies", "sums")
         await self.run_cold("first read, with a copy", "sums")
 
+    async def large(self) -> None:
+        steps = {
+            "build a large view, and save copies": "large",
+            "erase with that view": "erase",
+            "first read after that, with a copy": "large",
+        }
+        # The erasure of one client ends the copy of the other.
+        for client in CLIENTS:
+            for title, task in steps.items():
+                await self.replace_server()
+                await self.run(title, client, task)
+
     async def postgres(self) -> None:
         await self.run_cold("build a fifth in PostgreSQL", "postgres")
         await self.measure("build as many in PostgreSQL", "Emmett", [*NODE, "emmett.ts", str(self.events // 5)])
@@ -103,13 +115,14 @@ class Bench:
         await self.run_cold("read it after an erasure", "rows")
 
 
-# `build` comes last, because it erases events.
+# The last two erase events.
 LOADS: dict[str, Callable[[Bench], Awaitable[None]]] = {
     "read": Bench.read,
     "copy": Bench.copy,
     "postgres": Bench.postgres,
     "alone": Bench.alone,
     "build": Bench.build,
+    "large": Bench.large,
 }
 
 

@@ -30,6 +30,17 @@ def erase_row(db: sqlite3.Connection, event: StoredEvent) -> None:
     db.execute("DELETE FROM sales WHERE position = ?", (event.position,))
 
 
+def add_large_row(db: sqlite3.Connection, event: StoredEvent) -> None:
+    next(applied)
+    db.execute("INSERT INTO sales VALUES (?, ?, randomblob(135))", (event.position, event.data["text"]))
+
+
+def large_view() -> sqlite.View[sqlite3.Connection]:
+    """With 300,000 events, it has over 100 MiB, of which compression leaves three quarters."""
+    schema = "CREATE TABLE sales (position INTEGER PRIMARY KEY, text TEXT, noise BLOB)"
+    return sqlite.view("large", version=1, query=[], schema=schema, apply=add_large_row, erase=erase_row)
+
+
 def add_to_sum(db: sqlite3.Connection, event: StoredEvent) -> None:
     next(applied)
     add = "INSERT INTO sums VALUES (?, ?) ON CONFLICT DO UPDATE SET cents = cents + excluded.cents"
@@ -83,11 +94,13 @@ def insert_without_leat() -> None:
                 db.execute(INSERT, (next(applied), found["data"]["cents"], found["data"]["text"]))
 
 
-TASKS: dict[str, Callable[[], None]] = {
+TASKS: dict[str, Callable[[], object]] = {
     "read": lambda: read([]),
     "read-paid": lambda: read(PAID),
     "rows": select_rows,
     "sums": select_sums,
+    "large": lambda: stream.select(large_view(), lambda db: db.execute("SELECT max(position) FROM sales").fetchone()),
+    "erase": lambda: stream.erase([{"tags": ["order:2"]}], views=[large_view()]),
     "postgres": build_in_postgres,
     "alone": insert_without_leat,
 }

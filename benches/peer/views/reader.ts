@@ -31,6 +31,19 @@ const rows = sqlite.view<Sale>({
   },
 });
 
+/** With 300,000 events, it has over 100 MiB, of which compression leaves three quarters. */
+const large = sqlite.view<Sale>({
+  name: "large",
+  version: 1,
+  query: [],
+  schema: "CREATE TABLE sales (position INTEGER PRIMARY KEY, text TEXT, noise BLOB)",
+  apply(db, { position, data }) {
+    applied += 1;
+    db.prepare("INSERT INTO sales VALUES (?, ?, randomblob(135))").run(position, data.text);
+  },
+  erase: (db, { position }) => db.prepare("DELETE FROM sales WHERE position = ?").run(position),
+});
+
 const sums = sqlite.view<Sale>({
   name: "sums",
   version: 1,
@@ -84,6 +97,8 @@ const TASKS: Record<string, () => unknown> = {
   "read-paid": () => read(PAID),
   rows: () => stream.select(rows, (db) => db.prepare("SELECT max(position) FROM sales").get()),
   sums: () => stream.select(sums, (db) => db.prepare("SELECT max(cents) FROM sums").get()),
+  large: () => stream.select(large, (db) => db.prepare("SELECT max(position) FROM sales").get()),
+  erase: () => stream.erase([{ tags: ["order:1"] }], { views: [large] }),
   postgres: buildInPostgres,
   alone: insertWithoutLeat,
 };
