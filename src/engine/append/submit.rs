@@ -33,7 +33,7 @@ pub(super) async fn route_among_many(
         return Ok(route);
     }
     // It needs no submission of its own, but those of the others take this time to arrive.
-    tokio::time::sleep(put).await;
+    tokio::time::sleep(put.min(group.deadline().remaining() / 4)).await;
     Ok(Route::with(InboxUse::Combine, versions, contention))
 }
 
