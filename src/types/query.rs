@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -412,6 +413,11 @@ pub(crate) enum Pattern<'a> {
     Id(&'a str),
     /// References of a feed that no type or tag finds.
     BareReference,
+    /// Matches of the query that have one of these tags of a due time, and placeholders.
+    Timers {
+        query: &'a Query,
+        tags: &'a [Bytes],
+    },
 }
 
 impl Pattern<'_> {
@@ -420,6 +426,10 @@ impl Pattern<'_> {
             Self::Query(query) => query.matches(terms),
             Self::Id(id) => terms.id == Some(id.as_bytes()),
             Self::BareReference => terms.is_bare_reference,
+            Self::Timers { query, tags } => {
+                let has_tag = |tag: &Bytes| terms.tags.contains(&&**tag);
+                query.matches(terms) && (terms.is_lost || tags.iter().any(has_tag))
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use leat::store::{ListQuery, Operation};
 use leat::sweeper;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
 use leat::types::id::{Incarnation, ObjectId};
-use leat::types::name::BucketName;
+use leat::types::name::{BasinName, BucketName};
 use leat::types::record::{AppendInput, FencingToken, Header, Record, SequencedRecord};
 use leat::types::time::Clock;
 
@@ -150,10 +150,12 @@ async fn named(cluster: &Cluster) -> BTreeSet<String> {
 /// The incarnations of all basins and buckets.
 async fn containers(cluster: &Cluster) -> Vec<(StreamKind, Incarnation)> {
     let mut containers = Vec::new();
-    if let Some(basin) = load::<BasinRecord>(&*cluster.store, &basin())
-        .await
-        .expect("readable")
-    {
+    for key in keys(cluster, key::BASINS).await {
+        let name = BasinName::try_from(&key[key::BASINS.len()..]).expect("valid");
+        let basin = load::<BasinRecord>(&*cluster.store, &name)
+            .await
+            .expect("readable")
+            .expect("there");
         containers.push((StreamKind::S2, basin.doc.header.incarnation));
     }
     for key in keys(cluster, key::BUCKETS).await {

@@ -73,6 +73,7 @@ pub(crate) fn describe(
         tail,
         lag_ms,
         due_ms,
+        search_ms,
     }: &Status,
 ) -> Map<String, Value> {
     let Subscription {
@@ -111,6 +112,10 @@ pub(crate) fn describe(
             "stream": settings.stream,
             "format": if settings.has_event_format { "events" } else { "records" },
             "delay_ms": settings.delay_ms,
+            "when": if settings.has_timers { "due" } else { "arrival" },
+            "clock": progress.timers.as_ref().map(|timers| rfc3339(timers.clock.due_ms())),
+            "next_due_at": due_ms.map(rfc3339),
+            "next_search_at": search_ms.map(rfc3339),
             "queue": settings.queue,
             "group_by_tag": settings.group_by_tag,
             "batch_bytes": settings.batch_bytes,

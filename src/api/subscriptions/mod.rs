@@ -10,13 +10,14 @@ use serde_json::json;
 
 use crate::api::destructive::{Deletion, check_query};
 use crate::api::http::subscriptions::{audit, authorize, authorize_wakes, describe};
-use crate::api::http::{access::Access, respond, uri::path_segment};
+use crate::api::http::{access::Access, audit::Audit, respond, uri::path_segment};
 use crate::api::state::Api;
 use crate::api::subscriptions::requests::{Create, Update, parse_history};
 use crate::api::v1::error::{Code, Error, Result, from_durable};
 use crate::api::v1::extract::{Json, Query};
-use crate::service::subscriptions;
-use crate::types::{access::Operation, error::Invalid, event::Declined, name::ContainerName};
+use crate::service::{s2::StreamRef, subscriptions};
+use crate::types::name::{BasinName, ContainerName, StreamName};
+use crate::types::{access::Operation, error::Invalid, event::Declined};
 use crate::types::{stream::Provision, subscription::SubscriptionName};
 
 /// Subscriptions in a page of a listing.
@@ -138,12 +139,13 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
     let history = parse_history(body.history.as_deref())?;
     let (mut settings, tuning) = body.check()?;
     tuning.apply(service.subscriptions(), &mut settings).await?;
-    let create = Box::pin(
-        service
-            .subscriptions()
-            .manage()
-            .subscribe(&container, &name, settings, position, history),
-    );
+    let manage = service.subscriptions().manage();
+    if let ContainerName::Basin(basin) = &container
+        && let Some(stream) = Box::pin(manage.stream_to_index(&container, &settings)).await?
+    {
+        Box::pin(index(&access, basin, &stream)).await?;
+    }
+    let create = Box::pin(manage.subscribe(&container, &name, settings, position, history));
     let (status, provision) = audit(&access, "create-subscription", &container, &name)
         .run(create)
         .await?;
@@ -153,6 +155,16 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
         StatusCode::OK
     };
     Ok(respond::json(code, &describe(&status)))
+}
+
+/// Prepares a stream without events for timers, with the permission that `PUT …/index` needs.
+async fn index(access: &Access, basin: &BasinName, name: &StreamName) -> Result<()> {
+    let (service, name) = access.stream(&[Operation::ReconfigureStream], basin, name)?;
+    let audit = Audit::stream(access, Operation::ReconfigureStream, basin, &name)
+        .detail("index".to_owned());
+    let stream = StreamRef::new(basin.clone(), name);
+    audit.run(service.events().index(&stream)).await?;
+    Ok(())
 }
 
 async fn show(access: Access, uri: Uri) -> Result<Response> {
@@ -178,6 +190,7 @@ async fn change(access: Access, uri: Uri, Json(body): Json<Update>) -> Result<Re
     let audit =
         audit(&access, "change-subscription", &container, &name).detail(body.for_audit(&name));
     body.check_keeps_receiver(&doc.settings)?;
+    body.check_keeps_when(&doc.settings)?;
     let change = body.check()?;
     let status = audit
         .run(Box::pin(

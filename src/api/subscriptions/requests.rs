@@ -11,6 +11,7 @@ use crate::api::http::subscriptions::within;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::service::subscriptions::{Change, Chosen, Delivery, Settings, TIMEOUT_MS_MAX, Tuning};
 use crate::types::capped::{List, Texts};
+use crate::types::due::DueTime;
 use crate::types::error::{Invalid, check_length};
 use crate::types::event::History;
 use crate::types::limits::{BATCH_RECORDS_MAX, REQUEST_ELEMENTS_MAX, TERM_BYTES_MAX};
@@ -49,6 +50,7 @@ pub(super) struct Create {
     pub(super) position: Option<u64>,
     pub(super) history: Option<String>,
     format: Option<Format>,
+    when: Option<When>,
     delay_ms: Option<u64>,
     batch_events: Option<u64>,
     batch_bytes: Option<u64>,
@@ -65,6 +67,14 @@ pub(super) struct Create {
 enum Format {
     Records,
     Events,
+}
+
+/// When events are sent.
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum When {
+    Arrival,
+    Due,
 }
 
 fn invalid(Invalid(why): Invalid) -> Error {
@@ -97,6 +107,17 @@ impl Create {
         if let Some(tag) = &self.group_by_tag {
             check_length("`group_by_tag`", tag.len(), 1..=TERM_BYTES_MAX).map_err(invalid)?;
         }
+        let has_timers = self.when == Some(When::Due);
+        if has_timers && self.stream.is_none() {
+            return Err(Error::invalid(
+                "`when` \"due\" needs a `stream`: a subscription of the feed has no timers",
+            ));
+        }
+        if has_timers && self.format == Some(Format::Records) {
+            return Err(Error::invalid(
+                "`when` \"due\" sends events, because records have no `due_at`: leave out `format`",
+            ));
+        }
         let mut settings = Settings {
             delivery: Delivery::Events.into(),
             url: self.url,
@@ -104,7 +125,8 @@ impl Create {
             stream: self.stream,
             prefix,
             types: types.into_iter().collect(),
-            has_event_format: self.format == Some(Format::Events),
+            has_timers,
+            has_event_format: has_timers || self.format == Some(Format::Events),
             batch_events: BATCH_RECORDS_MAX as u64,
             timeout_ms: TIMEOUT_MS_MAX,
             ..Settings::default()
@@ -132,6 +154,8 @@ pub(super) struct Update {
     paused: Option<bool>,
     position: Option<u64>,
     history: Option<String>,
+    clock: Option<Box<RawValue>>,
+    when: Option<When>,
     url: Patch<String>,
     queue: Patch<String>,
     query: Patch<Query>,
@@ -166,10 +190,29 @@ impl Update {
         let queue = self.queue.clone().apply(None);
         let new_url = matches!(self.url, Patch::Set(_));
         let new_secrets = self.headers != Patch::Keep || self.secret != Patch::Keep;
+        let clock = self.clock().ok().flatten().map(DueTime::ms);
         json!({
-            "name": name.as_str(), "paused": paused, "position": position, "new_url": new_url, "queue": queue,
+            "name": name.as_str(), "paused": paused, "position": position, "clock": clock, "new_url": new_url, "queue": queue,
             "new_query": self.query != Patch::Keep, "new_secrets": new_secrets, "skip": skip, "park": park, "resend": resend, "discard": discard,
         }).to_string()
+    }
+
+    fn clock(&self) -> Result<Option<DueTime>> {
+        let parsed = self.clock.as_deref().map(DueTime::from_json).transpose();
+        parsed.map_err(|Invalid(why)| Error::invalid(why.replacen("`due_at`", "`clock`", 1)))
+    }
+
+    /// Refuses another `when` than a subscription has.
+    pub(super) fn check_keeps_when(&self, settings: &Settings) -> Result<()> {
+        if self
+            .when
+            .is_some_and(|when| (when == When::Due) != settings.has_timers)
+        {
+            return Err(Error::invalid(
+                "`when` cannot change, because that would drop waiting timers or send them twice: create another subscription",
+            ));
+        }
+        Ok(())
     }
 
     /// Refuses `null` for the URL or queue that a subscription has.
@@ -188,6 +231,7 @@ impl Update {
     }
 
     pub(super) fn check(self) -> Result<Change> {
+        let clock = self.clock()?;
         let Self {
             paused,
             position,
@@ -254,6 +298,7 @@ impl Update {
         Ok(Change {
             paused,
             position,
+            clock,
             history: parse_history(self.history.as_deref())?,
             url,
             query,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::runtime::reserve::Loan;
 use crate::service::durable::{Append, DurableRef};
+use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::outcome::{Refusal, Sent, Span, named_event};
@@ -13,6 +14,7 @@ use crate::service::subscriptions::payload::{self, Batch, Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::signing::sign_standard;
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::timers::{DueTimers, Steps};
 use crate::service::subscriptions::webhooks::{Answer, Call};
 use crate::service::subscriptions::{Shared, queues, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription};
@@ -28,12 +30,34 @@ const TINY_BODY_BYTES: usize = 16 * 1_024;
 /// Time for the answer to an empty batch.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The events that an attempt may send, unless it resends a parked one.
+pub(super) enum Due {
+    /// Those from the position of the subscription up to this one.
+    Before(u64),
+    Timers(DueTimers),
+}
+
+impl Due {
+    /// Follows a scan that has found work. The attempt must commit `doc` as this leaves it.
+    pub(super) async fn find(source: &Source, doc: &mut Subscription) -> Result<Self> {
+        if doc.progress.next_timer().is_some() {
+            return Ok(Self::Timers(Steps::new(source, doc)?.due_timers().await?));
+        }
+        let end = if doc.progress.timers.is_some() {
+            Steps::new(source, doc)?.arrivals_end().await?
+        } else {
+            Delay::new(source, &doc.settings).due_end().await?
+        };
+        // The scan has found the next event due, even if the time was set back since.
+        Ok(Self::Before(end.max(doc.progress.position + 1)))
+    }
+}
+
 /// The attempt that a version of a subscription has committed.
 pub(super) struct Attempt<'a> {
     source: &'a Source,
     doc: &'a Subscription,
-    /// Position of the first event that is delayed.
-    due_end: u64,
+    due: &'a Due,
     /// When it stops waiting for the receiver.
     end: Deadline,
     /// Half of its time, which belongs to the receiver.
@@ -57,7 +81,7 @@ impl<'a> Attempt<'a> {
     pub(super) async fn run(
         source: &'a Source,
         doc: &'a Subscription,
-        due_end: u64,
+        due: &'a Due,
         process_end: Option<Deadline>,
     ) -> Sent {
         let available = |time: Duration| process_end.map_or(time, |end| time.min(end.remaining()));
@@ -67,7 +91,7 @@ impl<'a> Attempt<'a> {
         let mut attempt = Self {
             source,
             doc,
-            due_end,
+            due,
             end: Deadline::after(timeout),
             halfway: Deadline::after(timeout / 2),
             span: None,
@@ -75,14 +99,15 @@ impl<'a> Attempt<'a> {
             timeout_cause: Cause::Outage,
         };
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
-        let late = |_| {
-            let message = format!("no answer within {} ms", timeout.as_millis());
-            Err(Refusal::new(attempt.timeout_cause, message))
+        let mut refusal = match sent {
+            Ok(Ok(sent)) => return sent,
+            Ok(Err(refusal)) => refusal,
+            Err(_elapsed) => {
+                let message = format!("no answer within {} ms", timeout.as_millis());
+                Refusal::new(attempt.timeout_cause, message)
+            }
         };
-        let mut refusal = match sent.unwrap_or_else(late) {
-            Ok(sent) => return sent,
-            Err(refusal) => refusal,
-        };
+        let had_all_time = timeout == limit && attempt.timeout_cause == Cause::Unclear;
         refusal.collection_epoch = collection_epoch;
         let mut sent = refusal.into_outcome(attempt.span, &attempt.labels);
         match &mut sent {
@@ -91,11 +116,7 @@ impl<'a> Attempt<'a> {
                 done: None,
                 refusal,
                 ..
-            } if refusal.cause == Cause::Unclear => {
-                if timeout == limit && attempt.timeout_cause == Cause::Unclear {
-                    refusal.cause = Cause::Content;
-                }
-            }
+            } if refusal.cause == Cause::Unclear && had_all_time => refusal.cause = Cause::Content,
             Sent::Failed(refusal, Some(span)) if refusal.cause == Cause::Unclear => {
                 let may_park =
                     doc.settings.park_after.is_some() && span.events == 1 && !span.is_resent;
@@ -291,16 +312,26 @@ impl<'a> Attempt<'a> {
             return Ok(Batch {
                 events: vec![event],
                 next: progress.position,
+                clock: None,
                 is_resent: true,
                 origin: Positions(self.source).origin(self.doc)?,
                 parked_in: copy.history.map(History),
             });
         }
-        let page = SourceReader(self.source)
-            .read_range(settings, progress.position..self.due_end, bytes_max)
+        let end = match self.due {
+            Due::Before(end) => *end,
+            Due::Timers(timers) => return Box::pin(self.batch_of_timers(timers, bytes_max)).await,
+        };
+        let mut page = SourceReader(self.source)
+            .read_range(settings, progress.position..end, bytes_max)
             .await?;
+        if let Some(timers) = &progress.timers {
+            page.events
+                .retain(|(_, record)| timers.is_sent_on_arrival(payload::timer_of(record)));
+        }
         let mut batch = Batch {
             next: page.next,
+            clock: None,
             events: page.into_events(progress.position).collect(),
             is_resent: false,
             // This comes after the read, so that it notices a history that has begun since the scan.
@@ -312,6 +343,17 @@ impl<'a> Attempt<'a> {
         batch.next = batch.next_after(count);
         batch.events.truncate(count);
         Ok(batch)
+    }
+
+    async fn batch_of_timers(&self, timers: &DueTimers, bytes_max: u64) -> Result<Batch> {
+        let deadline = Deadline::after(self.halfway.remaining() / 2);
+        let (events, clock) = timers.load(self.source, bytes_max, deadline).await?;
+        let origin = Positions(self.source).origin(self.doc)?;
+        Ok(Batch {
+            events,
+            clock: Some(clock),
+            ..Batch::empty(self.doc.progress.position, origin)
+        })
     }
 
     async fn append_wake_event(&self, stream: &DurableRef) -> Result<()> {

@@ -11,11 +11,12 @@ use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::timers::{Steps, resolve_clock};
 use crate::service::subscriptions::{
     COMMITS_MS, Subscriptions, TIMEOUT_MS_MAX, durable_ref, queues,
 };
 use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};
-use crate::types::{config::Patch, event::History, query::Query};
+use crate::types::{config::Patch, due::DueTime, event::History, query::Query};
 
 /// Streams that a request loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
@@ -77,6 +78,11 @@ impl Tuning {
                 "only a subscription with a `url` has `headers`, `secret` and `pause_on_gone`",
             ));
         }
+        if settings.delay_ms.is_some() && settings.has_timers {
+            return Err(Error::invalid(
+                "a subscription with `when` \"due\" has no `delay_ms`: add the delay to the `due_at` of its events",
+            ));
+        }
         if settings.delay_ms.is_some() && settings.stream.is_none() {
             return Err(Error::invalid(
                 "`delay_ms` needs a `stream`: a subscription of the feed cannot be delayed",
@@ -117,6 +123,8 @@ impl Chosen {
 pub(crate) struct Change {
     pub(crate) paused: Option<bool>,
     pub(crate) position: Option<u64>,
+    /// Time from which on timers are sent.
+    pub(crate) clock: Option<DueTime>,
     /// History in which the client has read the positions of this change.
     pub(crate) history: Option<History>,
     pub(crate) url: Option<String>,
@@ -141,6 +149,7 @@ impl Change {
         source: &Source,
         mut doc: Subscription,
     ) -> Result<Subscription> {
+        let selects_other_timers = self.selects_other_timers(&doc)?;
         if doc.settings.delivery() == Delivery::Events
             && !doc.progress.is_paused
             && self.position.is_none()
@@ -201,18 +210,41 @@ impl Change {
                 "a subscription of a bucket can change only `paused`, `position` and `url`",
             ));
         }
+        let now_ms = source.subscriptions.context.now_ms();
+        if let Some(time) = self.clock {
+            doc.progress.set_clock(resolve_clock(time, now_ms)?);
+        }
+        if selects_other_timers {
+            Box::pin(Steps::new(source, &mut doc)?.renew_agenda()).await;
+        }
         let progress = &mut doc.progress;
         progress.is_paused = self.paused.unwrap_or(progress.is_paused);
-        let now_ms = source.subscriptions.context.now_ms();
         match &mut progress.wake {
             Some(wake) if wake.has_failed => wake.due_ms = now_ms,
             // An operator must be able to end a lease that a wrong clock has put far into the future.
             Some(wake) if wake.id.is_empty() => {
-                wake.due_ms = wake.due_ms.min(now_ms + TIMEOUT_MS_MAX + COMMITS_MS)
+                wake.due_ms = wake.due_ms.min(now_ms + TIMEOUT_MS_MAX + COMMITS_MS);
             }
             _ => {}
         }
         Ok(doc)
+    }
+
+    /// Whether other timers wait below the position after this change. Fails if it does not fit the subscription.
+    fn selects_other_timers(&self, doc: &Subscription) -> Result<bool> {
+        if self.clock.is_some() && !doc.settings.has_timers {
+            return Err(Error::invalid(
+                "only a subscription with `when` \"due\" has a `clock`",
+            ));
+        }
+        let selects_others = doc.settings.has_timers
+            && (self.clock.is_some() || self.position.is_some() || self.new_query(doc).is_some());
+        if selects_others && self.skip.or(self.park).is_some() {
+            return Err(Error::invalid(
+                "a new `query` or `clock` can change which timer is the next: `skip` or `park` in a request of its own",
+            ));
+        }
+        Ok(selects_others)
     }
 
     fn new_query(&self, doc: &Subscription) -> Option<&Query> {
@@ -225,6 +257,9 @@ impl Change {
     async fn fix_position(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
         if self.new_query(doc).is_some() {
             return catch_up(source, doc).await;
+        }
+        if doc.progress.has_fixed_cursors() {
+            return Ok(());
         }
         // A subscription whose events cannot be read must still pause.
         if self.paused == Some(true) && catch_up(source, doc).await.is_err() {
@@ -274,7 +309,12 @@ impl Change {
     async fn apply_to_events(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
         if let Some(position) = self.skip.or(self.park) {
             Box::pin(self.check_passes_no_other(source, doc, position)).await?;
-            scan(source, doc).await?;
+            let work = scan(source, doc).await?;
+            if doc.settings.has_timers && work.since_ms().is_none() {
+                return Err(Error::invalid(format!(
+                    "only a timer that is due can be skipped or parked, and none is; got {position}"
+                )));
+            }
             let next = SourceReader(source).next_event(doc).await?;
             let next = next.map(|event| event.position());
             if next != Some(position) {
@@ -324,6 +364,10 @@ async fn catch_up(source: &Source, doc: &mut Subscription) -> Result<()> {
 /// Continues at the position of a client. Everything before it counts as acknowledged.
 async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
     let position = resolve_position(source, position).await?;
+    if doc.settings.has_timers && !doc.progress.is_paused {
+        // The stored clock can lie far behind the one that the status shows. If the scan fails, the move may be the remedy.
+        let _ = Box::pin(scan(source, doc)).await;
+    }
     let positions = Positions(source);
     positions.accept_loss(doc).await?;
     doc.set_history(positions.history()?);

@@ -79,7 +79,15 @@ impl Documents<'_> {
             .doc
             .header
             .next(base.doc.header.incarnation, State::Live);
-        self.commit(Some(base), next).await
+        let outcome = self.commit(Some(base), next).await?;
+        let events = next
+            .progress
+            .expired_events
+            .saturating_sub(base.doc.progress.expired_events);
+        if next.settings.has_timers && events > 0 && matches!(outcome, Outcome::Committed(_)) {
+            tracing::error!(events, container = %next.container, subscription = %next.name, "events that may have been timers are gone");
+        }
+        Ok(outcome)
     }
 
     /// Commits what `change` makes of a subscription, if that differs. Starts over while others come first.

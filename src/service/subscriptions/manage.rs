@@ -18,11 +18,12 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::Status;
+use crate::service::subscriptions::timers::{self, Steps};
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::is_parked;
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::{
-    ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Topic,
+    Cursor, ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Timers, Topic,
 };
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::store::list_all;
@@ -116,6 +117,12 @@ impl Management<'_> {
             },
         };
         new.set_history(Positions(&source).history()?);
+        if settings.has_timers {
+            timers::check_retention(&source)?;
+            let oldest = resolve_position(&source, 0).await?;
+            new.progress.timers = Some(Timers::new(Cursor::after_due(new.created_at_ms), oldest));
+            Box::pin(Steps::new(&source, &mut new)?.renew_agenda()).await;
+        }
         add_streams(self.subscriptions, &mut new, &settings.streams).await?;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored)?;
@@ -126,6 +133,30 @@ impl Management<'_> {
         };
         Documents(self.subscriptions).announce(&source.topic).await;
         Ok((Status::committed(&source, stored, tail).await, provision))
+    }
+
+    /// The stream that must get an event index before a subscription with these settings is created, if any.
+    pub(crate) async fn stream_to_index(
+        self,
+        container: &ContainerName,
+        settings: &Settings,
+    ) -> Result<Option<StreamName>> {
+        if !settings.has_timers {
+            return Ok(None);
+        }
+        let source = self.required_source(container, settings).await?;
+        let version = source.version()?;
+        if version.doc.header.event_index().is_some() {
+            return Ok(None);
+        }
+        // A request that will be refused must not change the stream.
+        self.subscriptions
+            .check_url(settings.url.as_deref())
+            .await?;
+        if !version.doc.header.has_default_retention() {
+            timers::check_retention(&source)?;
+        }
+        Ok(Some(source.stream.identity.name.clone()))
     }
 
     /// The feed or stream that these settings follow.
@@ -152,6 +183,9 @@ impl Management<'_> {
             .ok_or_else(|| ServiceError::StreamNotFound(name.to_string()))?;
         let why = match &source.version()?.doc {
             found if found.is_feed() => "is the feed: leave out `stream`",
+            found if found.cipher.is_some() && settings.has_timers => {
+                "is encrypted, which hides the due times of its events"
+            }
             found if found.cipher.is_some() && !settings.query.is_empty() => {
                 "is encrypted, which hides types and tags from a `query`"
             }
@@ -392,6 +426,9 @@ impl Management<'_> {
             new.progress.move_to(position);
         }
         new.progress.position = new.progress.position.min(tail);
+        if new.settings.has_timers {
+            timers::build_index(&source).await;
+        }
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         if stored.container == *container {
             Ok(())

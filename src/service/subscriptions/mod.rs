@@ -7,7 +7,7 @@
 //! | `manage`, `change`, `status`, `workers` | requests of operators, and of workers |
 //! | `documents` | creates, changes and ends the stored documents |
 //! | `source`, `reader` | the feed or stream that a subscription follows, and reads of its events |
-//! | `scan`, `delay` | finds the next work of a subscription, and when it is due |
+//! | `scan`, `work`, `delay`, `timers` | finds the next work of a subscription, and when it is due |
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
@@ -39,8 +39,10 @@ mod signing;
 mod source;
 mod status;
 mod sweep;
+mod timers;
 mod wake_streams;
 mod webhooks;
+mod work;
 mod workers;
 
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ use crate::service::subscriptions::error::Error;
 use crate::service::subscriptions::payload::{Batch, Event, Label};
 use crate::service::subscriptions::webhooks::Answer;
 use crate::storage::format::subscription::{
-    Cause, FailedBatch, Failure, Phase, Progress, Subscription, retry_pause_ms,
+    Cause, Cursor, FailedBatch, Failure, Phase, Progress, Subscription, retry_pause_ms,
 };
 
 /// Longest pause for which a receiver can ask.
@@ -25,6 +25,8 @@ pub(super) struct Span {
     pub(super) events: u64,
     expired: u64,
     pub(super) next: u64,
+    /// The clock after them, if they move that instead of the position.
+    clock: Option<Cursor>,
     pub(super) is_resent: bool,
 }
 
@@ -32,25 +34,33 @@ impl Span {
     /// The first events of a batch.
     pub(super) fn of(batch: &Batch, count: usize) -> Self {
         Self {
-            first: batch.next_after(0),
-            last: batch.next_after(count.saturating_sub(1)),
+            first: batch.position_at(0),
+            last: batch.position_at(count.saturating_sub(1)),
             events: count as u64,
             expired: match batch.events.first() {
                 Some(Event::Expired { count, .. }) => *count,
                 _ => 0,
             },
             next: batch.next_after(count),
+            clock: batch.clock_after(count),
             is_resent: batch.is_resent,
         }
     }
 
     /// Its events before this one, if there are any.
-    fn before(self, position: u64, labels: &[Label]) -> Option<Self> {
-        let earlier = labels.iter().take_while(|label| label.position < position);
+    fn before(self, event: &Label, labels: &[Label]) -> Option<Self> {
+        let earlier = labels
+            .iter()
+            .take_while(|label| label.position != event.position);
         Some(Self {
             last: earlier.clone().last()?.position,
             events: earlier.count() as u64,
-            next: position,
+            next: if self.clock.is_some() {
+                self.next
+            } else {
+                event.position
+            },
+            clock: self.clock.and(event.timer),
             ..self
         })
     }
@@ -58,6 +68,9 @@ impl Span {
     /// Records that the receiver has these events.
     fn acknowledge(self, progress: &mut Progress, now_ms: u64) {
         progress.position = self.next;
+        if let Some(clock) = self.clock {
+            progress.timers_mut().advance(clock);
+        }
         progress.scanned_from = None;
         progress.failures = 0;
         progress.miss(self.expired, now_ms);
@@ -73,6 +86,7 @@ impl Span {
             events: 1,
             expired: if is_first { self.expired } else { 0 },
             next: position + 1,
+            clock: None,
             is_resent: self.is_resent,
         }
     }
@@ -215,7 +229,7 @@ impl Refusal {
             self.retry_after = Duration::ZERO;
         }
         let is_too_large = self.cause == Cause::Size;
-        match span.before(position, labels) {
+        match span.before(label, labels) {
             Some(done) if is_too_large && self.retry_after.is_zero() => Sent::Batch(done),
             None if is_too_large || span.is_resent => Sent::Failed(self, Some(span)),
             done => {
@@ -361,6 +375,9 @@ impl Sent {
             }
             Self::Batch(span) => {
                 span.acknowledge(progress, now_ms);
+                if let Some(timers) = &mut progress.timers {
+                    timers.end_turn();
+                }
                 progress.end_wake();
             }
             Self::Done => progress.complete_wake(),

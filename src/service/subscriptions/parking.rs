@@ -72,7 +72,7 @@ impl Parking<'_> {
             let event = match SourceReader(source).next_event(doc).await? {
                 // More events may have expired since the attempt.
                 Some(Event::Expired { position: last, .. }) if last >= position => {
-                    let count = (position + 1).saturating_sub(doc.progress.position);
+                    let count = (position + 1).saturating_sub(doc.progress.next_position());
                     let earlier_copy = doc.progress.batches.parked.get(&position).copied();
                     return Ok(
                         earlier_copy.unwrap_or(Parked::of_expired(count, self.0.context.now_ms()))

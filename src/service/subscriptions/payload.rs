@@ -8,7 +8,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::storage::cas::header::DocumentHeader;
-use crate::storage::format::subscription::{Link, Settings, Subscription};
+use crate::storage::format::subscription::{Cursor, Link, Settings, Subscription};
+use crate::types::due::DueTime;
 use crate::types::event::{History, StoredEvent};
 use crate::types::event_json::EventJson;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
@@ -27,6 +28,13 @@ pub(super) struct Label {
     pub(super) position: u64,
     /// The type of the event, or else the kind of the change.
     pub(super) event_type: String,
+    pub(super) timer: Option<Cursor>,
+}
+
+/// The place of a record in the order of timers, if it has a due time.
+pub(super) fn timer_of(record: &SequencedRecord) -> Option<Cursor> {
+    let terms = Header::terms(&record.headers, Source::Stream)?;
+    Some(Cursor::of(DueTime::in_tags(&terms.tags)?, record.seq_num))
 }
 
 /// An event for a receiver.
@@ -46,6 +54,13 @@ impl Event {
         }
     }
 
+    pub(super) fn timer(&self) -> Option<Cursor> {
+        match self {
+            Self::Expired { .. } => None,
+            Self::Change(_, record) => timer_of(record),
+        }
+    }
+
     pub(super) fn label(&self) -> Label {
         let name = match self {
             Self::Expired { .. } => "expired".as_bytes(),
@@ -57,6 +72,7 @@ impl Event {
         let shown = name.get(..LOGGED_TYPE_BYTES_MAX).unwrap_or(name);
         Label {
             position: self.position(),
+            timer: self.timer(),
             event_type: String::from_utf8_lossy(shown).into_owned(),
         }
     }
@@ -224,6 +240,8 @@ pub(super) struct Batch {
     pub(super) events: Vec<Event>,
     /// Position of the subscription after them.
     pub(super) next: u64,
+    /// The clock after them, if that has found them. They are then in its order, and do not move the position.
+    pub(super) clock: Option<Cursor>,
     pub(super) is_resent: bool,
     pub(super) origin: Origin,
     /// History of the position of a resent event, if that is an earlier one.
@@ -236,6 +254,7 @@ impl Batch {
         Self {
             events: Vec::new(),
             next,
+            clock: None,
             is_resent: false,
             origin,
             parked_in: None,
@@ -256,7 +275,22 @@ impl Batch {
 
     /// Position of the subscription once the receiver has this many of the events.
     pub(super) fn next_after(&self, count: usize) -> u64 {
-        self.events.get(count).map_or(self.next, Event::position)
+        if self.clock.is_some() {
+            self.next
+        } else {
+            self.position_at(count)
+        }
+    }
+
+    /// The clock once the receiver has this many of the events, if they move it.
+    pub(super) fn clock_after(&self, count: usize) -> Option<Cursor> {
+        let end = self.clock?;
+        Some(self.events.get(count).and_then(Event::timer).unwrap_or(end))
+    }
+
+    /// Position of an event, or else the one after the batch.
+    pub(super) fn position_at(&self, index: usize) -> u64 {
+        self.events.get(index).map_or(self.next, Event::position)
     }
 
     /// A body with the events in this range, or as many as fit, and their number. The first may become a reference.
@@ -271,13 +305,18 @@ impl Batch {
             None if self.is_resent => r#""resent":true,"#.to_owned(),
             None => String::new(),
         };
+        let when = if doc.settings.has_timers {
+            r#""when":"due","#
+        } else {
+            ""
+        };
         // These names need no escapes.
         let name = &doc.name;
         let basin = doc.container.as_str();
         let Origin { feed, history } = &self.origin;
         let body = |next: u64, events: &str| {
             let head = format!(
-                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}","history":"{history}",{resent}"next_position":{next},"events":["#
+                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}","history":"{history}",{when}{resent}"next_position":{next},"events":["#
             );
             // The budget counts the length of a body, so it must have no spare capacity.
             [head.as_str(), events, "]}"].concat()

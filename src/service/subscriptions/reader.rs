@@ -70,9 +70,9 @@ impl SourceReader<'_> {
         Ok(page)
     }
 
-    /// The event at the position of a subscription, or the expired ones there.
+    /// The next event of a subscription after a scan, or the expired ones in its place.
     pub(super) async fn next_event(self, doc: &Subscription) -> Result<Option<Event>> {
-        let from = doc.progress.position;
+        let from = doc.progress.next_position();
         if from >= self.0.tail()? {
             return Ok(None);
         }

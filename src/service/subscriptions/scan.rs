@@ -9,7 +9,9 @@ use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reader::{SelectedEvents, SourceReader};
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::timers::Steps;
 use crate::service::subscriptions::wake_streams;
+use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Delivery, Settings, Subscription};
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
@@ -20,32 +22,12 @@ const PAGES_MAX: usize = 32;
 /// Streams that are looked up at the same time.
 const LOOKUPS_AT_ONCE: usize = 32;
 
-/// What a scan has found for a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    None,
-    /// An event or message has waited for its delivery since this time.
-    Due {
-        since_ms: u64,
-    },
-    /// The next event must wait for the delay of the subscription.
-    Delayed {
-        due_ms: u64,
-    },
-}
-
-impl Work {
-    pub(super) fn since_ms(self) -> Option<u64> {
-        match self {
-            Self::Due { since_ms } => Some(since_ms),
-            Self::None | Self::Delayed { .. } => None,
-        }
-    }
-}
-
 /// Advances a subscription towards the tail, as far as that needs no delivery.
 pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work> {
     Positions(source).check(doc).await?;
+    if doc.progress.timers.is_some() {
+        return Box::pin(Steps::new(source, doc)?.scan()).await;
+    }
     let from = doc.progress.scanned_from.unwrap_or(doc.progress.position);
     let work = scan_pages(source, doc).await?;
     // All events before a due one are due, too.

@@ -308,8 +308,8 @@ impl Scheduler {
         is_awaited.then_some(source)
     }
 
-    /// When a server looks for delayed events that another one has committed. That server may stop before they are due, and one round
-    /// within each delay finds them in time.
+    /// When a server looks for delayed events and timers that another one has committed. That server may stop before they are due, and
+    /// one round within each delay finds them in time.
     fn next_watch(&self) -> Option<Instant> {
         let senders = self.slots.values().filter_map(|slot| slot.sender.as_ref());
         let delay = senders.filter_map(|sender| sender.idle_delay()).min()?;

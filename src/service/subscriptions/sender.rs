@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
-use crate::service::subscriptions::attempt::Attempt;
-use crate::service::subscriptions::delay::Delay;
+use crate::service::subscriptions::attempt::{Attempt, Due};
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
 use crate::service::subscriptions::payload::Label;
-use crate::service::subscriptions::scan::{Work, scan};
+use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::work::Work;
 use crate::service::subscriptions::{COMMITS_MS, Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
@@ -119,9 +119,12 @@ impl Sender {
         }
     }
 
-    /// The delay of the subscription, if it has a delay and no event waits.
+    /// How soon a new event can be due, if the subscription is idle and lets events wait.
     pub(super) fn idle_delay(&self) -> Option<Duration> {
         let (_, scanned) = self.idle.as_ref()?;
+        if scanned.settings.has_timers {
+            return Some(Duration::ZERO);
+        }
         scanned.settings.delay_ms.map(Duration::from_millis)
     }
 
@@ -151,12 +154,12 @@ impl Sender {
         let mut idle = self.idle.take();
         let had_reached_tail = std::mem::take(&mut self.has_reached_tail);
         if let Some((base, scanned)) = &mut idle
-            && scan(&self.source, scanned).await? == Work::None
-            && scanned.progress.position >= self.source.tail()?
+            && let work = scan(&self.source, scanned).await?
+            && let Some(next) = self.idle_until(scanned, work)?
             && self.needs_no_commit(base, scanned)?
         {
             self.idle = idle;
-            return Ok(Next::OnEvent);
+            return Ok(next);
         }
         let subscriptions = self.source.subscriptions.clone();
         let documents = Documents(&subscriptions);
@@ -203,34 +206,48 @@ impl Sender {
         if server_end.is_some_and(|end| end.remaining() < LAST_CALL_MIN) {
             return Ok(Next::OnEvent);
         }
-        if had_reached_tail {
+        if had_reached_tail && next.progress.next_timer().is_none() {
             return Ok(Next::After(BATCH_PAUSE));
         }
-        // The scan has found the next event due, even if the clock was set back since.
-        let due_end = Delay::new(&self.source, &next.settings).due_end().await?;
-        let due_end = due_end.max(next.progress.position + 1);
+        let due = Box::pin(Due::find(&self.source, &mut next)).await?;
         let now_ms = subscriptions.context.now_ms();
         next.progress
             .start_attempt(now_ms, now_ms + next.settings.timeout_ms + COMMITS_MS);
         if let Outcome::Committed(_) = documents.replace(&base, &mut next).await? {
             drop(permit);
-            self.attempt(&next, due_end).await?;
+            self.attempt(&next, &due).await?;
         }
         Ok(Next::After(Duration::ZERO))
+    }
+
+    /// When to scan again, if nothing is due and a new event can change that.
+    fn idle_until(&self, scanned: &Subscription, work: Work) -> Result<Option<Next>> {
+        let now_ms = self.source.subscriptions.context.now_ms();
+        Ok(match work {
+            Work::None if scanned.progress.position >= self.source.tail()? => Some(Next::OnEvent),
+            Work::Delayed { due_ms: at_ms } | Work::Search { at_ms }
+                if scanned.settings.has_timers =>
+            {
+                Some(Next::After(Duration::from_millis(
+                    at_ms.saturating_sub(now_ms),
+                )))
+            }
+            _ => None,
+        })
     }
 
     /// Ends a step that has nothing to send. It stores the scan if that is worth a commit.
     async fn rest(&mut self, base: Stored, mut scanned: Subscription, work: Work) -> Result<Next> {
         let subscriptions = &self.source.subscriptions;
         if self.needs_no_commit(&base, &scanned)? {
+            if let Some(next) = self.idle_until(&scanned, work)? {
+                self.idle = Some((base, scanned));
+                return Ok(next);
+            }
             if let Work::Delayed { due_ms } = work {
                 let pause =
                     Duration::from_millis(due_ms.saturating_sub(subscriptions.context.now_ms()));
                 return Ok(Next::Retry(pause.max(BATCH_PAUSE)));
-            }
-            if scanned.progress.position >= self.source.tail()? {
-                self.idle = Some((base, scanned));
-                return Ok(Next::OnEvent);
             }
         }
         scanned.progress.end_wake();
@@ -278,15 +295,20 @@ impl Sender {
             .retention_secs()?
             .is_some_and(|secs| secs < SHORT_RETENTION_SECS);
         Ok(stored.wake.is_none()
+            && !scanned.progress.has_searched_since(stored)
             && position < stored.position + if expires_soon { 1 } else { SKIPPED_MAX })
     }
 
     /// Sends the committed wake of `doc`, and stores the outcome.
-    async fn attempt(&mut self, doc: &Subscription, due_end: u64) -> Result<()> {
-        let tail = self.source.tail()?.min(due_end);
+    async fn attempt(&mut self, doc: &Subscription, due: &Due) -> Result<()> {
+        let tail = match due {
+            Due::Before(end) if !doc.settings.has_timers => self.source.tail()?.min(*end),
+            _ => self.source.tail()?,
+        };
         let server_end = self.source.subscriptions.shared.calls_end.get().copied();
-        let sent = Attempt::run(&self.source, doc, due_end, self.process_end.or(server_end)).await;
+        let sent = Attempt::run(&self.source, doc, due, self.process_end.or(server_end)).await;
         self.has_reached_tail = doc.stream.is_some()
+            && matches!(due, Due::Before(_))
             && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
         let outcome = match &sent {
             Sent::Failed(refusal, span) => {
@@ -336,7 +358,8 @@ impl Sender {
             let position = verdict.position(current)?;
             // Expired events have the position of the last of them, which can lie ahead.
             let is_next = current.progress.position == doc.progress.position
-                && position >= doc.progress.position;
+                && current.progress.next_timer() == doc.progress.next_timer()
+                && position >= doc.progress.next_position();
             is_next.then_some(position)
         };
         let Some(position) = due(doc) else {

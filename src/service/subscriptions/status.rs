@@ -5,8 +5,9 @@ use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
-use crate::service::subscriptions::scan::{Work, scan};
+use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::{timers, work::Work};
 use crate::storage::format::identity::Identity;
 use crate::storage::format::subscription::{Delivery, Entry, Failure, Subscription};
 use crate::types::{error::describe, name::StreamName};
@@ -17,8 +18,10 @@ pub(crate) struct Status {
     pub(crate) doc: Subscription,
     pub(crate) tail: u64,
     pub(crate) lag_ms: u64,
-    /// When the next event is due, if it is delayed.
+    /// When the next event is due, if it must wait.
     pub(crate) due_ms: Option<u64>,
+    /// When the search for the next timer continues, if none is known.
+    pub(crate) search_ms: Option<u64>,
 }
 
 impl Status {
@@ -38,6 +41,7 @@ impl Status {
             tail: 0,
             lag_ms: 0,
             due_ms: None,
+            search_ms: None,
         }
     }
 
@@ -48,6 +52,7 @@ impl Status {
             tail,
             lag_ms: 0,
             due_ms: None,
+            search_ms: None,
         })
     }
 
@@ -64,8 +69,10 @@ impl Status {
             .filter(|error| !error.is_unfinished())
             .map(ToString::to_string);
         // The retention may have been shortened since the delay was set.
-        let delay_error = Delay::new(source, &doc.settings).check().err();
-        let blocked = blocked.or(delay_error.map(|error| error.to_string()));
+        let health = Delay::new(source, &doc.settings)
+            .check()
+            .and(timers::check_health(source, &doc));
+        let blocked = blocked.or(health.err().map(|error| error.to_string()));
         let (work, problem) = match scan(source, &mut scanned).await {
             // The operator needs the subscription to move it past events that are damaged or refused.
             Err(error @ Error::Other(_)) if source.feed.is_none() => {
@@ -88,9 +95,10 @@ impl Status {
             });
         }
         let lag_ms = lag_ms(source, &scanned, work.since_ms()).await;
-        let due_ms = match work {
-            Work::Delayed { due_ms } => Some(due_ms),
-            Work::None | Work::Due { .. } => None,
+        let (due_ms, search_ms) = match work {
+            Work::Delayed { due_ms } => (Some(due_ms), None),
+            Work::Search { at_ms } => (None, Some(at_ms)),
+            Work::None | Work::Due { .. } => (None, None),
         };
         if !doc.progress.is_paused {
             doc = scanned;
@@ -102,6 +110,7 @@ impl Status {
             tail,
             lag_ms,
             due_ms,
+            search_ms,
         })
     }
 }
@@ -112,6 +121,10 @@ impl Status {
 pub(super) async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option<u64>) -> u64 {
     let Some(since_ms) = since_ms else { return 0 };
     let since_ms = match Box::pin(arrival_ms(source, doc)).await {
+        // The scan of timers yields the due time, or else 0.
+        arrived_ms if doc.settings.has_timers => {
+            since_ms.max(arrived_ms.unwrap_or(doc.created_at_ms))
+        }
         // A later time is that of another incarnation.
         Some(arrived_ms) if source.feed.is_none() || arrived_ms < since_ms => arrived_ms,
         _ => since_ms,

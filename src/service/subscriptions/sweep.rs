@@ -12,7 +12,9 @@ use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::lag_ms;
-use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Topic};
+use crate::service::subscriptions::timers::check_health;
+use crate::service::subscriptions::work::Work;
+use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Progress, Topic};
 use crate::storage::key;
 use crate::store::list_all;
 use crate::types::{error::describe, name::ContainerName, time::Deadline};
@@ -199,7 +201,11 @@ async fn visit(
             ..Found::default()
         });
     }
-    let waits_since_ms = scan(source, &mut next).await?.since_ms();
+    let mut scanned = next.clone();
+    let work = scan(source, &mut scanned).await?;
+    if should_store(&scanned.progress, &next.progress) {
+        next.clone_from(&scanned);
+    }
     // The worker that has read the wake event may have died before its claim.
     if next.progress.wake.as_ref().is_some_and(|wake| {
         wake.phase() == Phase::Announced && wake.due_ms < subscriptions.context.now_ms()
@@ -210,17 +216,28 @@ async fn visit(
         // After a conflict, another process is at work.
         documents.replace(&base, &mut next).await?;
     }
-    // A delayed event counts, too, because the timer or reminder for it may be lost.
-    let has_work = waits_since_ms.is_some()
+    // Later work counts, too, because the reminder for it may be lost.
+    let has_work = work != Work::None
         || next.progress.batches.to_resend().is_some()
-        || next.progress.position < source.tail()?;
+        || scanned.progress.position < source.tail()?;
+    // Such timers are late or lost without any lag, so no other alarm would tell.
+    let failures = check_health(source, &scanned).err().map_or(0, |error| {
+        let what = format!("subscription `{}` of {}", entry.name, entry.container);
+        Found::failure(&error, &what).failures
+    });
     Ok(Found {
-        lag_ms: lag_ms(source, &next, waits_since_ms).await,
+        lag_ms: lag_ms(source, &scanned, work.since_ms()).await,
         parked_events,
         needs_delivery: next
             .progress
             .phase()
             .map_or(has_work, |phase| phase != Phase::Announced),
-        failures: 0,
+        failures,
     })
+}
+
+/// Whether a sweep stores its scan. The clock of timers advances with each scan, which alone is not worth a commit.
+fn should_store(scanned: &Progress, stored: &Progress) -> bool {
+    let has_news = scanned.position != stored.position || scanned.has_searched_since(stored);
+    stored.timers.is_none() || (has_news && !stored.has_fixed_cursors())
 }

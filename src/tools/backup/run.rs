@@ -219,7 +219,7 @@ impl Run {
                 }
                 found => found?.map(|mut doc| {
                     doc.header = doc.header.without_history();
-                    doc.encode().to_vec()
+                    doc.encode_saved().to_vec()
                 }),
             };
             if let Some(document) = document {

@@ -13,6 +13,7 @@ import re
 import secrets
 import subprocess
 import sys
+import time
 import urllib.error
 import urllib.request
 import zipfile
@@ -212,6 +213,22 @@ def delay() -> None:
     assert int(event["SentTimestamp"]) >= event["timestamp"] + DELAY_MS, event
     assert sweeps() == sweeps_before
     # No reminder is left when no event waits.
+    wait_for("an empty queue", is_queue_empty)
+
+
+@step("timers are sent no earlier than their times, without a further append or a sweep")
+def timers() -> None:
+    queue = aws.client("sqs").create_queue(QueueName="deadlines")["QueueUrl"]
+    stream, path = leat.append("first"), "/basins/test-basin/subscriptions/timers"
+    leat.call("PATCH", f"/streams/{stream}", {"retention_policy": {"infinite": {}}})
+    leat.call("PUT", path, {"stream": stream, "queue": "deadlines", "when": "due"})
+    now_ms = int(time.time() * 1000)
+    events = [{"type": "reminder", "due_at": now_ms + after_ms} for after_ms in (DELAY_MS, -DELAY_MS)]
+    leat.call("POST", f"/streams/{stream}/events", {"events": events})
+    received = receive(queue, 2)
+    assert sorted(event["position"] for event in received) == [1, 2], received
+    assert all(int(event["SentTimestamp"]) >= event["due_at"] for event in received), received
+    # No reminder is left when no timer waits.
     wait_for("an empty queue", is_queue_empty)
 
 

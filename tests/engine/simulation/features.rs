@@ -386,6 +386,8 @@ fn with_subscriptions(plan: Plan) -> Plan {
     let jobs = [
         vec![AppendMessage; 4],
         vec![Work; 4],
+        vec![AppendTimers; 5],
+        vec![OperateTimers; 3],
         vec![DeleteMessages, Pause, Rewind, ParkOrResend],
     ];
     plan.actions

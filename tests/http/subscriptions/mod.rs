@@ -18,6 +18,7 @@ mod refusals;
 mod restarts;
 mod restores;
 mod streams;
+mod timers;
 mod wakes;
 
 use std::{sync::Arc, time::Duration};

@@ -18,6 +18,7 @@
 mod batches;
 mod progress;
 mod settings;
+mod timers;
 
 use bytes::Bytes;
 use data_encoding::BASE32_DNSSEC;
@@ -26,6 +27,7 @@ use prost::Message;
 pub(crate) use batches::{Cause, FailedBatch, PARKED_MAX, Parked};
 pub(crate) use progress::{Failure, Link, NAMED_STREAMS_MAX, Phase, Progress, retry_pause_ms};
 pub(crate) use settings::{Delivery, Settings};
+pub(crate) use timers::{Agenda, Cursor, Step, Timers};
 
 use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
 use crate::storage::format::manifest::Manifest;
@@ -45,6 +47,8 @@ pub(crate) const PUBLIC_KEYS: &str = "subscriptions/keys";
 pub(crate) const HANDED_OVER: &str = "subscriptions/handed-over";
 
 const KIND: u8 = b'w';
+/// Kind of a subscription of timers in a backup. An earlier release cannot read it, and so cannot restore it without its clock.
+const SAVED_TIMERS_KIND: u8 = b'x';
 const WHAT: &str = "subscription";
 
 /// A container as a part of keys.
@@ -287,10 +291,37 @@ impl Subscription {
         self.progress.lost_from.or(is_beyond_tail.then_some(tail))
     }
 
+    /// The document for a backup.
+    pub(crate) fn encode_saved(&self) -> Bytes {
+        self.encode_as(if self.settings.has_timers {
+            SAVED_TIMERS_KIND
+        } else {
+            KIND
+        })
+    }
+
+    fn encode_as(&self, kind: u8) -> Bytes {
+        let proto = SubscriptionProto {
+            header: Some(self.header.to_proto()),
+            container: container_key(&self.container),
+            name: self.name.to_string(),
+            feed: self.feed.as_bytes().to_vec(),
+            stream: self
+                .stream
+                .map(|hash| hash.as_bytes().to_vec())
+                .unwrap_or_default(),
+            created_at_ms: self.created_at_ms,
+            settings: self.settings.clone(),
+            progress: self.progress.clone(),
+        };
+        frame::seal_for(self.writer(), kind, &proto.encode_to_vec())
+    }
+
     /// Reads a document of any subscription.
     pub(crate) fn decode_any(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new(WHAT, why);
-        let opened = frame::open_as(KIND, WHAT, bytes)?;
+        let opened = frame::open_as(KIND, WHAT, bytes)
+            .or_else(|error| frame::open_as(SAVED_TIMERS_KIND, WHAT, bytes).or(Err(error)))?;
         let proto = SubscriptionProto::decode(opened.payload)
             .map_err(|error| damaged(&error.to_string()))?;
         Ok(Self {
@@ -323,7 +354,9 @@ impl Document for Subscription {
     fn writer(&self) -> u8 {
         let is_plain =
             self.settings.is_known_to_all_releases() && self.progress.batches.parked.is_empty();
-        if self.settings.has_format_or_delay() {
+        if self.settings.has_timers {
+            frame::TIMERS_WRITER
+        } else if self.settings.has_format_or_delay() {
             frame::DELAYING_WRITER
         } else if is_plain {
             self.header.writer()
@@ -333,20 +366,7 @@ impl Document for Subscription {
     }
 
     fn encode(&self) -> Bytes {
-        let proto = SubscriptionProto {
-            header: Some(self.header.to_proto()),
-            container: container_key(&self.container),
-            name: self.name.to_string(),
-            feed: self.feed.as_bytes().to_vec(),
-            stream: self
-                .stream
-                .map(|hash| hash.as_bytes().to_vec())
-                .unwrap_or_default(),
-            created_at_ms: self.created_at_ms,
-            settings: self.settings.clone(),
-            progress: self.progress.clone(),
-        };
-        frame::seal_for(self.writer(), KIND, &proto.encode_to_vec())
+        self.encode_as(KIND)
     }
 
     fn decode(bytes: &Bytes, id: &SubscriptionKey) -> Result<Self, Damaged> {
@@ -369,6 +389,9 @@ impl Document for Subscription {
                 "a subscription keeps its feed, and its generation never decreases".to_owned(),
             );
         }
+        if next.progress.has_moved_during_wake(&self.progress) {
+            return Err("the cursors of timers move only with the end of their wake".to_owned());
+        }
         Ok(())
     }
 }
@@ -385,5 +408,19 @@ mod tests {
         assert_eq!(doc.settings.delay_ms, Some(900_000));
         assert_eq!(doc.header.min_writer, frame::DELAYING_WRITER);
         assert_eq!(doc.encode(), frozen[..]);
+    }
+
+    #[test]
+    fn the_frozen_example_of_writer_version_9_is_read_and_written() {
+        let frozen = include_bytes!("../../../../tests/fixtures/subscription-9-timers.bin");
+        let doc = Subscription::decode_any(&Bytes::from_static(frozen)).unwrap();
+        let timers = doc.progress.timers.as_ref().unwrap();
+        assert!(doc.settings.has_timers);
+        assert_eq!(timers.clock, Cursor::start_of(1_798_624_504));
+        assert_eq!(timers.agenda.seconds(), [1_798_624_551, 2_211_624_000]);
+        assert_eq!(doc.encode(), frozen[..]);
+        let saved = doc.encode_saved();
+        assert!(saved.starts_with(b"LEATx"));
+        assert_eq!(Subscription::decode_any(&saved).unwrap(), doc);
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use prost::{Enumeration, Message};
 
 use crate::storage::format::subscription::batches::Batches;
+use crate::storage::format::subscription::timers::{Cursor, Step, Timers};
 use crate::types::feed::FeedEvent;
 use crate::types::id::{random_below, random_hex};
 
@@ -149,9 +150,65 @@ pub(crate) struct Progress {
     /// are not due yet. Earlier releases drop it.
     #[prost(uint64, optional, tag = "14")]
     pub(crate) scanned_from: Option<u64>,
+    #[prost(message, optional, tag = "15")]
+    pub(crate) timers: Option<Timers>,
 }
 
 impl Progress {
+    /// For a subscription of timers only.
+    pub(crate) fn timers_mut(&mut self) -> &mut Timers {
+        self.timers.as_mut().expect("the subscription has timers")
+    }
+
+    /// The clock, if the next batch begins there and not at the position.
+    pub(crate) fn next_timer(&self) -> Option<Cursor> {
+        let timers = self.timers.as_ref()?;
+        (timers.step() == Step::Clock).then_some(timers.clock)
+    }
+
+    /// Position of the next event, after a scan has found that due.
+    pub(crate) fn next_position(&self) -> u64 {
+        self.next_timer()
+            .map_or(self.position, |timer| timer.position)
+    }
+
+    /// Whether no scan may be stored beside the wake. Its outcome would pass timers that its search has not seen.
+    pub(crate) fn has_fixed_cursors(&self) -> bool {
+        self.timers.is_some() && self.wake.as_ref().is_some_and(|wake| !wake.id.is_empty())
+    }
+
+    pub(super) fn has_moved_during_wake(&self, former: &Self) -> bool {
+        let has_moved = self.position != former.position || self.timers != former.timers;
+        has_moved && self.has_fixed_cursors() && self.wake == former.wake
+    }
+
+    /// Whether a scan has learned something about timers that the next one should not have to repeat.
+    pub(crate) fn has_searched_since(&self, stored: &Self) -> bool {
+        let both = self.timers.as_ref().zip(stored.timers.as_ref());
+        both.is_some_and(|(timers, stored)| timers.is_worth_storing(stored))
+    }
+
+    /// Continues with the timers from another time on.
+    pub(crate) fn set_clock(&mut self, clock: Cursor) {
+        self.timers_mut().clock = clock;
+        self.restart_at(self.position);
+        self.moves += 1;
+    }
+
+    /// Records that events below the position are gone.
+    pub(crate) fn miss_timers(&mut self, count: u64, now_ms: u64) {
+        if count > 0 {
+            self.expired_events += count;
+            let message = format!(
+                "{count} events were trimmed, expired or lost; any timers that waited among them will not come"
+            );
+            self.last_error = Some(Failure {
+                at_ms: now_ms,
+                message,
+            });
+        }
+    }
+
     /// Time since which the oldest message of a tracked stream waits.
     pub(crate) fn pending_since_ms(&self) -> Option<u64> {
         self.links
@@ -270,7 +327,13 @@ impl Progress {
 
     /// Continues after the next event, which is skipped or parked.
     pub(crate) fn pass(&mut self, position: u64) {
-        self.restart_at(position + 1);
+        if let Some(timer) = self.next_timer() {
+            self.timers_mut()
+                .advance(Cursor { position, ..timer }.next());
+            self.restart_at(self.position);
+        } else {
+            self.restart_at(position + 1);
+        }
     }
 
     pub(crate) fn phase(&self) -> Option<Phase> {

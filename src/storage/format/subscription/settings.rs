@@ -97,6 +97,9 @@ pub(crate) struct Settings {
     /// Time from the arrival of an event in the followed stream until it is sent.
     #[prost(uint64, optional, tag = "24")]
     pub(crate) delay_ms: Option<u64>,
+    /// Whether each event is sent at its due time.
+    #[prost(bool, tag = "25")]
+    pub(crate) has_timers: bool,
 }
 
 impl Settings {

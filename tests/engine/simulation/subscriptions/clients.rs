@@ -18,6 +18,7 @@ use tower::ServiceExt;
 use super::format::{EventsRead, Format};
 use super::pace::{Pace, stop_early};
 use super::single::{self, Single};
+use super::timers::{self, Timers};
 use crate::simulation::client::Client;
 use crate::simulation::plan::{Role, millis};
 use crate::simulation::{MINUTE, SECOND, one_in, pick};
@@ -48,6 +49,7 @@ pub(in crate::simulation) struct Deliveries {
     /// Wake events after which a worker has claimed.
     wake_events: usize,
     pub(super) single: Single,
+    pub(super) timers: Timers,
     pub(super) pace: Pace,
 }
 
@@ -112,10 +114,15 @@ impl Node {
         token: &str,
         body: Value,
     ) -> (u16, Value) {
+        let basin = if path.starts_with(timers::STREAM) {
+            timers::BASIN
+        } else {
+            BASIN
+        };
         let request = http::Request::builder()
             .method(method)
             .uri(format!("/v1/{path}"))
-            .header("s2-basin", BASIN);
+            .header("s2-basin", basin);
         let request = request
             .header("content-type", "application/json")
             .header("authorization", format!("Bearer {token}"));
@@ -175,6 +182,12 @@ impl Node {
                     .await;
                 match remaining.map(|remaining| remaining.pause(millis(SECOND))) {
                     Ok(None) => return,
+                    // The reminder for a distant timer is lost.
+                    Ok(Some(pause))
+                        if container.as_str() == timers::BASIN && pause > end.remaining() =>
+                    {
+                        return;
+                    }
                     again => {
                         sleep(again.ok().flatten().unwrap_or_default() + millis(5 * SECOND)).await;
                     }
@@ -182,7 +195,7 @@ impl Node {
             }
         };
         futures::future::join_all(
-            [BASIN, "chats"].map(|name| deliver(name.try_into().expect("valid"))),
+            [BASIN, "chats", timers::BASIN].map(|name| deliver(name.try_into().expect("valid"))),
         )
         .await;
     }
@@ -494,6 +507,9 @@ impl Webhooks for Receiver {
         }
         let node = self.0.upgrade().expect("the process runs");
         let batch = serde_json::from_slice(&call.body).expect("JSON");
+        if call.url == "timers" {
+            return Ok(timers::receive(&node, &batch).await);
+        }
         if call.url == "single" {
             return Ok(single::receive(&node, &batch).await);
         }

@@ -1,11 +1,12 @@
 //! Subscriptions of all types, with receivers and workers that fail.
 //!
-//! One follows the feed of the basin, and one the first stream. Those of Durable Streams have a bucket of their own.
+//! One follows the feed of the basin, and one the first stream. Those of Durable Streams have a bucket of their own, and timers a basin.
 
 mod clients;
 mod format;
 mod pace;
 mod single;
+mod timers;
 
 pub(super) use self::clients::{Deliveries, Node};
 use super::client::Client;
@@ -25,6 +26,8 @@ pub(super) enum SubscriptionJob {
     /// A move to the start, or a new query.
     Rewind,
     ParkOrResend,
+    AppendTimers,
+    OperateTimers,
 }
 
 impl SubscriptionJob {
@@ -34,6 +37,8 @@ impl SubscriptionJob {
             Self::AppendMessage => node.append_message(batch.records[0].into()).await,
             Self::DeleteMessages => node.delete_stream().await,
             Self::Work => _ = node.work().await,
+            Self::AppendTimers => timers::append(&node).await,
+            Self::OperateTimers => _ = timers::operate(&node).await,
             Self::Pause => single::pause(&node, batch).await,
             Self::Rewind if one_in(2) => single::change_query(&node).await,
             Self::Rewind => single::rewind(&node).await,
@@ -46,6 +51,7 @@ pub(super) async fn set_up(client: Client) {
     let node = Node::new(client);
     node.set_up().await;
     single::set_up(&node).await;
+    timers::set_up(&node).await;
 }
 
 /// Follows the end of the faults. Checks that each subscription delivers everything, unless a user or a loss has ended it.
@@ -90,4 +96,5 @@ pub(super) fn check(site: &mut Site) {
             "{repeats} events were sent again after their confirmation"
         );
     }
+    timers::check(site);
 }

@@ -1,0 +1,203 @@
+//! Finds the first timers of some seconds in the event index.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+
+use crate::engine::{Limit, MatchPage, StreamEvents};
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::payload::{Event, timer_of};
+use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::source::Source;
+use crate::storage::format::subscription::{Cursor, Progress, Settings};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::query::{self, Pattern, Query};
+use crate::types::record::{Header, SequencedRecord};
+use crate::types::{due::DueTime, event::Direction, time::Deadline};
+
+/// Ranges of timers that an attempt loads at the same time.
+const LOADS_AT_ONCE: usize = 16;
+
+/// Timers in their order, with their sizes.
+pub(super) type Found = BTreeMap<Cursor, u64>;
+
+/// Searches the known version of a stream for a subscription, and reports in its progress what is gone.
+pub(super) struct Search<'a> {
+    pub(super) source: &'a Source,
+    pub(super) query: Query,
+}
+
+impl Search<'_> {
+    /// The first matches of the query among some positions.
+    pub(super) async fn matches(
+        &self,
+        progress: &mut Progress,
+        positions: Range<u64>,
+    ) -> Result<MatchPage> {
+        self.page(
+            progress,
+            Pattern::Query(&self.query),
+            positions,
+            BATCH_RECORDS_MAX,
+        )
+        .await
+    }
+
+    async fn page(
+        &self,
+        progress: &mut Progress,
+        pattern: Pattern<'_>,
+        positions: Range<u64>,
+        count: usize,
+    ) -> Result<MatchPage> {
+        let subscriptions = &self.source.subscriptions;
+        let _permit = subscriptions.shared.scans.acquire().await;
+        let version = self.source.version()?;
+        let bytes = BATCH_METERED_BYTES_MAX;
+        let limit = Limit { count, bytes };
+        let events = StreamEvents(&self.source.stream);
+        let read = Box::pin(events.read(&version, pattern, Direction::Forwards, positions, limit));
+        let page = read.await.map_err(|error| self.source.failed(error))?;
+        let position = progress.position;
+        let removed = progress.timers_mut().note_oldest(page.oldest, position);
+        progress.miss_timers(removed, subscriptions.context.now_ms());
+        Ok(page)
+    }
+
+    /// The first `count` timers that wait below the position in these ascending seconds.
+    pub(super) async fn first(
+        &self,
+        progress: &mut Progress,
+        seconds: &[u64],
+        count: usize,
+    ) -> Result<Found> {
+        let clock = progress.timers_mut().clock;
+        let mut found = Found::new();
+        // The timers of a crowded second that are done must not be read for each batch.
+        let has_begun = clock.position > 0 && seconds.first() == Some(&clock.second);
+        let (begun, whole) = seconds.split_at(has_begun.into());
+        for (seconds, from) in [(begun, clock.position), (whole, 0)] {
+            let mut rest = from..progress.position;
+            let mut page_count = count;
+            while !rest.is_empty() {
+                // Positions rise, so only an earlier second can displace the last timer.
+                let last = found.keys().next_back().filter(|_| found.len() == count);
+                let open =
+                    seconds.partition_point(|second| last.is_none_or(|last| *second < last.second));
+                let tags = tags_of(seconds.split_at(open).0);
+                if tags.is_empty() {
+                    break;
+                }
+                let pattern = Pattern::Timers {
+                    query: &self.query,
+                    tags: &tags,
+                };
+                let page = self
+                    .page(progress, pattern, rest.clone(), page_count)
+                    .await?;
+                if page.rest == rest {
+                    return Err(Error::invalid("the search for timers makes no progress"));
+                }
+                self.add(progress, &page, &mut found);
+                while found.len() > count {
+                    found.pop_last();
+                }
+                rest = page.rest;
+                page_count = (4 * page_count).min(BATCH_RECORDS_MAX);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Adds the timers of a page, and reports its placeholders.
+    fn add(&self, progress: &mut Progress, page: &MatchPage, found: &mut Found) {
+        let mut lost = 0;
+        for record in &page.records {
+            if is_placeholder(record) {
+                lost += progress.timers_mut().note_placeholder(record.seq_num);
+            } else if let Some(timer) = timer_of(record) {
+                found.insert(timer, record.metered_bytes());
+            }
+        }
+        progress.miss_timers(lost, self.source.subscriptions.context.now_ms());
+    }
+}
+
+pub(super) fn is_placeholder(record: &SequencedRecord) -> bool {
+    Header::terms(&record.headers, query::Source::Stream).is_some_and(|terms| terms.is_lost)
+}
+
+/// The fewest tags that find the timers of these ascending seconds, and no others.
+fn tags_of(seconds: &[u64]) -> Vec<Bytes> {
+    let mut tags = Vec::new();
+    for minute in seconds.chunk_by(|second, next| second / 60 == next / 60) {
+        let times = minute.iter().copied().map(DueTime::from_second);
+        if minute.len() == 60 {
+            tags.extend(times.take(1).map(DueTime::minute_tag));
+        } else {
+            tags.extend(times.map(DueTime::second_tag));
+        }
+    }
+    tags
+}
+
+/// The next timers from the clock on, all of which are due.
+pub(in crate::service::subscriptions) struct DueTimers {
+    pub(super) found: Found,
+    /// The clock once all of them are done.
+    pub(super) end: Cursor,
+}
+
+impl DueTimers {
+    /// Loads the first of them, as many as fit and arrive by the deadline. Also yields the clock after those.
+    pub(in crate::service::subscriptions) async fn load(
+        &self,
+        source: &Source,
+        bytes_max: u64,
+        deadline: Deadline,
+    ) -> Result<(Vec<Event>, Cursor)> {
+        let all = &Settings::default();
+        let reads = futures::stream::iter(self.ranges(bytes_max));
+        let reads = reads.map(|range| SourceReader(source).read_range(all, range, bytes_max));
+        let mut pages = reads.buffered(LOADS_AT_ONCE);
+        let mut expected = self.found.keys().copied().peekable();
+        let mut events = Vec::new();
+        while let Some(page) = pages.try_next().await? {
+            // After a page that lacks a timer, no further one is the expected one.
+            for (event, record) in page.events {
+                if expected
+                    .next_if(|next| timer_of(&record) == Some(*next))
+                    .is_some()
+                {
+                    events.push(Event::Change(event, record));
+                }
+            }
+            if deadline.has_passed() {
+                break;
+            }
+        }
+        if events.is_empty() {
+            return Err(Error::invalid(
+                "not called: the next timer has just been removed",
+            ));
+        }
+        Ok((events, expected.next().unwrap_or(self.end)))
+    }
+
+    /// The positions of the first timers that fit.
+    fn ranges(&self, bytes_max: u64) -> Vec<Range<u64>> {
+        let mut ranges = Vec::<Range<u64>>::new();
+        let mut bytes = 0;
+        for (timer, size) in &self.found {
+            bytes += size;
+            match ranges.last_mut() {
+                Some(_) if bytes > bytes_max => break,
+                Some(last) if last.end == timer.position => last.end += 1,
+                _ => ranges.push(timer.position..timer.position + 1),
+            }
+        }
+        ranges
+    }
+}

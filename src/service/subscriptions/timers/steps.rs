@@ -1,0 +1,217 @@
+//! The two steps that advance a subscription of timers: arrivals and clock.
+
+use std::time::Duration;
+
+use crate::engine::MatchPage;
+use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::payload::timer_of;
+use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::timers::search::{DueTimers, Search, is_placeholder};
+use crate::service::subscriptions::work::Work;
+use crate::storage::format::subscription::{Agenda, Cursor, Progress, Step, Subscription};
+use crate::types::time::Deadline;
+
+/// Reads or searches of each step in one scan, and the time after which it begins no further one.
+const READS_MAX: usize = 32;
+const TIME_MAX: Duration = Duration::from_millis(500);
+/// Seconds in an agenda. Every commit writes all of them.
+const AGENDA_SECONDS_MAX: usize = 256;
+/// Time that one search adds to an empty agenda, and how long before its start that search is due.
+const SEARCHED_SECS: u64 = 60 * 60;
+const AHEAD_SECS: u64 = 24 * 60 * 60;
+
+/// Changes a copy of a subscription. Whoever stores that copy must end or replace its wake.
+pub(in crate::service::subscriptions) struct Steps<'a> {
+    search: Search<'a>,
+    progress: &'a mut Progress,
+    agenda_seconds_max: usize,
+    batch_events: u64,
+    now_ms: u64,
+}
+
+impl<'a> Steps<'a> {
+    pub(in crate::service::subscriptions) fn new(
+        source: &'a Source,
+        doc: &'a mut Subscription,
+    ) -> Result<Self> {
+        // Tests with a tiny index need a tiny agenda, too.
+        let index = source.version()?.doc.header.event_index();
+        let span = index.and_then(|index| usize::try_from(index.span(0, 0).end).ok());
+        let query = doc.settings.to_query();
+        Ok(Self {
+            search: Search { source, query },
+            progress: &mut doc.progress,
+            agenda_seconds_max: span.unwrap_or(usize::MAX).min(AGENDA_SECONDS_MAX),
+            batch_events: doc.settings.batch_events,
+            now_ms: source.subscriptions.context.now_ms(),
+        })
+    }
+
+    /// Advances both cursors as far as that needs no delivery. If an event is due, the cursor of its step is then at that event.
+    pub(in crate::service::subscriptions) async fn scan(mut self) -> Result<Work> {
+        let timers = self.progress.timers_mut();
+        // A search ahead must not hold up arrivals, even if it fails.
+        if timers.step() == Step::Clock
+            && timers.agenda.next_second() <= self.now_ms / 1_000
+            && let due @ Work::Due { .. } = self.scan_clock().await?
+        {
+            return Ok(due);
+        }
+        self.progress.timers_mut().set_step(Step::Arrivals);
+        let mut work = self.scan_arrivals().await?;
+        if work.since_ms().is_none() {
+            work = self.scan_clock().await?.or_earlier(work);
+        }
+        self.progress.timers_mut().tick(self.now_ms);
+        Ok(work)
+    }
+
+    /// Moves the position to the first event that the clock will not find.
+    async fn scan_arrivals(&mut self) -> Result<Work> {
+        let tail = self.search.source.tail()?;
+        let deadline = Deadline::after(TIME_MAX);
+        for _ in 0..READS_MAX {
+            let page = self.read_arrivals(tail).await?;
+            if page.oldest.min(tail) > self.progress.position {
+                return Ok(Work::Due { since_ms: 0 });
+            }
+            let timers = self.progress.timers_mut();
+            let mut records = page.records.iter();
+            if let Some(first) = records.find(|record| timers.is_sent_on_arrival(timer_of(record)))
+            {
+                self.progress.position = first.seq_num;
+                // A process whose time is ahead may have advanced the clock.
+                return Ok(match timer_of(first).map_or(0, Cursor::due_ms) {
+                    due_ms if due_ms > self.now_ms => Work::Delayed { due_ms },
+                    since_ms => Work::Due { since_ms },
+                });
+            }
+            self.progress.position = page.rest.start;
+            if page.rest.is_empty() {
+                return Ok(Work::None);
+            }
+            if deadline.has_passed() {
+                break;
+            }
+        }
+        Ok(Work::Search { at_ms: self.now_ms })
+    }
+
+    /// Reads from the position on, and adds to the agenda what is left to the clock.
+    async fn read_arrivals(&mut self, tail: u64) -> Result<MatchPage> {
+        let positions = self.progress.position..tail;
+        let page = self.search.matches(self.progress, positions).await?;
+        self.add_to_agenda(page.records.iter().filter_map(timer_of));
+        Ok(page)
+    }
+
+    fn add_to_agenda(&mut self, found: impl Iterator<Item = Cursor>) {
+        let timers = self.progress.timers_mut();
+        for timer in found {
+            if timer >= timers.clock {
+                timers.agenda.add(timer.second, self.agenda_seconds_max);
+            }
+        }
+    }
+
+    /// Moves the clock to the first timer that is due.
+    async fn scan_clock(&mut self) -> Result<Work> {
+        let deadline = Deadline::after(TIME_MAX);
+        for _ in 0..READS_MAX {
+            match self.next_in_agenda() {
+                Work::Delayed { due_ms } if due_ms <= self.now_ms => {
+                    let due = self.find_due(due_ms, 1).await?;
+                    let timers = self.progress.timers_mut();
+                    if let Some(first) = due.found.keys().next() {
+                        timers.advance(*first);
+                        timers.set_step(Step::Clock);
+                        return Ok(Work::Due { since_ms: due_ms });
+                    }
+                    timers.advance(due.end);
+                }
+                Work::Search { at_ms } if at_ms <= self.now_ms && !deadline.has_passed() => {
+                    self.fill_agenda().await?
+                }
+                _ => break,
+            }
+        }
+        Ok(self.next_in_agenda())
+    }
+
+    fn next_in_agenda(&mut self) -> Work {
+        let agenda = &self.progress.timers_mut().agenda;
+        match agenda.next_second() {
+            Agenda::NEVER => Work::None,
+            end if agenda.seconds().is_empty() => Work::Search {
+                at_ms: end.saturating_sub(AHEAD_SECS) * 1_000,
+            },
+            second => Work::Delayed {
+                due_ms: second * 1_000,
+            },
+        }
+    }
+
+    /// Continues an empty agenda from the index.
+    async fn fill_agenda(&mut self) -> Result<()> {
+        let start = self.progress.timers_mut().agenda.next_second();
+        let mut end = (start + SEARCHED_SECS).next_multiple_of(60);
+        let seconds: Vec<_> = (start..end).collect();
+        let count = self.agenda_seconds_max;
+        let found = self.search.first(self.progress, &seconds, count).await?;
+        if let Some(last) = found.keys().nth(count - 1) {
+            end = last.second + 1;
+        }
+        self.progress.timers_mut().agenda = Agenda::empty_until(end);
+        self.add_to_agenda(found.into_keys());
+        Ok(())
+    }
+
+    /// The first `count` timers of the seconds that the agenda has until this time.
+    async fn find_due(&mut self, until_ms: u64, count: usize) -> Result<DueTimers> {
+        let timers = self.progress.timers_mut();
+        let mut seconds = timers.agenda.seconds().to_vec();
+        seconds.retain(|second| *second <= until_ms / 1_000);
+        let searched_to = seconds
+            .last()
+            .map_or(timers.clock, |last| Cursor::start_of(last + 1));
+        let found = self.search.first(self.progress, &seconds, count).await?;
+        let end = found
+            .keys()
+            .nth(count - 1)
+            .map_or(searched_to, |last| last.next());
+        Ok(DueTimers { found, end })
+    }
+
+    /// The timers of the next batch, after a scan has found the clock at one that is due.
+    pub(in crate::service::subscriptions) async fn due_timers(mut self) -> Result<DueTimers> {
+        let count = self.progress.batches.events_max(self.batch_events);
+        // The time of this process may have been set back since the scan.
+        let until_ms = self.now_ms.max(self.progress.timers_mut().clock.due_ms());
+        self.find_due(until_ms, usize::try_from(count).unwrap_or(1))
+            .await
+    }
+
+    /// The position that the next batch of arrivals must not pass. The agenda then has the timers before it.
+    pub(in crate::service::subscriptions) async fn arrivals_end(mut self) -> Result<u64> {
+        let page = self.read_arrivals(self.search.source.tail()?).await?;
+        let early = Cursor::after_due(self.now_ms)..self.progress.timers_mut().clock;
+        let mut timers = page.records.iter().filter_map(timer_of);
+        let first_early = timers.find(|timer| early.contains(timer));
+        Ok(first_early.map_or(page.rest.start, |timer| timer.position))
+    }
+
+    /// Begins the agenda again, after a client has changed which timers count. It is complete if one page has all matches.
+    pub(in crate::service::subscriptions) async fn renew_agenda(mut self) {
+        let timers = self.progress.timers_mut();
+        timers.agenda = Agenda::empty_until(timers.clock.second);
+        let position = self.progress.position;
+        // A change must not fail because of events that cannot be read. The clock reports them, and placeholders, too.
+        if let Ok(page) = self.search.matches(self.progress, 0..position).await
+            && page.rest.start == position
+            && !page.records.iter().any(is_placeholder)
+        {
+            self.progress.timers_mut().agenda = Agenda::empty_until(Agenda::NEVER);
+            self.add_to_agenda(page.records.iter().filter_map(timer_of));
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! What a subscription has to do next, and when (*pure*).
+
+/// What a scan has found for a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    None,
+    /// An event or message has waited for its delivery since this time.
+    Due {
+        since_ms: u64,
+    },
+    /// The next event must wait for the delay of the subscription, or for its own due time.
+    Delayed {
+        due_ms: u64,
+    },
+    /// No timer is known to wait, and the search for one continues at this time.
+    Search {
+        at_ms: u64,
+    },
+}
+
+impl Work {
+    pub(super) fn since_ms(self) -> Option<u64> {
+        match self {
+            Self::Due { since_ms } => Some(since_ms),
+            Self::None | Self::Delayed { .. } | Self::Search { .. } => None,
+        }
+    }
+
+    /// The time from which on it can be done.
+    pub(super) fn start_ms(self) -> Option<u64> {
+        match self {
+            Self::None => None,
+            Self::Due { .. } => Some(0),
+            Self::Delayed { due_ms: at_ms } | Self::Search { at_ms } => Some(at_ms),
+        }
+    }
+
+    /// This work, unless the other one comes first.
+    pub(super) fn or_earlier(self, other: Self) -> Self {
+        std::cmp::min_by_key(self, other, |work| work.start_ms().unwrap_or(u64::MAX))
+    }
+}

@@ -1,0 +1,402 @@
+//! A subscription of timers in a basin of its own: every timer comes, and none early.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leat::backup::{Backup, Copies, Expired, Mode, Selection};
+use leat::service::subscriptions::Answer;
+use leat::store::{Store, memory};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::clients::{Node, items, number};
+use super::pace::stop_at;
+use crate::simulation::plan::{Incident, SKEW_MS_MAX, millis};
+use crate::simulation::site::Site;
+use crate::simulation::world::START_MS;
+use crate::simulation::{HOUR, MINUTE, SECOND, bucket, one_in, pick};
+
+pub(super) const BASIN: &str = "timer-basin";
+pub(super) const STREAM: &str = "streams/timers";
+const PATH: &str = "basins/timer-basin/subscriptions/timers";
+const PACK_HEADER_BYTES: usize = 12;
+/// The first two are always selected, `added` once the query has changed, and `other` never. The receiver refuses `bad`.
+const TYPES: [&str; 4] = ["good", "bad", "added", "other"];
+
+/// An event whose append was acknowledged.
+#[derive(Clone, Debug)]
+struct Timer {
+    event_type: String,
+    /// 0 if it has no time.
+    due_ms: u64,
+}
+
+/// What the receiver must get, and what it has got. Events are named by their ids.
+#[derive(Clone, Debug, Default)]
+struct Account {
+    appended: BTreeMap<String, Timer>,
+    /// Time at which the query was known to select `added`.
+    added_ms: Option<u64>,
+    /// Number of the last call that has confirmed an event.
+    received: BTreeMap<String, u64>,
+}
+
+/// What its writers, its operator and its receiver have seen.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    account: Account,
+    calls: u64,
+    /// Positions whose erasure was confirmed during a pause, before any call could read them.
+    erased: BTreeSet<u64>,
+    is_pausing: bool,
+    /// The last complete backup, with what was appended before its start and received before its end.
+    saved: Option<(Arc<dyn Store>, Account)>,
+    violations: Vec<String>,
+}
+
+fn now_ms(node: &Node) -> u64 {
+    START_MS + node.client.host.now_ms()
+}
+
+/// The most by which the clock of a process can be wrong.
+fn error_ms(node: &Node) -> u64 {
+    let plan = &node.client.plan;
+    if plan.incidents.contains(&Incident::ClockStep) {
+        2 * SKEW_MS_MAX
+    } else {
+        plan.skew_ms.unsigned_abs()
+    }
+}
+
+/// Whether the process that calls has sent an event early. Only the error of its own clock excuses that.
+fn is_early(node: &Node, event: &Value) -> bool {
+    let skew_ms = node.client.host.state.lock().skew_ms;
+    let was_never_set = skew_ms == node.client.plan.skew_ms;
+    let error_ms = if was_never_set {
+        skew_ms.unsigned_abs()
+    } else {
+        error_ms(node)
+    };
+    let id = event["id"].as_str().unwrap_or_default();
+    let appended_ms = node
+        .seen()
+        .timers
+        .account
+        .appended
+        .get(id)
+        .map(|timer| timer.due_ms);
+    appended_ms.max(event["due_at"].as_u64()) > Some(now_ms(node) + error_ms)
+}
+
+async fn change(node: &Node, change: Value) -> Option<Value> {
+    let (status, shown) = node.send("PATCH", PATH, "", change).await;
+    (status == 200).then_some(shown)
+}
+
+pub(super) async fn set_up(node: &Node) {
+    for path in [&format!("basins/{BASIN}"), STREAM] {
+        let (status, answer) = node.send("PUT", path, "", json!({})).await;
+        assert_eq!(status, 201, "{answer}");
+    }
+    if one_in(2) {
+        append_at(
+            node,
+            [30 * SECOND, 50 * SECOND, HOUR]
+                .map(|ms| Some(now_ms(node) + ms))
+                .to_vec(),
+        )
+        .await;
+    }
+    let settings = json!({
+        "url": "timers", "stream": "timers", "when": "due", "query": [{"types": TYPES[..2]}], "timeout_ms": 2_000,
+        "park_after": pick(&[None, Some(1), Some(1)]), "batch_events": pick(&[2, 1_000, 1_000]),
+    });
+    let (status, answer) = node.send("PUT", PATH, "", settings).await;
+    assert_eq!(status, 201, "{answer}");
+    let store = &node.client.network.store;
+    for key in bucket::keys(store, &format!("subscriptions/documents/{BASIN}/")) {
+        assert!(
+            bucket::get(store, &key).starts_with(b"LEATw\x01\x09"),
+            "an earlier release would send all timers at once"
+        );
+    }
+}
+
+/// Appends timers that are overdue, near or far, and events without a time.
+pub(super) async fn append(node: &Node) {
+    let time = |_| {
+        let span_ms = pick(&[
+            4 * SECOND,
+            4 * SECOND,
+            8 * SECOND,
+            8 * SECOND,
+            30 * SECOND,
+            10 * MINUTE,
+            3 * HOUR,
+        ]);
+        (!one_in(10)).then(|| now_ms(node) - 2 * SECOND + fastrand::u64(..span_ms))
+    };
+    append_at(node, (0..pick(&[1, 3, 8])).map(time).collect()).await;
+}
+
+/// Yields the position of the first event.
+async fn append_at(node: &Node, times: Vec<Option<u64>>) -> Option<u64> {
+    let mut events = Vec::new();
+    let mut timers = Vec::new();
+    for due_ms in times {
+        let id = fastrand::u64(..).to_string();
+        let event_type = pick(&[TYPES[0], pick(&TYPES)]).to_owned();
+        events.push(json!({"type": event_type, "id": id, "due_at": due_ms, "data": "secret"}));
+        let due_ms = due_ms.unwrap_or(0);
+        timers.push((id, Timer { event_type, due_ms }));
+    }
+    let (_, answer) = node
+        .send(
+            "POST",
+            &format!("{STREAM}/events"),
+            "",
+            json!({"events": events}),
+        )
+        .await;
+    let first = answer["first"].as_u64()?;
+    node.seen().timers.account.appended.extend(timers);
+    Some(first)
+}
+
+/// Does one thing that an operator does.
+pub(super) async fn operate(node: &Node) -> Option<()> {
+    match fastrand::u8(..9) {
+        0 => erase_during_pause(node).await,
+        // A move would hide the timers that were lost before it.
+        1 if one_in(3) => rewind(node).await,
+        2 | 3 => {
+            let unused = format!("unused{}", fastrand::u32(..));
+            change(
+                node,
+                json!({"query": [{"types": TYPES[..3]}, {"types": [unused]}]}),
+            )
+            .await?;
+            node.seen()
+                .timers
+                .account
+                .added_ms
+                .get_or_insert(now_ms(node));
+            Some(())
+        }
+        4 => change(node, json!({"resend": "all"})).await.map(drop),
+        5 => save(node).await,
+        _ => {
+            let position = node.get(PATH).await.1["failed_batch"]["first"].as_u64()?;
+            change(node, json!({"park": position})).await.map(drop)
+        }
+    }
+}
+
+async fn erase_during_pause(node: &Node) -> Option<()> {
+    if std::mem::replace(&mut node.seen().timers.is_pausing, true) {
+        return None;
+    }
+    if change(node, json!({"paused": true})).await.is_some()
+        && let Some(position) = append_at(node, vec![Some(now_ms(node) + 2 * SECOND)]).await
+    {
+        let (status, _) = node
+            .send(
+                "POST",
+                &format!("{STREAM}/erase"),
+                "",
+                json!({"positions": [position]}),
+            )
+            .await;
+        node.seen()
+            .timers
+            .erased
+            .extend((status == 200).then_some(position));
+        sleep(millis(pick(&[SECOND, 8 * SECOND]))).await;
+    }
+    change(node, json!({"paused": false})).await?;
+    node.seen().timers.is_pausing = false;
+    Some(())
+}
+
+/// Moves the position or the clock back to the start. What they pass must come again.
+async fn rewind(node: &Node) -> Option<()> {
+    let calls = node.seen().timers.calls;
+    let (request, from_ms) = pick(&[
+        (json!({"position": 0}), 0),
+        (json!({"clock": START_MS - MINUTE}), 1),
+    ]);
+    change(node, request).await?;
+    let Account {
+        appended, received, ..
+    } = &mut node.seen().timers.account;
+    received.retain(|id, call| {
+        *call > calls || appended.get(id).is_none_or(|timer| timer.due_ms < from_ms)
+    });
+    Some(())
+}
+
+async fn save(node: &Node) -> Option<()> {
+    // The other checks of such a seed know only their own backup.
+    if node.client.plan.incidents.contains(&Incident::Backup) {
+        return None;
+    }
+    let mut account = node.seen().timers.account.clone();
+    let store = memory();
+    let backup = Backup::new(store.clone());
+    Box::pin(backup.save(&node.client.service, None, Copies::Changes))
+        .await
+        .ok()?;
+    let timers = &mut node.seen().timers;
+    account.received.extend(timers.account.received.clone());
+    timers.saved = Some((store, account));
+    Some(())
+}
+
+pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
+    let answer = |status| Answer::new(status, Bytes::new());
+    let events = items(&batch["events"]);
+    for event in events {
+        let is_erased = node
+            .seen()
+            .timers
+            .erased
+            .contains(&number(&event["position"]));
+        let rules = [
+            (batch["resent"] != true && is_early(node, event), "is early"),
+            (event["type"] == "other", "does not match"),
+            (is_erased && event["erased"] != true, "was erased"),
+            (batch["when"] != "due", "came without `when`"),
+        ];
+        let broken = rules.iter().filter(|(is_broken, _)| *is_broken);
+        node.seen()
+            .timers
+            .violations
+            .extend(broken.map(|(_, why)| format!("{event} {why}")));
+    }
+    if node.fails(8) {
+        return answer(503);
+    }
+    sleep(millis(fastrand::u64(
+        ..if node.fails(4) { 3 * SECOND } else { 50 },
+    )))
+    .await;
+    let stop = events
+        .iter()
+        .position(|event| node.fails(if event["type"] == "bad" { 1 } else { 6 }));
+    let timers = &mut node.seen().timers;
+    timers.calls += 1;
+    for event in &events[..stop.unwrap_or(events.len())] {
+        let id = event["id"].as_str().unwrap_or_default().to_owned();
+        timers.account.received.insert(id, timers.calls);
+    }
+    let Some(stop) = stop else {
+        return answer(200);
+    };
+    if one_in(4) {
+        return answer(500);
+    }
+    let mut stopped = stop_at(&events[stop], pick(&[413, 422, 422, 500, 503]));
+    stopped.refused.clone_from(&stopped.next);
+    stopped
+}
+
+/// Follows the end of the faults. Checks the subscription, and then what a restore makes of it.
+pub(super) fn check(site: &mut Site) {
+    let (_, shown) = site.complete(0, async |client| Node::new(client).get(PATH).await);
+    let is_served = shown["status"] == "paused" || number(&shown["lag_ms"]) < 3 * SKEW_MS_MAX;
+    assert!(is_served, "nobody delivers: {shown}");
+    check_all_come(site);
+    check_restore(site);
+    // Servers would look for timers in each minute of the following months.
+    site.complete(0, async |client| {
+        Node::new(client)
+            .send("DELETE", PATH, "", Value::Null)
+            .await
+    });
+}
+
+fn check_restore(site: &mut Site) {
+    let Some((store, account)) = site.history.lock().deliveries.timers.saved.take() else {
+        return;
+    };
+    let has_saved_form = |key: &String| {
+        let object = bucket::get(&store, key);
+        let compressed = object.get(PACK_HEADER_BYTES..).unwrap_or_default();
+        let pack = zstd::stream::decode_all(compressed).unwrap_or_default();
+        pack.windows(5).any(|part| part == b"LEATx")
+    };
+    assert!(
+        bucket::keys(&store, "").iter().any(has_saved_form),
+        "an earlier release would restore the subscription without its clock"
+    );
+    site.complete(0, async |client| {
+        let node = Node::new(client);
+        assert_eq!(node.send("DELETE", STREAM, "", Value::Null).await.0, 202);
+        sleep(millis(MINUTE)).await;
+        node.seen().timers.account = account;
+        let backup = Backup::new(store);
+        let basin = Selection::Container(BASIN.try_into().expect("valid"));
+        let restore = backup
+            .restore(&node.client.service, basin, None)
+            .await
+            .expect("found");
+        let restored = restore
+            .run(Expired::Remove, Mode::Apply)
+            .await
+            .expect("no faults");
+        assert_eq!(restored.subscriptions, 1, "{restored}");
+    });
+    check_all_come(site);
+}
+
+fn check_all_come(site: &mut Site) {
+    site.complete(0, async |client| {
+        let resume = json!({"paused": false, "resend": "all"});
+        change(&Node::new(client), resume).await.expect("no faults");
+    });
+    let last_ms = {
+        let history = site.history.lock();
+        let timers = history.deliveries.timers.account.appended.values();
+        timers.map(|timer| timer.due_ms).max().unwrap_or(0)
+    };
+    loop {
+        let due_until_ms = START_MS + site.world.now_ms - 2 * SKEW_MS_MAX;
+        site.spawn(0, async {});
+        site.advance(4 * MINUTE);
+        site.complete(0, async move |client| {
+            check_received(&Node::new(client), due_until_ms).await
+        });
+        if due_until_ms > last_ms {
+            return;
+        }
+        site.advance(HOUR);
+    }
+}
+
+async fn check_received(node: &Node, due_until_ms: u64) {
+    let (_, shown) = node.get(PATH).await;
+    assert!(
+        shown["status"] == "active" && shown["expired_events"] == 0,
+        "{shown}"
+    );
+    let Timers {
+        account,
+        violations,
+        ..
+    } = &node.seen().timers;
+    assert!(violations.is_empty(), "{violations:?}");
+    for (id, timer) in &account.appended {
+        let is_selected = match timer.event_type.as_str() {
+            "added" => account
+                .added_ms
+                .is_some_and(|at_ms| timer.due_ms > at_ms + error_ms(node)),
+            name => name != "other",
+        };
+        let must_have_come = is_selected && timer.due_ms < due_until_ms;
+        assert!(
+            !must_have_come || account.received.contains_key(id),
+            "{timer:?} with the id {id} has not come: {shown}"
+        );
+    }
+}
