@@ -150,6 +150,11 @@ bench-functions *args:
     cargo build --release
     benches/peer/functions.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
+# Measure a million waiting timers, on a server and on functions
+bench-timers *args:
+    cargo build --release
+    benches/peer/timers.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
 # Compare the sessions of Leat and `s2 lite`, using `s2 bench`; needs `just cli-tour` once
 bench-sessions:
     cargo build --profile dist

@@ -3124,6 +3124,7 @@ components:
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
         position: { type: integer, minimum: 0, description: First position; the end of the feed or stream by default }
         format: { type: string, enum: [records, events], default: records, description: 'With `events`, the receiver gets each event as a read of events gives it' }
+        when: { type: string, enum: [arrival, due], default: arrival, description: 'With `due`, each event is sent at its `due_at`, in the format `events`. That needs a `stream` with infinite retention' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         batch_events: { type: integer, minimum: 1, maximum: 1000, default: 1000 }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000, default: 30000 }
@@ -3182,6 +3183,8 @@ components:
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         history: { type: [string, 'null'], description: 'The `history` in which `position`, `skip` or `park` was read. In another one, the request gets 409 `other_history`' }
+        when: { type: string, enum: [arrival, due], description: Only the present value is accepted }
+        clock: { type: [integer, string], description: 'Time within the last year from which on timers are sent, also again. Milliseconds since 1970, or RFC 3339' }
         skip: { type: integer, minimum: 0, description: Drops the next event if it has this position }
         park: { type: integer, minimum: 0, description: Parks the next event if it has this position }
         resend: { $ref: '#/components/schemas/ChosenEvents' }
@@ -3231,9 +3234,13 @@ components:
         position: { type: integer, description: Next position in the feed or stream }
         history: { type: [string, 'null'], description: The history to which `position` belongs }
         tail: { type: integer, description: End of the feed or stream }
-        lag_ms: { type: integer, description: 'Age of the oldest event that waits, without its delay' }
+        lag_ms: { type: integer, description: 'Age of the oldest event that waits, counted from its due time or the end of its delay if it has one' }
         failures: { type: integer, description: Failed attempts since the last success }
-        next_attempt_at: { type: [string, 'null'], description: 'Time of the next retry, or at which the delay of the next event ends' }
+        next_attempt_at: { type: [string, 'null'], description: 'Time of the next retry, or at which the next event is due' }
+        when: { type: string, enum: [arrival, due] }
+        clock: { type: [string, 'null'], description: The timers below `position` that were due before this time are done }
+        next_due_at: { type: [string, 'null'], description: 'When the next timer or delayed event is due, unless one is due already' }
+        next_search_at: { type: [string, 'null'], description: 'When Leat continues its search for the next timer, if it does not know that one' }
         last_error: { type: [object, 'null'], properties: { at: { type: string }, message: { type: string } } }
         expired_events: { type: integer, description: Events that expired before the subscription reached them }
         failed_batch:

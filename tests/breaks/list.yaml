@@ -1322,8 +1322,8 @@
   test: &subscriptions simulation::seeds_pass_with::subscriptions
   edits:
     - file: src/service/subscriptions/attempt.rs
-      old: progress.position..self.due_end
-      new: progress.position..self.due_end.max(u64::MAX)
+      old: progress.position..end
+      new: progress.position..end.max(u64::MAX)
 
 - name: event-with-headers-of-feed
   invariant: none
@@ -1404,3 +1404,97 @@
       function: is_complete
       old: 'false'
       new: 'true'
+
+- name: timers-for-earlier-releases
+  invariant: I-49
+  description: An earlier release may deliver a subscription of timers.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/subscription/mod.rs
+      function: writer
+      old: 'frame::TIMERS_WRITER'
+      new: 'frame::DELAYING_WRITER'
+
+- name: saved-timers-for-earlier-releases
+  invariant: I-49
+  description: An earlier release can restore a subscription of timers.
+  test: *subscriptions
+  edits:
+    - file: src/tools/backup/run.rs
+      old: 'doc.encode_saved()'
+      new: 'doc.encode()'
+
+- name: overdue-arrival-is-passed
+  invariant: I-48
+  description: Arrivals leave a timer below the clock to the clock.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/subscription/timers.rs
+      old: 'timer < self.clock'
+      new: 'timer.second == 0'
+
+- name: waiting-timer-joins-arrivals
+  invariant: I-48
+  description: A batch of arrivals has timers that are not due.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/attempt.rs
+      old: 'timers.is_sent_on_arrival(payload::timer_of(record))'
+      new: 'true'
+
+- name: waiting-timer-joins-due-ones
+  invariant: I-48
+  description: A batch of the clock has timers that are not due.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/timers/steps.rs
+      old: 'self.now_ms.max(self.progress.timers_mut().clock.due_ms())'
+      new: 'self.now_ms + 5_000'
+
+- name: full-agenda-forgets-timers
+  invariant: I-48
+  description: An agenda without room keeps its end.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/subscription/timers.rs
+      old: '*dropped'
+      new: 'self.end'
+
+- name: new-query-keeps-agenda
+  invariant: I-48
+  description: The timers that only a new query selects are not searched.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/change.rs
+      old: 'Ok(selects_others)'
+      new: 'Ok(selects_others && self.query.is_none())'
+
+- name: part-of-timers-counts-for-all
+  invariant: I-48
+  description: An answer that names a timer moves the clock to the end of its batch.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/outcome.rs
+      old: 'self.clock.and(event.timer)'
+      new: 'self.clock'
+
+- name: parking-passes-a-second
+  invariant: I-48
+  description: Parking a timer passes the others of its second.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/subscription/progress.rs
+      old: 'Cursor { position, ..timer }.next()'
+      new: 'Cursor::start_of(timer.second + 1)'
+
+- name: cursors-move-during-a-wake
+  invariant: I-48
+  description: The outcome of a wake counts although a change has moved the cursors of timers.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/subscription/progress.rs
+      old: 'wake.id.clear()'
+      new: 'if self.timers.is_none() { wake.id.clear() }'
+    - file: src/storage/format/subscription/mod.rs
+      old: 'next.progress.has_moved_during_wake(&self.progress)'
+      new: 'false'

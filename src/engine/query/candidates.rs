@@ -48,6 +48,10 @@ impl Hashes {
                 all: vec![Term::Id.hash(id.as_bytes())],
                 any: Vec::new(),
             }],
+            Pattern::Timers { tags, .. } => vec![Self {
+                all: Vec::new(),
+                any: tags.iter().map(|tag| Term::Tag.hash(tag)).collect(),
+            }],
             Pattern::BareReference => {
                 vec![Self {
                     all: vec![Term::BareReference.hash(&[])],
