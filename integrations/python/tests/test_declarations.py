@@ -250,6 +250,8 @@ class Clients(InMemory, ClientCase):
         deposit(untagged)
         self.assertTrue(deposit(tagged).is_repeat)
         self.assert_fails("id_in_use", deposit, tagged, "till:1")
+        self.stream.state(Model("balance", tagged.query(), 0, add))
+        self.stream.read(tagged.query())
         self.assertEqual(["lacks a tag" in text for text in self.warnings()], [True])
 
     def test_a_command_with_fewer_tags_is_no_repeat_if_its_type_gives_none(self):
