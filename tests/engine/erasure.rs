@@ -683,7 +683,8 @@ async fn a_restored_store_erases_the_copies_of_a_stream_that_it_never_had() {
         .boxed()
         .await
         .expect("erased");
-    assert_eq!((erased.copies, secrets(&copy).await), (4, Vec::new()));
+    // The restored feed and the former one each have the four records.
+    assert_eq!((erased.copies, secrets(&copy).await), (8, Vec::new()));
 }
 
 #[apply(simulated_test!)]
