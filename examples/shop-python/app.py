@@ -6,12 +6,14 @@ from typing import Annotated
 from fastapi import Body, FastAPI, Path, Query, Request, Response
 from fastapi.responses import JSONResponse, RedirectResponse
 from leat_events import LeatError, UnknownOutcomeError
+from pydantic import AwareDatetime
 
 import commands
 from events import Price, Ticket
 from models import seats_of
 from pages import PROGRAMME, link_to, orders_of
 from reactions import reactions
+from reminders import announce
 from services import send_mail, shop
 from views import Rows, best_customers, revenue_of_shows, search_customers
 
@@ -30,6 +32,13 @@ app.add_route("/hook", shop.asgi_handler(reactions(shop, send_mail)), methods=["
 @app.put("/shows/{show}", status_code=204)
 async def schedule(show: Id, seats: NumberField, cents: NumberField) -> None:
     await commands.schedule(shop, show, seats, Price(cents, "EUR"))
+
+
+@app.put("/shows/{show}/start", status_code=204)
+async def set_start(show: Id, at: Annotated[AwareDatetime, Body(embed=True)]) -> None:
+    if at.year not in range(2000, 2100):
+        raise commands.RefusalError("a show must start in this century")
+    await announce(shop, show, at)
 
 
 @app.get("/shows")

@@ -1,4 +1,4 @@
-"""What the shop does by itself: it mails tickets, and cancels unpaid orders."""
+"""What the shop does by itself: it mails tickets and reminders, and cancels unpaid orders."""
 
 import asyncio
 import re
@@ -9,7 +9,23 @@ from typing import NamedTuple
 from leat_events import AsyncEventStream, BadEventError, ReactionContext, Reactions, StoredEvent, UnavailableError
 
 from commands import cancel_if_unpaid
-from events import MAILED, ORDERED, PAID, REGISTERED, SHOP, Mailed, Ordered, Paid
+from events import (
+    ANNOUNCED,
+    MAILED,
+    ORDERED,
+    PAID,
+    REGISTERED,
+    REMINDED,
+    REMINDER_DUE,
+    SHOP,
+    Announced,
+    Mailed,
+    Ordered,
+    Paid,
+    Reminded,
+    ReminderDue,
+)
+from reminders import list_guests
 
 MAIL_TIMEOUT_SECONDS = 10
 
@@ -29,6 +45,8 @@ async def subscribe(shop: AsyncEventStream, receiver: str, pay_within: timedelta
     url, queue = (receiver, None) if "://" in receiver else (None, receiver)
     await shop.subscribe("mails", url=url, queue=queue, query=PAID.query(), park_after=5)
     await shop.subscribe("deadlines", url=url, queue=queue, query=ORDERED.query(), delay=pay_within)
+    reminders = (ANNOUNCED | REMINDER_DUE).query()
+    await shop.subscribe("reminders", url=url, queue=queue, query=reminders, when="due", park_after=5)
 
 
 def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
@@ -37,28 +55,40 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
         # A mail service forgets its keys after a while, and a replay can come years later.
         if await shop.last(MAILED.query(f"order:{sale.order}")):
             return
-        registration = await shop.last(REGISTERED.query(f"customer:{sale.customer}"))
+        await send(f"Your ticket for {sale.show}", f"mailed:{sale.order}", Mailed(**vars(sale)), context)
+
+    async def remind(event: StoredEvent[Announced | ReminderDue], context: ReactionContext) -> None:
+        data = event.data
+        if isinstance(data, Announced):
+            await list_guests(shop, data)
+            return
+        key = f"reminded:{data.order}:{data.starts_at.isoformat()}"
+        sent = await shop.read(REMINDED.query(f"order:{data.order}"))
+        if all(earlier.id != key for earlier in sent.events):
+            await send(f"{data.show} starts at {data.starts_at}", key, Reminded(**vars(data)), context)
+
+    async def send(text: str, key: str, receipt: Mailed | Reminded, context: ReactionContext) -> None:
+        registration = await shop.last(REGISTERED.query(f"customer:{receipt.customer}"))
         # A customer who was forgotten has no address.
         if registration is None:
             return
-        key = f"mailed:{sale.order}"
         seconds_left = context.seconds_left
         seconds = MAIL_TIMEOUT_SECONDS if seconds_left is None else min(MAIL_TIMEOUT_SECONDS, seconds_left)
         try:
             # A service that hangs must be reported while Leat still waits, or the event would get the blame.
             async with asyncio.timeout(seconds):
-                await send_mail(Mail(registration.data.email, f"Your ticket for {sale.show}", key))
+                await send_mail(Mail(registration.data.email, text, key))
         except Exception as error:
             if is_refused_address(error):
                 # The refusal would quote the address in the log, which an erasure cannot reach.
-                raise BadEventError(f"the address of {sale.customer} is refused") from None
+                raise BadEventError(f"the address of {receipt.customer} is refused") from None
             raise UnavailableError("the mail service has failed") from error
-        await shop.append([SHOP.event(Mailed(**vars(sale)), id=key)])
+        await shop.append([SHOP.event(receipt, id=key)])
 
     async def end_deadline(event: StoredEvent[Ordered], _: ReactionContext) -> None:
         await cancel_if_unpaid(shop, event.data.order)
 
-    return {"mails": mail_ticket, "deadlines": end_deadline}
+    return {"mails": mail_ticket, "deadlines": end_deadline, "reminders": remind}
 
 
 def is_refused_address(error: Exception) -> bool:

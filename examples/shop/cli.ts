@@ -1,12 +1,14 @@
 // A command line in place of the shop's web site.
 
 import { LeatError, UnknownOutcomeError } from "leat-events";
+import * as z from "zod";
 import { forget, order, pay, Refusal, register, schedule } from "./commands.ts";
 import type { Price } from "./events.ts";
 import { ordersOf, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
 import { subscribe } from "./reactions.ts";
+import { announce } from "./reminders.ts";
 import { shop } from "./services.ts";
 
 /** The other commands start faster without the query builder. */
@@ -21,6 +23,7 @@ const COMMANDS: Record<string, (...words: string[]) => Promise<void>> = {
   },
   "schedule SHOW SEATS CENTS": (show, seats, cents) =>
     schedule(shop, show, numberOf(seats), { cents: numberOf(cents), currency: "EUR" }),
+  "announce SHOW TIME": (show, time) => announce(shop, show, timeOf(time)),
   "register CUSTOMER EMAIL": (customer, email) => register(shop, customer, email, hashKey()),
   "order ORDER SHOW CUSTOMER": (id, show, customer) => order(shop, { order: id, show, customer }),
   "pay ORDER": (id) => pay(shop, id),
@@ -58,6 +61,12 @@ function textOf({ cents, currency }: Price): string {
 function numberOf(text: string): number {
   if (!/^\d{1,9}$/.test(text)) throw new Refusal(`${JSON.stringify(text)} must be a whole number`);
   return Number(text);
+}
+
+function timeOf(text: string): Date {
+  const isTime = z.iso.datetime({ offset: true }).safeParse(text).success && text.startsWith("20");
+  if (!isTime) throw new Refusal(`${JSON.stringify(text)} must be a time such as 2040-05-02T20:00:00+02:00`);
+  return new Date(text);
 }
 
 function hashKey(): string {

@@ -1,24 +1,34 @@
-// What the shop does by itself: it mails tickets, and cancels unpaid orders.
+// What the shop does by itself: it mails tickets and reminders, and cancels unpaid orders.
 
 import { BadEventError, UnavailableError } from "leat-events";
 import type { Reactions, Target } from "leat-events";
 import { cancelIfUnpaid } from "./commands.ts";
-import type { Sale, Shop, ShopEvent } from "./events.ts";
+import type { Sale, Shop, ShopEvent, Start } from "./events.ts";
+import { listGuests } from "./reminders.ts";
 
 const MAIL_TIMEOUT_MS = 10_000;
 
 /** The message of its error begins with the reply code of SMTP, if the mail server has sent one. */
 export type SendMail = (mail: { to: string; text: string; idempotencyKey: string; signal?: AbortSignal }) => unknown;
 
+/** A text, and the event that says that it was sent. */
+type Letter = { text: string; receipt: Extract<ShopEvent, { type: "mailed" | "reminded" }> & { id: string } };
+
 export async function subscribe(shop: Shop, target: Target, payWithinMs = 15 * 60_000): Promise<void> {
   await shop.subscribe("mails", { ...target, query: [{ types: ["paid"] }], parkAfter: 5 });
   await shop.subscribe("deadlines", { ...target, query: [{ types: ["ordered"] }], delayMs: payWithinMs });
+  const reminders = [{ types: ["announced", "reminder-due"] }] as const;
+  await shop.subscribe("reminders", { ...target, query: reminders, when: "due", parkAfter: 5 });
 }
 
 export function reactions(shop: Shop, sendMail: SendMail): Reactions<ShopEvent> {
   return {
     mails: ({ type, data }, { signal }) => type === "paid" && mailTicket(shop, data, sendMail, signal),
     deadlines: ({ type, data }) => type === "ordered" && cancelIfUnpaid(shop, data),
+    async reminders({ type, data }, { signal }) {
+      if (type === "announced") await listGuests(shop, data);
+      if (type === "reminder-due") await remind(shop, data, sendMail, signal);
+    },
   };
 }
 
@@ -26,21 +36,33 @@ async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, call?: Abo
   // A mail service forgets its keys after a while, and a replay can come years later.
   const mailed = await shop.last([{ types: ["mailed"], tags: [`order:${sale.order}`] }]);
   if (mailed.event) return;
-  const { event } = await shop.last([{ types: ["registered"], tags: [`customer:${sale.customer}`] }]);
+  const receipt = { type: "mailed", id: `mailed:${sale.order}`, data: sale } as const;
+  await send(shop, { text: `Your ticket for ${sale.show}`, receipt }, sendMail, call);
+}
+
+async function remind(shop: Shop, data: Sale & Start, sendMail: SendMail, call?: AbortSignal): Promise<void> {
+  const receipt = { type: "reminded", id: `reminded:${data.order}:${data.startsAt}`, data } as const;
+  const { events } = await shop.read([{ types: ["reminded"], tags: [`order:${data.order}`] }]);
+  if (events.some(({ id }) => id === receipt.id)) return;
+  await send(shop, { text: `${data.show} starts at ${data.startsAt}`, receipt }, sendMail, call);
+}
+
+async function send(shop: Shop, { text, receipt }: Letter, sendMail: SendMail, call?: AbortSignal): Promise<void> {
+  const { id, data } = receipt;
+  const { event } = await shop.last([{ types: ["registered"], tags: [`customer:${data.customer}`] }]);
   // A customer who was forgotten has no address.
   if (event?.type !== "registered") return;
   // A service that hangs must be reported while Leat still waits, or the event would get the blame.
   const timeout = AbortSignal.timeout(MAIL_TIMEOUT_MS);
   const signal = call ? AbortSignal.any([call, timeout]) : timeout;
-  const id = `mailed:${sale.order}`;
   try {
-    await sendMail({ to: event.data.email, text: `Your ticket for ${sale.show}`, idempotencyKey: id, signal });
+    await sendMail({ to: event.data.email, text, idempotencyKey: id, signal });
   } catch (cause) {
     // The refusal would quote the address in the log, which an erasure cannot reach.
-    if (isRefusedAddress(cause)) throw new BadEventError(`the address of ${sale.customer} is refused`);
+    if (isRefusedAddress(cause)) throw new BadEventError(`the address of ${data.customer} is refused`);
     throw new UnavailableError("the mail service has failed", { cause });
   }
-  await shop.append([{ type: "mailed", id, data: sale }]);
+  await shop.append([receipt]);
 }
 
 /** The codes 550 to 553 say that a mailbox is unknown, full or misspelt. */

@@ -9,8 +9,10 @@ import { ordersOf, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
 import { reactions, subscribe } from "./reactions.ts";
+import { announce } from "./reminders.ts";
 import { bestCustomers, customers, revenue, revenueOfShows, search, spending } from "./views.ts";
 
+const DAY_MS = 86_400_000;
 const KEY = "a key for tests";
 const PRICE = { cents: 2_500, currency: "EUR" };
 const TICKET = { order: "o1", show: "jazz", customer: "c1" };
@@ -64,6 +66,22 @@ test("events that arrive twice are mailed once, and cancel an order once", async
     ["mailed", "cancelled"],
   );
   assert.deepEqual(keys, ["mailed:o1"]);
+});
+
+test("a guest is reminded once, on the day before a show that was moved", async () => {
+  const { store, shop, handler, mails } = await openShop(2);
+  for (const id of ["o1", "o2"]) await order(shop, { ...TICKET, order: id });
+  await pay(shop, "o1");
+  for (const days of [3, 5]) await announce(shop, "jazz", new Date(store.now().getTime() + days * DAY_MS));
+  store.advance(3.5 * DAY_MS);
+  await store.deliver(handler);
+  assert.equal(mails.length, 1);
+  store.advance(DAY_MS);
+  await store.deliver(async (request) => {
+    await handler(request.clone());
+    return handler(request);
+  });
+  assert.equal(mails.length, 2);
 });
 
 test("a replay mails no ticket again", async () => {

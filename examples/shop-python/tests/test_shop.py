@@ -14,6 +14,7 @@ from events import PAID, SHOP, Price, Ticket
 from models import Seats, seats_of
 from pages import PROGRAMME, orders_of
 from reactions import reactions, subscribe
+from reminders import announce
 
 KEY = "a key for tests"
 TO_PAY = timedelta(minutes=15)
@@ -42,7 +43,7 @@ class Shop(IsolatedAsyncioTestCase):
 
     async def deliver(self):
         handler = self.shop.asgi_handler(reactions(self.shop, self.send_mail))
-        await self.store.deliver_async(["mails", "deadlines"], handler)
+        await self.store.deliver_async(["mails", "deadlines", "reminders"], handler)
 
     async def free_seats(self):
         return (await self.shop.state(seats_of("jazz"))).free
@@ -85,6 +86,23 @@ class Shop(IsolatedAsyncioTestCase):
         batch = await shop.read([{"types": ["mailed", "cancelled"]}])
         self.assertEqual([event.type for event in batch.events], ["mailed", "cancelled"])
         self.assertEqual([mail.idempotency_key for mail in self.mails], ["mailed:o1"])
+
+    async def test_a_guest_is_reminded_once_on_the_day_before_a_show_that_was_moved(self):
+        shop = await self.open_shop(2)
+        for name in ["o1", "o2"]:
+            await order(shop, ticket(name))
+        await pay(shop, "o1")
+        for days in [3, 5]:
+            await announce(shop, "jazz", self.store.now() + timedelta(days))
+        for days, mails in [(3.5, 1), (1, 2)]:
+            self.store.advance(timedelta(days))
+            await self.deliver()
+            self.assertEqual(len(self.mails), mails)
+        await shop.unsubscribe("reminders")
+        query = [{"types": ["announced", "reminder-due"]}]
+        await shop.subscribe("reminders", url="https://shop.example/hook", query=query, when="due", start=0)
+        await self.deliver()
+        self.assertEqual(len(self.mails), 2)
 
     async def test_a_replay_mails_no_ticket_again(self):
         shop = await self.open_shop(1)

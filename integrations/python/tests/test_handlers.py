@@ -528,6 +528,7 @@ class Handlers(TestCase):
 
     def test_the_store_in_memory_takes_a_leat_next_only_if_it_names_an_event_of_the_call(self):
         results = [{"statusCode": 413, "headers": {"leat-next": text}} for text in ["0", "3", "-1", "1.0", "1,1", ""]]
+        results.append({"statusCode": 200, "headers": {"leat-next": "9"}})
         results.append({"statusCode": 422, "headers": {"leat-next": "2", "leat-refused": "1"}})
         for result in results:
             self.assertRaises(RuntimeError, self.store.deliver, "mails", lambda *_, result=result: result)

@@ -463,6 +463,7 @@ test("the store in memory takes a leat-next only if it names an event of the cal
       /has answered/,
     );
   for (const next of ["0", "3", "-1", "1.0", "1, 1", ""]) await answering(413, { "leat-next": next });
+  await answering(200, { "leat-next": "9" });
   await answering(422, { "leat-next": "2", "leat-refused": "1" });
   await store.deliver(stream.fetchHandler(logged()));
   assert.deepEqual(tried, [0, 1, 2]);

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, cast
 
 from .checks import check_names
@@ -41,6 +42,11 @@ class Event:
     id: str | None = None
     """Leat recognises a repeated append by the id of its first event, which is random by default."""
     metadata: Mapping[str, str] = field(default_factory=dict)
+    due_at: datetime | None = None
+    """Makes the event a timer, which a subscription with `when="due"` sends at this time. It needs a time zone.
+
+    A stored event has it in UTC, rounded up to a second.
+    """
 
     def __post_init__(self) -> None:
         check_names(self.tags, "The tags of an event")

@@ -4,11 +4,15 @@ from base64 import b64decode
 from collections.abc import Sequence
 
 from ..common.types import Event, QueryItem
+from ..events.due_time import moment_of
 from ..events.event_json import DEPTH_MAX, data_of, depth_of
 from ..http.api import NAME_BYTES_MAX, Json, compact
 
 BATCH_BYTES_MAX = 1 << 20
 TAGS_MAX = 100
+# Leat stores the time of a timer as tags, which count for the limits.
+TIMER_TAGS = 2
+TIMER_BYTES = 44
 QUERY_ITEMS_MAX = 256
 QUERY_NAMES_MAX = 1_024
 QUERY_BYTES_MAX = 64 << 10
@@ -54,7 +58,8 @@ def checked_event(given: Json) -> Event:
         raise RefusalError(
             400, "bad_json", "the type and id of an event, and the values of its metadata, must be strings"
         )
-    check_count(len(given["tags"]), 0, TAGS_MAX, "the tags of an event")
+    due_at = moment_of(given["due_at"]) if "due_at" in given else None
+    check_count(len(given["tags"]), 0, TAGS_MAX - TIMER_TAGS if due_at else TAGS_MAX, "the tags of an event")
     check_name(given["type"], "a type")
     for tag in given["tags"]:
         check_name(tag, "a tag")
@@ -65,7 +70,9 @@ def checked_event(given: Json) -> Event:
             raise invalid(f"`metadata` cannot have the name {name!r}")
     check_count(depth_of(given.get("data")), 0, DEPTH_MAX, "the nesting of `data`")
     data = data_of(b64decode(given["data_base64"])) if "data_base64" in given else given.get("data")
-    return Event(given["type"], given["tags"], data, id=given.get("id"), metadata=dict(sorted(metadata.items())))
+    return Event(
+        given["type"], given["tags"], data, id=given.get("id"), metadata=dict(sorted(metadata.items())), due_at=due_at
+    )
 
 
 def size_of(given: Json) -> int:
@@ -74,4 +81,5 @@ def size_of(given: Json) -> int:
     if "id" in given:
         headers.append(("id", given["id"]))
     body = compact(given["data"]).encode() if "data" in given else b64decode(given.get("data_base64", ""))
-    return 8 + sum(2 + len(name.encode()) + len(value.encode()) for name, value in headers) + len(body)
+    timer_bytes = TIMER_BYTES if "due_at" in given else 0
+    return 8 + timer_bytes + sum(2 + len(name.encode()) + len(value.encode()) for name, value in headers) + len(body)

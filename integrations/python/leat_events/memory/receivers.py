@@ -38,29 +38,29 @@ class Recipient(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    next_position: int | None
-    """The events before it are done."""
+    passed: Sequence[int]
+    """The positions that will not come again."""
     has_failed: bool
     parked: int | None = None
 
 
 def outcome_of(result: object, positions: Sequence[int], next_position: int) -> Outcome:
-    """A header counts only if it names one of the positions."""
+    """A header counts only if it names one of the positions. Timers do not come in the order of their positions."""
     if isinstance(result, Mapping) and result.get("batchItemFailures"):
-        return Outcome(None, has_failed=True)
+        return Outcome([], has_failed=True)
     status, headers = status_and_headers(result)
     by_text: dict[str | None, int] = {str(position): position for position in positions}
     named = header_in(headers, "leat-next")
     unfinished = by_text.get(named)
     refused = by_text.get(header_in(headers, "leat-refused")) if status == 422 else None
-    if status < 300 and unfinished is None:
-        return Outcome(next_position, has_failed=False)
+    if status < 300 and unfinished is None and named in (None, str(next_position)):
+        return Outcome(positions, has_failed=False)
     if refused is not None:
         if named is not None and unfinished != refused:
-            return Outcome(None, has_failed=True)
-        return Outcome(refused + 1, has_failed=False, parked=refused)
-    has_progress = unfinished in positions[1:]
-    return Outcome(unfinished, has_failed=not (status == 413 and has_progress))
+            return Outcome([], has_failed=True)
+        return Outcome(positions[: positions.index(refused) + 1], has_failed=False, parked=refused)
+    passed = [] if unfinished is None else positions[: positions.index(unfinished)]
+    return Outcome(passed, has_failed=status != 413 or not passed)
 
 
 def status_and_headers(result: object) -> tuple[int, Mapping[str, str]]:

@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ..common.checks import milliseconds
 from ..common.runtime import GUARD, Blocking, Runtime, Signal, finish
-from ..events.past import EPOCH
+from ..events.due_time import moment_of
 from ..http.api import Json
 from ..http.connections import Message, Response
 from .clock import Clock
@@ -43,10 +43,10 @@ class MemoryStore:
     def now(self) -> datetime:
         """Returns the time of the store. As `as_of`, it includes all events so far, and no later one."""
         with self._lock:
-            return EPOCH + timedelta(milliseconds=self._clock.reserve_timestamp())
+            return moment_of(self._clock.reserve_timestamp())
 
     def advance(self, duration: timedelta | float) -> None:
-        """Moves the clock for delays and timestamps forward. A number means seconds.
+        """Moves the clock for delays, timers and timestamps forward. A number means seconds.
 
         Raises `ValueError` for a negative duration.
         """
@@ -121,16 +121,19 @@ class MemoryStore:
         body = call.body.encode()
         with self._lock:
             signed = self._signer.headers_for(body) if "url" in subscription.settings else None
-        outcome = Outcome(None, has_failed=True)
+        outcome = Outcome([], has_failed=True)
         try:
             if signed:
                 result = await recipient.call_webhook(subscription.headers(call) | signed, body)
             else:
                 result = await recipient.send_message(call.as_message())
-            outcome = outcome_of(result, call.positions if signed else [], call.next_position)
+            outcome = outcome_of(result, call.positions, call.next_position)
+            # A queue parks nothing.
+            if not signed and outcome.parked is not None:
+                outcome = Outcome([], has_failed=True)
         finally:
             with self._lock:
-                subscription.end_call(call, outcome)
+                subscription.end_call(outcome)
         if outcome.has_failed:
             raise RuntimeError(f"The handler has answered with a failure: {result!r}")
 

@@ -8,9 +8,9 @@ from itertools import takewhile
 from os import urandom
 from typing import NamedTuple
 
-from ..common.types import StoredEvent
 from ..http.api import RECORDS_MAX, Json, compact
 from ..reactions.signatures import needing_cryptography
+from .agenda import Agenda, Item
 from .clock import Clock
 from .limits import check_count, check_query, invalid
 from .receivers import Outcome
@@ -41,7 +41,7 @@ class Call(NamedTuple):
         """The record that Lambda passes for a message of SQS."""
         return {
             "eventSource": "aws:sqs",
-            "messageId": f"message-{self.next_position}",
+            "messageId": f"message-{self.positions[0] + 1}",
             "body": self.body,
             "attributes": {"ApproximateReceiveCount": str(self.attempt)},
         }
@@ -52,20 +52,23 @@ class MemorySubscription:
 
     def __init__(self, basin: str, name: str, stream: MemoryStream, clock: Clock, body: Json) -> None:
         self._envelope = {"subscription_id": name, "basin": basin, "feed": stream.history, "history": stream.history}
+        if body.get("when") == "due":
+            self._envelope["when"] = "due"
         self._stream = stream
         self._clock = clock
-        # The calls that have failed since the position has advanced.
+        # The calls that have failed since an event was done.
         self._failures = 0
         # The time of its creation, last change or last call. No call is dated earlier.
         self._active_ms = clock.now_ms
         self.settings = {field: value for field, value in body.items() if field not in ("position", "history")}
-        self.position: int = body.get("position", len(stream.events))
+        start = body.get("position", len(stream.events))
         self.parked: list[int] = []
         """The positions of the events that the receiver has refused for good."""
         check_query(body.get("query", []))
         stream.check_cursor(None, body.get("history"))
-        check_count(self.position, 0, len(stream.events), "`position`")
+        check_count(start, 0, len(stream.events), "`position`")
         check_settings(self.settings)
+        self._agenda = Agenda(stream, body.get("when", "arrival"), start, clock.now_ms)
 
     def change(self, body: Json) -> None:
         if "url" in body and self.settings.get("headers") and "headers" not in body:
@@ -73,34 +76,31 @@ class MemorySubscription:
         settings = {field: value for field, value in (self.settings | body).items() if value is not None}
         check_query(settings.get("query", []))
         check_settings(settings)
-        if "query" in body:
-            self.skip_others()
         self.settings = settings
         self._active_ms = self._clock.now_ms
 
     def describe(self) -> Json:
-        return self.settings | {"position": self.position, "headers": None}
+        return self.settings | {"position": self._agenda.position(), "headers": None}
 
     def count_waiting(self) -> int:
-        return len(self._stream.events) - self.position
+        return len(self._agenda.items())
 
     def skip_others(self) -> None:
         """Passes the events that are due and do not match, as Leat does. A later query then holds only from there."""
-        end = next((event.position for event in self._waiting()), len(self._stream.events))
-        while self.position < end and self._due_ms_of(self.position) <= self._clock.now_ms:
-            self.position += 1
+        others = takewhile(lambda item: not self._matches(item), self._due_at(self._clock.now_ms))
+        self._agenda.remove([item.position for item in others])
 
     def next_call_ms(self) -> int | None:
         """When Leat would have made the next call, if one is due. A failed call is repeated at the present time."""
-        first = next(self._waiting(), None)
-        if first is None or self._due_ms_of(first.position) > self._clock.now_ms:
+        first = next(filter(self._matches, self._due_at(self._clock.now_ms)), None)
+        if first is None:
             return None
-        return self._clock.now_ms if self._failures else max(self._due_ms_of(first.position), self._active_ms)
+        return self._clock.now_ms if self._failures else max(self._due_ms_of(first), self._active_ms)
 
     def begin_call(self, time_ms: int) -> Call:
         """Returns the call with the events that are due at the time of `next_call_ms`."""
         self._active_ms = time_ms
-        due = takewhile(lambda event: self._due_ms_of(event.position) <= time_ms, self._waiting())
+        due = (self._stream.events[item.position] for item in self._due_at(time_ms) if self._matches(item))
         is_queue = "queue" in self.settings
         events, _ = self._stream.first_batch(due, 1 if is_queue else self.settings.get("batch_events", RECORDS_MAX))
         bytes_max = min(
@@ -108,13 +108,13 @@ class MemorySubscription:
         )
         sent = fitting(map(json_of, events), bytes_max - ENVELOPE_BYTES)
         positions = [event["position"] for event in sent]
-        next_position = positions[-1] + 1
+        next_position = len(self._stream.events) if "when" in self._envelope else positions[-1] + 1
         body = compact(self._envelope | {"next_position": next_position, "events": sent})
         return Call(body, positions, next_position, self._failures + 1, time_ms)
 
-    def end_call(self, call: Call, outcome: Outcome) -> None:
-        if outcome.next_position is not None and outcome.next_position > call.positions[0]:
-            self.position = max(self.position, outcome.next_position)
+    def end_call(self, outcome: Outcome) -> None:
+        if outcome.passed:
+            self._agenda.remove(outcome.passed)
             self._failures = 0
         if outcome.parked is not None:
             self.parked.append(outcome.parked)
@@ -130,13 +130,15 @@ class MemorySubscription:
             "leat-attempt": str(call.attempt),
         }
 
-    def _waiting(self) -> Iterator[StoredEvent]:
-        positions = range(self.position, len(self._stream.events))
-        return self._stream.matching(self.settings.get("query") or [{}], positions)
+    def _matches(self, item: Item) -> bool:
+        return any(self._stream.matching(self.settings.get("query") or [{}], [item.position]))
 
-    def _due_ms_of(self, position: int) -> int:
+    def _due_at(self, time_ms: int) -> Iterator[Item]:
+        return takewhile(lambda item: self._due_ms_of(item) <= time_ms, self._agenda.items())
+
+    def _due_ms_of(self, item: Item) -> int:
         delay_ms: int = self.settings.get("delay_ms", 0)
-        return self._stream.arrivals_ms[position] + delay_ms
+        return item.time_ms + delay_ms
 
 
 class Signer:

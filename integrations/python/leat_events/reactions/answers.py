@@ -62,7 +62,7 @@ def answer_to_unchecked(error: Exception) -> Answer:
 
 def answer_to_progress(stop: Stop) -> Answer:
     """This is no failure. But a 2xx would stand for the whole batch if a proxy dropped the header."""
-    text = f"The events before position {stop.position} are done. The others need another call"
+    text = f"The events before the one at position {stop.position} are done. The others need another call"
     return answer(413, text, {"leat-next": str(stop.position)})
 
 

@@ -101,7 +101,9 @@ class Reception:
         name = envelope["subscription_id"]
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
-        stored = self._routes.accepted(present, erased=self._erased, lost=self._lost)
+        # A timer can wait for years, so its erasure is to be expected.
+        erased = "skip" if envelope.get("when") == "due" else self._erased
+        stored = self._routes.accepted(present, erased=erased, lost=self._lost)
         events = list(map(self._routes.declarations.read, stored))
         for event in found:
             if "expired" in event:

@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote
 
-from ..common.checks import check_whole_number
+from ..common.checks import check_choice, check_whole_number
 from ..common.types import Cursor, Query, QueryItem
 from ..errors import LeatError, needing_field
 from ..events.queries import normal_query
@@ -27,6 +27,7 @@ class Settings:
     queue: str | None
     query: list[QueryItem]
     delay_ms: int | None
+    when: str
     position: int | None
     history: str | None
     group_by_tag: str | None
@@ -40,6 +41,9 @@ class Settings:
         receivers = [receiver for receiver in (self.url, self.queue) if receiver is not None]
         if len(receivers) != 1 or not isinstance(receivers[0], str):
             raise TypeError("subscribe needs a string as either url or queue")
+        check_choice(self.when, ("arrival", "due"), "when")
+        if self.when == "due" and self.delay_ms:
+            raise TypeError('when="due" excludes a delay. Add the delay to due_at')
 
 
 class Subscription:
@@ -88,11 +92,15 @@ class Subscription:
         body |= {"format": "events", "stream": self._stream}
         if wanted.delay_ms == 0:
             del body["delay_ms"]
+        # Leat 0.1.6 would also refuse the default.
+        if wanted.when == "arrival":
+            del body["when"]
         if {} in wanted.query:
             del body["query"]
         with (
             needing_field("format", "send events to a subscription"),
             needing_field("history", "begin a subscription at a cursor", "0.1.5"),
+            needing_field("when", "send timers", "0.1.7"),
         ):
             await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
@@ -104,6 +112,8 @@ class Subscription:
                 f"Choose a new name, or unsubscribe and then subscribe with start={position}, its position now. "
                 "That drops its parked events, so resend them first"
             )
+            if found.get("when") == "due":
+                remedy += ". It also drops the timers that are due, and not yet sent"
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
         changes = changes_to(found, wanted)
         dropped = dropped_types(found.get("query", []), wanted.query)
@@ -160,6 +170,8 @@ def fixed_difference(found: Json, wanted: Settings) -> str | None:
         return 'the format "records"'
     if (found.get("queue") is None) != (wanted.queue is None):
         return "a url instead of a queue" if wanted.url is None else "a queue instead of a url"
+    if (when := found.get("when") or "arrival") != wanted.when:
+        return f"when={when!r}"
     if found.get("group_by_tag") != wanted.group_by_tag:
         return f"group_by_tag={found.get('group_by_tag')!r}"
     return None

@@ -97,7 +97,7 @@ function takesTooMuch(model: AnyModel, event: NewEvent, units: number): TypeErro
 
 /** The event as a read would return it. Its position and time are provisional. */
 function asStored(event: NewEvent, position: number, timestamp: number): StoredEvent {
-  const { data_base64: base64, ...sent }: NewEvent = JSON.parse(JSON.stringify({ ...event }));
+  const { data_base64: base64, ...sent }: Omit<NewEvent, "dueAt"> = JSON.parse(JSON.stringify({ ...event }));
   return { ...sent, ...contentOf(base64), tags: sent.tags ?? [], position, timestamp };
 }
 

@@ -2,19 +2,24 @@
 
 import { fromBase64, toBase64, utf8 } from "../common/bytes.js";
 import type { NewEvent } from "../common/types.js";
+import { faultOfDueTime, roundedUp } from "../events/due-time.js";
+import type { StoredDueTime } from "../events/due-time.js";
 import type { ConditionItem } from "../events/queries.js";
 
 export const BATCH_EVENTS_MAX = 1_000;
 export const BATCH_BYTES_MAX = 1 << 20;
 const NAME_BYTES_MAX = 512;
 const TAGS_MAX = 100;
+/** Leat stores the time of a timer as tags, which count for the limits. */
+const TIMER_TAGS = 2;
+const TIMER_BYTES = 44;
 const DATA_DEPTH_MAX = 100;
 const QUERY_ITEMS_MAX = 256;
 const QUERY_NAMES_MAX = 1_024;
 const QUERY_BYTES_MAX = 64 << 10;
 const TOLERATED_MAX = 1_000;
 
-export type Event = NewEvent & { tags: string[] };
+export type Event = Omit<NewEvent, "dueAt"> & StoredDueTime & { tags: string[] };
 
 /** An answer that is no success. */
 export class Refusal extends Error {
@@ -110,7 +115,7 @@ export function parseEvents(given: unknown[]): Event[] {
 }
 
 /** The size that counts for limits: a record has 8 extra bytes, and each header 2. */
-export function bytesOf({ type, tags, id, metadata = {}, data, data_base64 = "" }: Event): number {
+export function bytesOf({ type, tags, id, metadata = {}, data, data_base64 = "", due_at }: Event): number {
   const headers = [
     ["type", type],
     ...tags.map((tag) => ["tag", tag]),
@@ -118,7 +123,8 @@ export function bytesOf({ type, tags, id, metadata = {}, data, data_base64 = "" 
     ...Object.entries(metadata),
   ];
   const body = data === undefined ? fromBase64(data_base64) : utf8(JSON.stringify(data));
-  return 8 + 2 * headers.length + utf8(headers.flat().join("")).length + body.length;
+  const timerBytes = due_at === undefined ? 0 : TIMER_BYTES;
+  return 8 + timerBytes + 2 * headers.length + utf8(headers.flat().join("")).length + body.length;
 }
 
 export function sum(numbers: readonly number[]): number {
@@ -133,10 +139,13 @@ function parseEvent(given: unknown): Event {
     metadata: "map",
     data: "any",
     data_base64: "text",
+    due_at: "number",
   });
-  const { tags = [], id, metadata = {} } = fields;
+  const { tags = [], id, metadata = {}, due_at } = fields;
   const type = required(fields.type, "type");
-  checkRange("the tags of an event", tags.length, 0, TAGS_MAX);
+  checkRange("the tags of an event", tags.length, 0, due_at === undefined ? TAGS_MAX : TAGS_MAX - TIMER_TAGS);
+  const fault = due_at && faultOfDueTime(due_at);
+  if (fault) throw invalid(`\`due_at\` ${fault}`);
   for (const name of [type, ...tags, ...(id === undefined ? [] : [id])]) checkName("a type, tag or id", name);
   const reserved = Object.keys(metadata).find((name) => /^(type|tag|id|leat-.*|)$/s.test(name));
   if (reserved !== undefined) throw invalid(`\`metadata\` cannot have the name ${JSON.stringify(reserved)}`);
@@ -147,6 +156,7 @@ function parseEvent(given: unknown): Event {
     ...parseData(fields.data, fields.data_base64),
     id,
     metadata: hasMetadata ? metadata : undefined,
+    due_at: due_at && roundedUp(due_at),
   };
 }
 

@@ -15,8 +15,8 @@ import type { Call, Subscription } from "./subscription.js";
 const CALLS_MAX = 10_000;
 const DEFAULT_TIMEOUT_MS = 30_000;
 
-/** The events before `next` are done. */
-type Outcome = { next?: number; parked?: number; hasFailed: boolean };
+/** `passed` has the positions that will not come again. */
+type Outcome = { passed: number[]; parked?: number; hasFailed: boolean };
 
 /** Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens. */
 export class MemoryStore {
@@ -66,7 +66,7 @@ export class MemoryStore {
   }
 
   /**
-   * Lets time pass for delays, links and timestamps. The clock of the store stands still otherwise.
+   * Lets time pass for delays, timers, links and timestamps. The clock of the store stands still otherwise.
    *
    * @throws {TypeError} unless the duration is a whole number of at least 0.
    */
@@ -98,8 +98,8 @@ export class MemoryStore {
         "webhook-signature": await this.#sign(body),
       };
       const response = await handler(new Request(settings.url!, { method: "POST", headers, body }));
-      const { next, parked, hasFailed } = outcomeOf(response, call);
-      if (next !== undefined) subscription.acknowledge(call, next);
+      const { passed, parked, hasFailed } = outcomeOf(response, call);
+      subscription.acknowledge(passed);
       if (parked !== undefined) subscription.parked.push(parked);
       if (!hasFailed) return;
       const text = await response.text();
@@ -116,7 +116,7 @@ export class MemoryStore {
     return this.#deliver("queue", async (subscription, call) => {
       const attributes = { ApproximateReceiveCount: String(call.attempt) };
       const answer = await handler({ Records: [{ messageId: randomId(), body: call.body, attributes }] });
-      if (!answer?.batchItemFailures?.length) return subscription.acknowledge(call, call.nextPosition);
+      if (!answer?.batchItemFailures?.length) return subscription.acknowledge(call.positions);
       throw new Error(`The receiver of ${JSON.stringify(subscription.name)} has reported its message as failed.`);
     });
   }
@@ -186,11 +186,14 @@ function outcomeOf({ ok, status, headers }: Response, { positions, nextPosition 
   const namedBy = (header: string) => positions.find((position) => String(position) === headers.get(header));
   const next = namedBy("leat-next");
   const refused = status === 422 ? namedBy("leat-refused") : undefined;
-  if (ok && next === undefined) return { next: nextPosition, hasFailed: false };
+  const isComplete = next === undefined && [null, String(nextPosition)].includes(headers.get("leat-next"));
+  if (ok && isComplete) return { passed: positions, hasFailed: false };
+  // Timers do not come in the order of their positions.
+  const before = (position: number) => positions.slice(0, positions.indexOf(position));
   if (refused !== undefined) {
-    const isContradicted = headers.has("leat-next") && next !== refused;
-    return isContradicted ? { hasFailed: true } : { next: refused + 1, parked: refused, hasFailed: false };
+    if (headers.has("leat-next") && next !== refused) return { passed: [], hasFailed: true };
+    return { passed: [...before(refused), refused], parked: refused, hasFailed: false };
   }
-  const hasProgress = next !== undefined && next !== positions[0];
-  return { next, hasFailed: !(status === 413 && hasProgress) };
+  const passed = next === undefined ? [] : before(next);
+  return { passed, hasFailed: status !== 413 || passed.length === 0 };
 }

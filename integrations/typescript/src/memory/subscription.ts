@@ -2,6 +2,8 @@
 
 import { utf8 } from "../common/bytes.js";
 import type { Query } from "../common/types.js";
+import { Agenda } from "./agenda.js";
+import type { Item, When } from "./agenda.js";
 import { BATCH_EVENTS_MAX, checkRange, fieldsOf, invalid, malformed, parseQuery, required } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { firstBatch } from "./log.js";
@@ -27,9 +29,10 @@ const CHANGEABLE = {
   park_after: "number",
   headers: "map",
 } as const;
-const FIXED = { format: "text", stream: "text", query: "list", group_by_tag: "text" } as const;
+const FIXED = { format: "text", stream: "text", query: "list", group_by_tag: "text", when: "text" } as const;
 const START = { position: "number", history: "text" } as const;
 
+type Fixed = { format: string; stream: string; query: Query; group_by_tag: string | undefined; when: When };
 type Settings = ReturnType<typeof fieldsOf<typeof CHANGEABLE>>;
 
 /** The body of a call or message, the positions of its events, the one after them, and the attempt of the first. */
@@ -41,29 +44,29 @@ export class Subscription {
   /** The positions of the events that the receiver has refused for good. */
   readonly parked: number[] = [];
   readonly #basin: string;
-  readonly #fixed: { format: string; stream: string; query: Query; group_by_tag: string | undefined };
+  readonly #fixed: Fixed;
   readonly #log: Log;
   readonly #clock: Clock;
-  /** The first position that was not delivered yet. */
-  #position: number;
-  /** The calls that have failed since the position has advanced. */
+  readonly #agenda: Agenda;
+  /** The calls that have failed since an event was done. */
   #failures = 0;
   /** The time of its creation, last change or last call. No call is dated earlier. */
   #activeMs: number;
 
   constructor(basin: string, name: string, body: unknown, clock: Clock, logOf: (stream: string) => Log) {
     const fields = fieldsOf(body, { ...CHANGEABLE, ...FIXED, ...START });
-    const { format, stream, query, group_by_tag, position, history, ...settings } = fields;
+    const { format, stream, query, group_by_tag, when = "arrival", position, history, ...settings } = fields;
     if (settings.url === undefined && settings.queue === undefined) throw malformed("missing field `url` or `queue`");
     if (format !== "events") throw invalid('a subscription in memory needs `"format":"events"`');
+    if (when !== "arrival" && when !== "due") throw malformed("`when` must be `arrival` or `due`");
     this.name = name;
-    this.settings = checked(settings, group_by_tag);
     this.#basin = basin;
-    this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag };
+    this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag, when };
+    this.settings = checked(settings, this.#fixed);
     this.#log = logOf(this.#fixed.stream);
     this.#log.checkCursor(undefined, history);
     checkRange("`position`", position, 0, this.#log.tail);
-    this.#position = position ?? this.#log.tail;
+    this.#agenda = new Agenda(this.#log, when, position ?? this.#log.tail, clock.nowMs);
     this.#clock = clock;
     this.#activeMs = clock.nowMs;
   }
@@ -83,7 +86,7 @@ export class Subscription {
     const removals = Object.fromEntries(
       removed.filter((field) => field !== "query").map((field) => [field, undefined]),
     );
-    const settings = checked({ ...this.settings, ...changes, ...removals }, this.#fixed.group_by_tag);
+    const settings = checked({ ...this.settings, ...changes, ...removals }, this.#fixed);
     if (nextQuery) {
       this.#skipOthers();
       this.#fixed.query = nextQuery;
@@ -98,14 +101,14 @@ export class Subscription {
       ...this.#fixed,
       ...this.settings,
       headers: undefined,
-      position: this.#position,
+      position: this.#agenda.position,
       tail: this.#log.tail,
     };
   }
 
   /** When Leat would make the next call. A call that has failed is repeated at the present time. */
   get nextCallMs(): number {
-    const [first] = this.#waiting();
+    const first = this.#agenda.items.find((item) => this.#matchOf(item));
     if (!first) return Infinity;
     return Math.max(this.#dueMsOf(first), this.#failures > 0 ? this.#clock.nowMs : this.#activeMs);
   }
@@ -114,7 +117,7 @@ export class Subscription {
   beginCall(): Call {
     const { queue, batch_events = BATCH_EVENTS_MAX, batch_bytes = Infinity } = this.settings;
     this.#activeMs = this.nextCallMs;
-    const due = this.#waiting().filter((entry) => this.#dueMsOf(entry) <= this.#activeMs);
+    const due = this.#dueAt(this.#activeMs).flatMap((item) => this.#matchOf(item) ?? []);
     const room = Math.min(batch_bytes, queue ? MESSAGE_BYTES_MAX : Infinity) - ENVELOPE_BYTES;
     const events: Stored[] = [];
     let bytes = 0;
@@ -124,40 +127,47 @@ export class Subscription {
       if (bytes > room && events.length > 0) break;
       events.push(sent);
     }
-    const nextPosition = events.at(-1)!.position + 1;
+    const when = this.#fixed.when === "due" ? "due" : undefined;
+    const nextPosition = when ? this.#log.tail : events.at(-1)!.position + 1;
     const { history } = this.#log;
     const sender = { subscription_id: this.name, basin: this.#basin, feed: history, history };
-    const body = JSON.stringify({ ...sender, next_position: nextPosition, events });
+    const body = JSON.stringify({ ...sender, when, next_position: nextPosition, events });
     return { body, positions: events.map(({ position }) => position), nextPosition, attempt: this.#failures + 1 };
   }
 
-  /** Counts the events of a call that lie before this position as done. */
-  acknowledge(call: Call, position: number): void {
-    if (position !== call.positions[0]) this.#failures = 0;
-    this.#position = Math.max(this.#position, position);
+  /** Counts the events at these positions as done. */
+  acknowledge(positions: readonly number[]): void {
+    if (positions.length > 0) this.#failures = 0;
+    this.#agenda.pass(positions);
+    this.#skipOthers();
   }
 
   countFailure(): void {
     this.#failures++;
   }
 
-  #waiting(): Entry[] {
-    return this.#log.matching(this.#fixed.query, this.#position);
+  #matchOf({ position }: Item): Entry | undefined {
+    return this.#log.matching(this.#fixed.query, position, position + 1)[0];
   }
 
-  #dueMsOf({ arrivalMs }: Entry): number {
-    return arrivalMs + (this.settings.delay_ms ?? 0);
+  #dueMsOf({ timeMs }: Item): number {
+    return timeMs + (this.settings.delay_ms ?? 0);
+  }
+
+  #dueAt(timeMs: number): Item[] {
+    return this.#agenda.items.filter((item) => this.#dueMsOf(item) <= timeMs);
   }
 
   /** Passes the events that are due and do not match, as Leat has done by now. */
   #skipOthers(): void {
-    const [match] = this.#waiting();
-    const others = this.#log.matching([], this.#position, match?.event.position);
-    this.#position += others.filter((entry) => this.#dueMsOf(entry) <= this.#clock.nowMs).length;
+    const due = this.#dueAt(this.#clock.nowMs);
+    const firstMatch = due.findIndex((item) => this.#matchOf(item));
+    const others = firstMatch < 0 ? due : due.slice(0, firstMatch);
+    this.#agenda.pass(others.map(({ position }) => position));
   }
 }
 
-function checked(settings: Settings, groupByTag: string | undefined): Settings {
+function checked(settings: Settings, { group_by_tag: groupByTag, when }: Fixed): Settings {
   const { url, queue, headers = {} } = settings;
   if ((url === undefined) === (queue === undefined)) throw invalid("give either `url` or `queue`");
   if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url))) {
@@ -172,6 +182,7 @@ function checked(settings: Settings, groupByTag: string | undefined): Settings {
       throw invalid(`\`headers\`: ${JSON.stringify(name)} is reserved for Leat and the connection`);
     }
   }
+  if (when === "due" && settings.delay_ms) throw invalid('`"when":"due"` excludes `delay_ms`');
   checkRange("`delay_ms`", settings.delay_ms, 0, DELAY_MS_MAX);
   checkRange("`batch_events`", settings.batch_events, 1, BATCH_EVENTS_MAX);
   checkRange("`batch_bytes`", settings.batch_bytes, 4_096, 8 << 20);

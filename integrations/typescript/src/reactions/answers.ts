@@ -55,7 +55,7 @@ export function answerToUnchecked(error: unknown): Answer {
 
 /** This is no failure. But a 2xx would stand for the whole batch if a proxy dropped the header. */
 export function answerToProgress({ position }: Stop): Answer {
-  const text = `The events before position ${position} are done. The others need another call.`;
+  const text = `The events before the one at position ${position} are done. The others need another call.`;
   return answer(413, text, { "leat-next": String(position) });
 }
 

@@ -21,6 +21,7 @@ export type Envelope = {
   /** The earlier history to which the position of a resent event belongs. */
   parked_in?: string;
   resent?: boolean;
+  when?: "due";
   events: Sent[];
 };
 
@@ -69,6 +70,8 @@ export class Receiver {
     const events: Found[] = [];
     for (const element of sent) {
       const event = element.reference ? await this.#read(element) : element;
+      // A timer can wait for years, so its erasure is to be expected.
+      if (event.erased && envelope.when === "due") continue;
       if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
       else if (this.#accepts(event, options)) events.push(this.#declarations.decode(event));
     }

@@ -15,6 +15,7 @@ const OPTIONS = [
   "query",
   "changeQuery",
   "delayMs",
+  "when",
   "from",
   "parkAfter",
   "batchEvents",
@@ -78,12 +79,15 @@ export class Subscriptions {
 
   async #create(name: string, options: SubscribeOptions): Promise<void> {
     const { query, groupByTag, signal } = options;
-    const fixed = { format: "events", stream: this.#stream, query, group_by_tag: groupByTag };
+    // Leat 0.1.6 would also refuse the default.
+    const when = options.when === "due" ? "due" : undefined;
+    const fixed = { format: "events", stream: this.#stream, query, group_by_tag: groupByTag, when };
     const body = JSON.stringify({ ...fixed, ...startOf(options), ...settingsOf(options) });
     await this.#connection
       .call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal })
       .catch((error: unknown) => {
-        const explained = explainOldRelease(error, "history", "begin a subscription at a cursor", "0.1.5");
+        const ofTimers = explainOldRelease(error, "when", "send timers", "0.1.7");
+        const explained = explainOldRelease(ofTimers, "history", "begin a subscription at a cursor", "0.1.5");
         throw explainOldRelease(explained, "format", "send events to a subscription");
       });
   }
@@ -96,8 +100,9 @@ export class Subscriptions {
       const remedy =
         `Choose a new name, or call unsubscribe and then subscribe with from: ${found.position}, ` +
         "which is its position now. unsubscribe drops its parked events, so resend those first.";
+      const loss = found.when === "due" ? " It also drops the timers that are due, and not yet sent." : "";
       const fact = `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed.`;
-      throw new LeatError("other_subscription", `${fact} ${remedy}`, { position: found.position });
+      throw new LeatError("other_subscription", `${fact} ${remedy}${loss}`, { position: found.position });
     }
     if (hasOtherQuery(found, options) && !options.changeQuery) throw otherQuery(name, found, options);
     // Resuming would let a trial restore call the real receivers, and would overrule an operator.
@@ -214,11 +219,12 @@ function droppedTypes(found: Shown, query: NonNullable<SubscribeOptions["query"]
 }
 
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
-function fixedDifference(found: Shown, { url, groupByTag }: SubscribeOptions): string | undefined {
+function fixedDifference(found: Shown, { url, groupByTag, when = "arrival" }: SubscribeOptions): string | undefined {
   if (Boolean(found.url) !== (url !== undefined)) {
     return found.url ? "a url instead of a queue" : "a queue instead of a url";
   }
   if (found.format !== "events") return 'the format "records"';
+  if ((found.when ?? "arrival") !== when) return `when: "${found.when ?? "arrival"}"`;
   if ((found.group_by_tag ?? undefined) !== (groupByTag ?? undefined)) {
     return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
   }
@@ -227,10 +233,14 @@ function fixedDifference(found: Shown, { url, groupByTag }: SubscribeOptions): s
 
 function checkSubscribeOptions(options: SubscribeOptions): void {
   checkOptions("subscribe", options, OPTIONS);
-  const { url, queue, query = [], changeQuery = false } = options;
+  const { url, queue, query = [], changeQuery = false, when = "arrival" } = options;
   if ((url === undefined) === (queue === undefined)) throw new TypeError("subscribe needs either a url or a queue.");
   checkArray(query, "query");
   if (typeof changeQuery !== "boolean") throw new TypeError("changeQuery must be true or false.");
+  if (when !== "arrival" && when !== "due") {
+    throw new TypeError(`when must be "arrival" or "due", but is ${JSON.stringify(when)}.`);
+  }
+  if (when === "due" && options.delayMs) throw new TypeError('when: "due" excludes delayMs. Add the delay to dueAt.');
   startOf(options);
   // JSON turns NaN into null, which would remove the setting.
   for (const name of ["delayMs", "parkAfter", "batchEvents", "batchBytes", "timeoutMs"] as const) {

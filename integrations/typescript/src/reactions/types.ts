@@ -22,6 +22,8 @@ export type SubscribeOptions<Type extends string = string> = Target & {
    * all waiting events come at once. **Leaving it out does the same,** and logs a warning.
    */
   delayMs?: number;
+  /** With `due`, an event is sent at its `dueAt`, or at once if it has none. It cannot change. Default: `arrival`. */
+  when?: "arrival" | "due";
   /** Where a new subscription begins: after the cursor of a read, or at a position. Default: `end`. */
   from?: "start" | "end" | Cursor | number;
   /** Leat sets an event aside after it has failed alone this many times. By default, it blocks all later ones. */

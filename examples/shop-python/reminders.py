@@ -1,0 +1,37 @@
+"""Finds the guests whom the shop must remind on the day before a show."""
+
+from datetime import UTC, datetime
+
+from leat_events import AsyncEventStream, Event
+
+from commands import RefusalError
+from events import ANNOUNCED, PAID, REMINDER_DUE, SCHEDULED, SHOP, Announced, Paid, ReminderDue
+from models import exists
+
+APPEND_EVENTS_MAX = 1_000
+
+
+async def announce(shop: AsyncEventStream, show: str, starts_at: datetime) -> None:
+    """Sets or moves the start of a show. The declaration makes this event a timer."""
+
+    def decision(is_scheduled: bool) -> list[Event]:
+        if not is_scheduled:
+            raise RefusalError(f"there is no show {show}")
+        return [SHOP.event(Announced(show, starts_at.astimezone(UTC)))]
+
+    await shop.decide(exists([SCHEDULED.item(f"show:{show}")]), decision)
+
+
+async def list_guests(shop: AsyncEventStream, start: Announced) -> None:
+    """Appends an event for each paid order, so that each mail fails and is repeated alone."""
+    batch = await shop.read((ANNOUNCED | PAID | REMINDER_DUE).query(f"show:{start.show}"))
+    facts = [event.data for event in batch.events]
+    announcements = [fact for fact in facts if isinstance(fact, Announced)]
+    # A show that was moved has another timer.
+    if announcements[-1] != start:
+        return
+    listed = {fact.order for fact in facts if isinstance(fact, ReminderDue) and fact.starts_at == start.starts_at}
+    sales = [fact for fact in facts if isinstance(fact, Paid) and fact.order not in listed]
+    reminders = [SHOP.event(ReminderDue(**vars(sale), starts_at=start.starts_at)) for sale in sales]
+    for first in range(0, len(reminders), APPEND_EVENTS_MAX):
+        await shop.append(reminders[first : first + APPEND_EVENTS_MAX])

@@ -1,0 +1,27 @@
+// Finds the guests whom the shop must remind on the day before a show.
+
+import { Refusal } from "./commands.ts";
+import type { Shop, Start } from "./events.ts";
+
+const APPEND_EVENTS_MAX = 1_000;
+
+/** Sets or moves the start of a show. The declaration makes this event a timer. */
+export async function announce(shop: Shop, show: string, startsAt: Date): Promise<void> {
+  await shop.decide([{ types: ["scheduled"], tags: [`show:${show}`] }], (events) => {
+    if (events.length === 0) throw new Refusal(`there is no show ${show}`);
+    return [{ type: "announced", data: { show, startsAt: startsAt.toISOString() } }];
+  });
+}
+
+/** Appends an event for each paid order, so that each mail fails and is repeated alone. */
+export async function listGuests(shop: Shop, { show, startsAt }: Start): Promise<void> {
+  const { events } = await shop.read([{ types: ["announced", "paid", "reminder-due"], tags: [`show:${show}`] }]);
+  // A show that was moved has another timer.
+  if (events.findLast((event) => event.type === "announced")?.data.startsAt !== startsAt) return;
+  const listed = new Set(
+    events.flatMap(({ type, data }) => (type === "reminder-due" && data.startsAt === startsAt ? data.order : [])),
+  );
+  const sales = events.flatMap(({ type, data }) => (type === "paid" && !listed.has(data.order) ? data : []));
+  const reminders = sales.map((sale) => ({ type: "reminder-due" as const, data: { ...sale, startsAt } }));
+  while (reminders.length > 0) await shop.append(reminders.splice(0, APPEND_EVENTS_MAX));
+}

@@ -1,0 +1,148 @@
+"""Events with a due time, and the subscriptions that send them then."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, timezone
+from unittest import TestCase
+from unittest.mock import patch
+
+from support import ClientCase
+
+from leat_events import BadEventError, Event, EventStream, LeatError, MemoryStore, Model, event_type
+from leat_events.memory.limits import RefusalError
+
+# No test lets Leat send an event to it.
+URL = "http://127.0.0.1:9/"
+HOUR = timedelta(hours=1)
+LATER = datetime(2150, 1, 1, tzinfo=UTC)
+
+
+@dataclass
+class Alarm:
+    at: datetime | None
+
+
+def timer(due_at, tags=("a",), **fields):
+    return Event("set", tags, due_at=due_at, **fields)
+
+
+def times_in(stream):
+    return [event.due_at for event in stream.read().events]
+
+
+class Fields(ClientCase):
+    def open(self, **options):
+        return self.new_stream(**options)
+
+    def test_a_time_is_read_in_utc_and_rounded_up_also_after_an_erasure(self):
+        stream = self.open(erased="deliver")
+        times = [LATER, LATER - timedelta(microseconds=999_999), LATER.astimezone(timezone(HOUR)), None]
+        stream.append(list(map(timer, times)))
+        self.assertEqual(times_in(stream), [LATER, LATER, LATER, None])
+        stream.erase([{"tags": ["a"]}])
+        self.assertEqual(times_in(stream), [LATER, LATER, LATER, None])
+
+    def test_a_wrong_time_is_refused_with_its_cause_and_nothing_is_stored(self):
+        stream = self.open()
+        for kind, cause, event in [
+            (ValueError, "no time zone", timer(LATER.replace(tzinfo=None))),
+            (ValueError, "2200", timer(LATER.replace(year=9999))),
+            (ValueError, "1973", timer(LATER.replace(year=1971))),
+            (TypeError, "a datetime", timer(LATER.timestamp())),
+            (TypeError, "a datetime", timer(LATER.date())),
+            (LeatError, "tags", timer(LATER, list(map(str, range(99))))),
+        ]:
+            self.assertRaisesRegex(kind, cause, stream.append, [timer(LATER), event])
+        self.assertEqual(times_in(stream), [])
+
+    def test_a_repeat_keeps_the_first_time_and_a_model_gets_that_time_also_on_trial(self):
+        stream = self.open()
+        years = Model("years", [{}], 0, lambda total, event: total + event.due_at.year)
+        for due_at in [LATER, LATER + HOUR]:
+            stream.append([timer(due_at, id="once")])
+            stream.decide(years, lambda _, due_at=due_at: [timer(due_at)], command_id="once")
+        self.assertEqual((times_in(stream), stream.state(years)), ([LATER, LATER], 4300))
+
+    def test_a_declaration_gives_a_time_to_an_event_that_has_none(self):
+        alarms = event_type("set", Alarm, due_at=lambda alarm: alarm.at)
+        stream = self.open(events=alarms)
+        plain = Event("set", data={"at": LATER.isoformat()})
+        stream.append([plain, alarms.event(Alarm(LATER), due_at=LATER + HOUR), alarms.event(Alarm(None))])
+        self.assertEqual(times_in(stream), [LATER, LATER + HOUR, None])
+        self.assertRaisesRegex(TypeError, "must be a function", event_type, "set", Alarm, due_at="at")
+
+    def test_when_cannot_change_also_not_by_being_left_out_and_excludes_a_delay(self):
+        stream = self.open()
+        stream.subscribe("a", url=URL, when="due")
+        stream.subscribe("a", url=URL, when="due", delay=0, park_after=3)
+        self.assertRaisesRegex(LeatError, "when='due'", stream.subscribe, "a", url=URL)
+        self.assertRaisesRegex(TypeError, "excludes a delay", stream.subscribe, "b", url=URL, when="due", delay=1)
+        self.assertRaisesRegex(ValueError, "'arrival' or 'due'", stream.subscribe, "b", url=URL, when="later")
+        stream.unsubscribe("a")
+
+
+class FieldsInMemory(Fields):
+    def open(self, **options):
+        stream = self.new_stream(MemoryStore(), **options)
+        stream.set_up()
+        return stream
+
+
+class Deliveries(TestCase):
+    def setUp(self):
+        self.store = MemoryStore()
+        self.stream = EventStream(self.store, "unit-tests", "shop")
+        self.stream.set_up()
+        self.store.advance(timedelta(seconds=1, microseconds=-self.store.now().microsecond))
+        self.start = self.store.now()
+        self.seen = []
+
+    def append(self, *hours, tag="a"):
+        self.stream.append([timer(None if each is None else self.start + each * HOUR, [tag]) for each in hours])
+
+    def subscribe(self, **options):
+        self.stream.subscribe("timers", url=URL, when="due", change_query=True, **options)
+
+    def sent_after(self, duration, errors=()):
+        """Returns the positions that have come since its last success."""
+
+        def react(event, _):
+            self.seen.append(event.position)
+            if event.position in errors:
+                raise errors[event.position]
+
+        self.store.advance(duration)
+        self.store.deliver("timers", self.stream.wsgi_handler({"timers": react}))
+        seen, self.seen = self.seen, []
+        return seen
+
+    def test_timers_come_in_the_order_of_their_times_none_early_and_no_erased_one(self):
+        self.subscribe()
+        self.append(3, 1, None, -1, 2)
+        self.append(2, tag="erased")
+        self.stream.erase([{"tags": ["erased"]}])
+        self.assertEqual([self.sent_after(pause) for pause in [3599.999, 0.001, 9 * HOUR]], [[2, 3], [1], [4, 0]])
+
+    def test_a_failed_or_parked_timer_acknowledges_those_before_it_in_the_batch_whatever_their_positions(self):
+        self.subscribe()
+        self.append(5, 4, 3, 2, 1)
+        self.assertRaises(RuntimeError, self.sent_after, 9 * HOUR, {4: ValueError()})
+        self.assertRaises(RuntimeError, self.sent_after, 0, {3: ValueError()})
+        self.assertEqual(self.sent_after(0, {2: BadEventError()}), [4, 4, 3, 3, 2, 1, 0])
+        self.assertEqual(self.store.parked("timers"), [2])
+
+    def test_a_new_subscription_or_query_gets_the_timers_that_are_not_yet_due_and_a_replay_all(self):
+        self.append(1, 3)
+        self.append(3, 5, tag="b")
+        self.store.advance(2 * HOUR)
+        for tag, expected in [("a", [1]), ("b", [3])]:
+            self.subscribe(query=[{"tags": [tag]}])
+            self.assertEqual(self.sent_after(2 * HOUR), expected)
+        self.stream.unsubscribe("timers")
+        self.subscribe(start=0)
+        self.assertEqual(self.sent_after(0), [0, 1, 2, 3])
+
+    def test_a_release_without_timers_is_named_as_the_cause(self):
+        for field, call in [("due_at", lambda: self.append(1)), ("when", self.subscribe)]:
+            refusal = RefusalError(400, "bad_json", f"unknown field `{field}`")
+            with patch.object(self.store, "_stream", side_effect=refusal):
+                self.assertRaisesRegex(LeatError, r"timer.*0\.1\.7", call)

@@ -1,0 +1,56 @@
+// Checks the time of a timer, and converts between `dueAt` and the stored field `due_at`.
+
+import type { NewEvent } from "../common/types.js";
+
+/** A smaller number lies before March 1973, so it is probably in seconds, or a duration. Leat allows 0. */
+const DUE_MS_MIN = 100_000_000_000;
+const DUE_MS_MAX = Date.UTC(2200, 0);
+const TIME_WITH_ZONE = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d)$/i;
+
+/** The field in the stored form of a timer. */
+export type StoredDueTime = { due_at?: number };
+
+/** `derive` gives the time of an event that has none of its own. */
+export function withStoredDueTime(event: NewEvent, derive?: () => unknown): NewEvent & StoredDueTime {
+  if (!derive && event.dueAt === undefined) return event;
+  const { dueAt, ...others } = event;
+  const time = dueAt ?? derive?.();
+  if (time == null) return others;
+  const fault = faultOfDueTime(time);
+  if (fault) {
+    throw new TypeError(`The dueAt of the new event ${JSON.stringify(event.type)} ${fault}, so nothing was stored.`);
+  }
+  return { ...others, due_at: roundedUp(millisecondsOf(time)) };
+}
+
+export function withDueAt<Event extends object>(stored: Event & StoredDueTime): Event {
+  if (stored.due_at === undefined) return stored;
+  const { due_at: dueAt, ...others } = stored;
+  return { ...others, dueAt } as Event;
+}
+
+/** Says why Leat would refuse this time. */
+export function faultOfDueTime(time: unknown): string | undefined {
+  const timeMs = millisecondsOf(time);
+  if (Number.isNaN(timeMs)) {
+    return typeof time === "string"
+      ? `is ${JSON.stringify(time)}, and not a time with its zone, such as "2030-01-31T12:00:00Z"`
+      : "is neither a valid Date nor milliseconds since 1970";
+  }
+  const fact = `is ${timeMs} milliseconds since 1970`;
+  if (timeMs !== 0 && timeMs < DUE_MS_MIN) return `${fact}, which looks like seconds or a duration`;
+  return timeMs > DUE_MS_MAX ? `${fact}, which is after the start of the year 2200` : undefined;
+}
+
+/** Leat keeps whole seconds, and no timer may be early. */
+export function roundedUp(timeMs: number): number {
+  return Math.ceil(timeMs / 1_000) * 1_000;
+}
+
+function millisecondsOf(time: unknown): number {
+  if (typeof time === "number" || Object.prototype.toString.call(time) === "[object Date]") return Number(time);
+  if (typeof time !== "string") return NaN;
+  const day = TIME_WITH_ZONE.exec(time)?.[1];
+  // JavaScript would take the 30th of February for a day in March.
+  return day && new Date(day).toJSON()?.startsWith(day) ? Date.parse(time) : NaN;
+}
