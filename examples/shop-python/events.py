@@ -1,6 +1,7 @@
 """The events of the shop."""
 
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Any
 
 from leat_events import event_type
@@ -52,6 +53,22 @@ class Cancelled(Sale):
     pass
 
 
+@dataclass
+class Announced:
+    show: str
+    starts_at: datetime
+
+
+@dataclass
+class ReminderDue(Sale):
+    starts_at: datetime
+
+
+@dataclass
+class Reminded(Sale):
+    starts_at: datetime
+
+
 def tags_of(ticket: Ticket) -> list[str]:
     return [f"order:{ticket.order}", f"show:{ticket.show}", f"customer:{ticket.customer}"]
 
@@ -67,4 +84,9 @@ ORDERED = event_type("ordered", Ordered, tags_of)
 PAID = event_type("paid", Paid, tags_of)
 MAILED = event_type("mailed", Mailed, tags_of)
 CANCELLED = event_type("cancelled", Cancelled, tags_of)
-SHOP = REGISTERED | SCHEDULED | ORDERED | PAID | MAILED | CANCELLED
+ANNOUNCED = event_type(
+    "announced", Announced, lambda data: [f"show:{data.show}"], due_at=lambda data: data.starts_at - timedelta(days=1)
+)
+REMINDER_DUE = event_type("reminder-due", ReminderDue, tags_of)
+REMINDED = event_type("reminded", Reminded, tags_of)
+SHOP = REGISTERED | SCHEDULED | ORDERED | PAID | MAILED | CANCELLED | ANNOUNCED | REMINDER_DUE | REMINDED

@@ -3,7 +3,6 @@
 import { createHmac } from "node:crypto";
 import type { Price, Sale, Shop, Ticket } from "./events.ts";
 import { buyerOf, seatsOf } from "./models.ts";
-import { customers } from "./views.ts";
 
 const TICKETS_MAX = 2;
 
@@ -59,5 +58,7 @@ export async function cancelIfUnpaid(shop: Shop, sale: Sale): Promise<void> {
 }
 
 export async function forget(shop: Shop, customer: string): Promise<void> {
+  // The other commands do not need the query builder.
+  const { customers } = await import("./views.ts");
   await shop.erase([{ types: ["registered"], tags: [`customer:${customer}`] }], { views: [customers] });
 }

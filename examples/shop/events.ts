@@ -6,8 +6,11 @@ import * as z from "zod";
 
 const Price = z.object({ cents: z.int(), currency: z.string() });
 const Sale = z.object({ order: z.string(), show: z.string(), customer: z.string(), price: Price });
+const Start = z.object({ show: z.string(), startsAt: z.iso.datetime() });
+const Reminder = Sale.extend(Start.shape);
 export type Price = z.infer<typeof Price>;
 export type Sale = z.infer<typeof Sale>;
+export type Start = z.infer<typeof Start>;
 export type Ticket = Omit<Sale, "price">;
 
 const sale = {
@@ -27,6 +30,13 @@ export const events = defineEvents({
   paid: sale,
   mailed: sale,
   cancelled: sale,
+  announced: {
+    schema: Start,
+    tags: ({ show }) => [`show:${show}`],
+    dueAt: ({ startsAt }) => Date.parse(startsAt) - 24 * 3_600_000,
+  },
+  "reminder-due": { ...sale, schema: Reminder },
+  reminded: { ...sale, schema: Reminder },
 });
 
 export type ShopEvent = EventOf<typeof events>;

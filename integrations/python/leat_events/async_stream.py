@@ -428,6 +428,7 @@ class AsyncEventStream(Handlers):
         query: AnyQuery = (),
         change_query: bool = False,
         delay: timedelta | float | None = None,
+        when: Literal["arrival", "due"] = "arrival",
         start: Cursor | int | None = None,
         group_by_tag: str | None = None,
         park_after: int | None = None,
@@ -439,7 +440,7 @@ class AsyncEventStream(Handlers):
         """Lets Leat send the events that match to a webhook or a queue of SQS.
 
         Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
-        `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
+        `when`, `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
 
         Example:
             await shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), change_query=True)
@@ -451,6 +452,7 @@ class AsyncEventStream(Handlers):
             queue=queue,
             query=self._routes.bind(query).items,
             delay_ms=None if delay is None else milliseconds(delay, "delay"),
+            when=when,
             position=first_position(start),
             history=start.history if isinstance(start, Cursor) else None,
             group_by_tag=group_by_tag,

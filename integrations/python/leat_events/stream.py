@@ -359,6 +359,7 @@ class EventStream(Handlers):
         query: AnyQuery = (),
         change_query: bool = False,
         delay: timedelta | float | None = None,
+        when: Literal["arrival", "due"] = "arrival",
         start: Cursor | int | None = None,
         group_by_tag: str | None = None,
         park_after: int | None = None,
@@ -369,13 +370,15 @@ class EventStream(Handlers):
     ) -> None:
         """Lets Leat send the events that match to a webhook or a queue of SQS, each `delay` after its arrival or later.
 
+        With `when="due"`, it sends each event at its `due_at` instead, or at once if it has none.
+
         A new subscription begins after the cursor or at the position `start`, or else at the end. An existing one keeps
         its position, and gets the new settings. With `change_query`, it also gets another query for the events after
         that position. If it is paused, as after a restore, it stays so, and the call logs a warning.
         `delay=0` removes its delay, so all waiting events come at once. So does a missing `delay`, with a warning.
 
         Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
-        `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
+        `when`, `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
 
         Example:
             shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), change_query=True)
@@ -387,6 +390,7 @@ class EventStream(Handlers):
             query=query,
             change_query=change_query,
             delay=delay,
+            when=when,
             start=start,
             group_by_tag=group_by_tag,
             park_after=park_after,

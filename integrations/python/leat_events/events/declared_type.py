@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import is_dataclass, replace
+from datetime import datetime
 from inspect import iscoroutinefunction
 from typing import Any
 
@@ -47,11 +48,14 @@ class Declared:
         upcast: Casts,
         downcast: Casts,
         stored_as: Sequence[str],
+        due_at: Callable[[Any], datetime | None],
     ) -> None:
         if not isinstance(name, str) or not name:
             raise ValueError(f"The name of a type of events must be a string that is not empty, but is {name!r}")
         if not callable(tags):
             raise TypeError(f"tags must be a function that returns the tags for an instance, but is {tags!r}")
+        if not callable(due_at):
+            raise TypeError(f"due_at must be a function that returns the time for an instance, but is {due_at!r}")
         if type(version) is not int or not VERSION.fullmatch(str(version)):
             raise ValueError(f"The version of the type {name!r} must be an int of at least 1, but is {version!r}")
         if not check_names(stored_as, f"The names in stored_as of the type {name!r}") or not all(stored_as):
@@ -60,6 +64,7 @@ class Declared:
         self.kind = kind
         self.version = version
         self._tags = tags
+        self._due_at = due_at
         self._conversion = conversion_of(kind)
         self._upcast = checked_casts(upcast, version, -1, f"upcast of the type {name!r}")
         self._downcast = checked_casts(downcast, version, 1, f"downcast of the type {name!r}")
@@ -102,7 +107,8 @@ class Declared:
             data = self._completed(data, instance)
         own = check_names(self._tags(instance), f"The tags of the type {self.name!r}")
         tags = list(dict.fromkeys([*own, *event.tags]))
-        return Event(self._written, tags, data, id=event.id, metadata=self.with_version(event.metadata))
+        due_at = self._due_at(instance) if event.due_at is None else event.due_at
+        return Event(self._written, tags, data, id=event.id, metadata=self.with_version(event.metadata), due_at=due_at)
 
     def with_version(self, metadata: Mapping[str, str]) -> dict[str, str]:
         return {**metadata, VERSION_KEY: str(self.version)} if self.version > 1 else without_version(metadata)

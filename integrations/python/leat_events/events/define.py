@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Generic, TypeVar
 
 from ..common.types import Event, QueryItem, StoredEvent, TypedQuery
@@ -47,7 +48,13 @@ class EventTypes(Generic[E]):
         return EventTypes([*self.declarations.all, *other.declarations.all])
 
     def event(
-        self, data: E, tags: Sequence[str] = (), *, id: str | None = None, metadata: Mapping[str, str] | None = None
+        self,
+        data: E,
+        tags: Sequence[str] = (),
+        *,
+        id: str | None = None,
+        metadata: Mapping[str, str] | None = None,
+        due_at: datetime | None = None,
     ) -> Event:
         """Makes the event for an append or a decision, in its stored form. It has the tags of its type, then `tags`.
 
@@ -57,7 +64,7 @@ class EventTypes(Generic[E]):
         if declared is None:
             known = ", ".join(kind.__name__ for kind in self._by_class)
             raise TypeError(f"The data must be an instance of {known}, but is a {type(data).__name__}")
-        return declared.write(Event(declared.name, tags, data, id=id, metadata=metadata or {}))
+        return declared.write(Event(declared.name, tags, data, id=id, metadata=metadata or {}, due_at=due_at))
 
     def item(self, *tags: str) -> QueryItem:
         """The item of a plain query for the events of these types that have all these tags, as `uses` takes it.
@@ -96,11 +103,13 @@ def event_type(
     upcast: Casts | None = None,
     downcast: Casts | None = None,
     stored_as: Sequence[str] | None = None,
+    due_at: Callable[[E], datetime | None] = lambda _: None,
 ) -> EventTypes[E]:
     """Declares that events of the type `name` have a dataclass or Pydantic model as data, and which tags they get.
 
     New events have the `version`. `upcast[n]` turns the stored JSON of version n into that of n + 1, and `downcast[n]`
-    into that of n - 1. `stored_as` are the names in the stream, of which the first is written.
+    into that of n - 1. `stored_as` are the names in the stream, of which the first is written. `due_at` returns the
+    time at which a new event is due, unless it has its own.
 
     Raises `TypeError` for a class that JSON cannot hold, and `ValueError` for a gap between the versions.
 
@@ -115,5 +124,6 @@ def event_type(
         upcast={} if upcast is None else upcast,
         downcast={} if downcast is None else downcast,
         stored_as=[name] if stored_as is None else stored_as,
+        due_at=due_at,
     )
     return EventTypes([declared])

@@ -8,6 +8,7 @@ from typing import Any
 from ..common.surrogates import mended
 from ..common.types import Event, StoredEvent
 from .command_tag import note_presumed_tag, unmarked
+from .due_time import due_ms_of, moment_of
 
 # Leat takes no data that is nested more deeply.
 DEPTH_MAX = 100
@@ -36,6 +37,8 @@ def encode_event(event: Event) -> dict[str, Any]:
         encoded["id"] = event.id
     if event.metadata:
         encoded["metadata"] = dict(event.metadata)
+    if event.due_at is not None:
+        encoded["due_at"] = due_ms_of(event.due_at, event.type)
     return encoded
 
 
@@ -48,6 +51,7 @@ def decode_event(found: dict[str, Any]) -> StoredEvent:
         "data": b64decode(found["data_base64"]) if "data_base64" in found else found.get("data"),
         "id": found.get("id"),
         "metadata": unmarked(found["metadata"], found["tags"]) if "metadata" in found else {},
+        "due_at": moment_of(found["due_at"]) if "due_at" in found else None,
         "position": found["position"],
         "timestamp": found["timestamp"],
         "erased": found.get("erased", False),

@@ -1,16 +1,16 @@
 """Finds the place in a stream that a position, a cursor or a time means."""
 
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, datetime, timedelta
 from typing import TypeAlias
 
 from ..common.checks import check_whole_number
 from ..common.types import START, Cursor, Query
 from ..errors import LeatError, needing_field
+from .due_time import EPOCH
 from .routes import Routes, count_up_to, cursor_of
 
 AsOf: TypeAlias = int | Cursor | datetime
 
-EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # The seconds from 2002 to 2100.
 NEAR_NOW = range(1_009_843_200, 4_102_444_800)
 

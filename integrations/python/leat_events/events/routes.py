@@ -242,7 +242,8 @@ class Routes:
             raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
         pending = PendingAppend(self.basin, self.name, body, has_own_id)
         try:
-            return await self._send(pending, may_be_stored=False, waited=waited)
+            with needing_field("due_at", "store a timer", "0.1.7"):
+                return await self._send(pending, may_be_stored=False, waited=waited)
         except LeatError as error:
             if error.code == "id_in_use" and any(isinstance(event.type, StoredName) for event in events):
                 raise self._id_in_use(error) from None

@@ -3,7 +3,10 @@
 /** The events of a stream are a union of such types, for example `{ type: "opened"; data: { cents: number } }`. */
 export type AnyEvent = { type: string; data?: unknown; data_base64?: string };
 
-export type NewEvent<E extends AnyEvent = AnyEvent> = E & {
+/** A `Date`, milliseconds since 1970, or a text with its zone, such as `2030-01-31T12:00:00Z`. */
+export type DueTime = Date | number | string;
+
+type EventFields = {
   /** The entities that the event concerns. */
   tags?: readonly string[];
   /** Leat recognises a repeated append by that of its first event, which is random by default. */
@@ -11,16 +14,25 @@ export type NewEvent<E extends AnyEvent = AnyEvent> = E & {
   metadata?: Record<string, string>;
 };
 
-export type StoredEvent<E extends AnyEvent = AnyEvent> = NewEvent<E> & {
-  tags: readonly string[];
-  position: number;
-  /** Milliseconds since 1970. */
-  timestamp: number;
-};
+export type NewEvent<E extends AnyEvent = AnyEvent> = E &
+  EventFields & {
+    /** Makes the event a timer, which a subscription with `when: "due"` sends at this time. */
+    dueAt?: DueTime;
+  };
+
+export type StoredEvent<E extends AnyEvent = AnyEvent> = E &
+  EventFields & {
+    tags: readonly string[];
+    position: number;
+    /** Milliseconds since 1970. */
+    timestamp: number;
+    /** The time of a timer in milliseconds since 1970, rounded up to a second. */
+    dueAt?: number;
+  };
 
 /** What an erasure leaves of an event. */
 export type ErasedEvent<E extends AnyEvent = AnyEvent> = E extends AnyEvent
-  ? Pick<StoredEvent<E>, "type" | "tags" | "id" | "position" | "timestamp" | (keyof E & "commandId")> & {
+  ? Pick<StoredEvent<E>, "type" | "tags" | "id" | "position" | "timestamp" | "dueAt" | (keyof E & "commandId")> & {
       erased: true;
       data?: undefined;
     }

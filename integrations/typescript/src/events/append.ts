@@ -3,7 +3,7 @@
 import { utf8 } from "../common/bytes.js";
 import type { Appended, Condition, Cursor, NewEvent, Options, Query } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
+import { explainOldRelease, hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
@@ -118,7 +118,8 @@ export class Writer {
   /** Leat compares the stored form, and its advice to choose another id would store the events of a repeat twice. */
   #explain(error: unknown, events: readonly NewEvent[], query: Query): unknown {
     if (!hasCode(error, "id_in_use") || !events.some(({ type }) => this.#declarations.has(type))) {
-      return this.#declarations.explainDenial(error, [...query, { types: events.map(({ type }) => type) }]);
+      const explained = explainOldRelease(error, "due_at", "store a timer", "0.1.7");
+      return this.#declarations.explainDenial(explained, [...query, { types: events.map(({ type }) => type) }]);
     }
     const { status, position } = error as LeatError;
     const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;

@@ -7,7 +7,7 @@ import type { AnyEvent } from "../common/types.js";
 /** Ends the check of an object that contains itself. Leat allows less. */
 const DEPTH_MAX = 500;
 const PATH_STEPS_MAX = 10;
-const EVENT_FIELDS = ["type", "tags", "data", "data_base64", "id", "metadata"];
+const EVENT_FIELDS = ["type", "tags", "data", "data_base64", "id", "metadata", "dueAt"];
 const HALF_CHARACTER = /\p{Surrogate}/u;
 /** In JSON: an escaped backslash, an escaped pair of surrogates, or a surrogate without its partner. */
 const ESCAPES = /\\(?:\\|ud[89ab]..\\ud[c-f]..|(ud[89a-f]..))/gi;

@@ -1,9 +1,9 @@
 // Declares the types of events: their schemas, tags, versions and stored names.
 
-import type { AnyEvent } from "../common/types.js";
+import type { AnyEvent, DueTime } from "../common/types.js";
 import { checkOptions } from "../errors.js";
 
-const FIELDS = ["schema", "tags", "version", "upcast", "downcast", "storedAs"];
+const FIELDS = ["schema", "tags", "dueAt", "version", "upcast", "downcast", "storedAs"];
 
 /** A schema of Zod, Valibot, ArkType or any other library that follows https://standardschema.dev. */
 export type StandardSchema<Input = unknown, Output = Input> = {
@@ -36,6 +36,8 @@ export type EventDeclaration<Schema = unknown> = {
   schema?: Schema & StandardSchema;
   /** Returns the tags that each new event of this type gets. */
   tags?: (data: DataOf<Schema, "output", Unchecked>) => readonly string[];
+  /** Returns the time at which a new event of this type is due, unless it has its own `dueAt`. */
+  dueAt?: (data: DataOf<Schema, "output", Unchecked>) => DueTime | undefined;
   /** The version that the client writes, and that `schema` describes. Default: 1. */
   version?: number;
   /** `upcast[n]` turns the stored data of version n into that of version n + 1. */
@@ -47,8 +49,8 @@ export type EventDeclaration<Schema = unknown> = {
 };
 
 /** A declaration that has been checked, and has its defaults. */
-export type EventType = Required<Omit<EventDeclaration, "schema" | "tags">> &
-  Pick<EventDeclaration, "schema" | "tags"> & { name: string };
+export type EventType = Required<Omit<EventDeclaration, "schema" | "tags" | "dueAt">> &
+  Pick<EventDeclaration, "schema" | "tags" | "dueAt"> & { name: string };
 
 /** The option `events` of a client, which then reads events of the type `E`, and writes those of the type `In`. */
 export type DeclaredEvents<E extends AnyEvent = AnyEvent, In extends AnyEvent = E, OnErased = never> = {
@@ -119,12 +121,13 @@ function checkDeclaration(name: string, declaration: EventDeclaration): EventTyp
   const title = `The declaration of ${JSON.stringify(name)}`;
   if (isSchema(declaration)) throw new TypeError(`${title} is a schema. Write { schema: … }.`);
   checkOptions(title, declaration, FIELDS);
-  const { schema, tags, version = 1, upcast = {}, downcast = {}, storedAs = [name] } = declaration;
+  const { schema, tags, dueAt, version = 1, upcast = {}, downcast = {}, storedAs = [name] } = declaration;
   const invalid = (rule: string) => new TypeError(`${title} is wrong: ${rule}.`);
   // An import that has not been initialised yet would otherwise switch the check off.
   if ("schema" in declaration && !isSchema(schema)) throw invalid("schema must be a Standard Schema");
   if (schema && "async" in schema && schema.async === true) throw invalid("schema must not be asynchronous");
   if (tags !== undefined && !isSynchronous(tags)) throw invalid("tags must be a function that returns an array");
+  if (dueAt !== undefined && !isSynchronous(dueAt)) throw invalid("dueAt must be a function that returns a time");
   if (!Number.isSafeInteger(version) || version < 1) throw invalid("version must be a whole number of at least 1");
   if (!Array.isArray(storedAs) || storedAs.length === 0 || ![name, ...storedAs].every(isName)) {
     throw invalid("its name and those in the array storedAs must be strings that are not empty");
@@ -136,7 +139,16 @@ function checkDeclaration(name: string, declaration: EventDeclaration): EventTyp
   if (!isChain(downcast, version, 1)) {
     throw invalid(`downcast needs a synchronous function for each version from ${version + 1} to its last one`);
   }
-  return { name, schema, tags, version, upcast: { ...upcast }, downcast: { ...downcast }, storedAs: [...storedAs] };
+  return {
+    name,
+    schema,
+    tags,
+    dueAt,
+    version,
+    upcast: { ...upcast },
+    downcast: { ...downcast },
+    storedAs: [...storedAs],
+  };
 }
 
 /** Whether the versions of the casts lead away from the written one without a gap. */

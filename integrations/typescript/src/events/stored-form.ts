@@ -8,6 +8,7 @@ import { COMMAND_KEYS, COMMAND_PREFIX, commandTagOf, NO_COMMAND, notePresumedTag
 import { presumedTag, unmark, withClearLastTag } from "./command-tag.js";
 import { canonicalData, checkData, checkFields, checkResult, copyOf, isPlainData } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
+import { withDueAt, withStoredDueTime } from "./due-time.js";
 import { isBare } from "./found.js";
 import type { Found } from "./found.js";
 import { itemsOf } from "./queries.js";
@@ -83,7 +84,7 @@ export class Declarations {
     checkFields(event);
     checkData(event);
     const type = this.#byName.get(event.type);
-    if (!type && this.#undeclared !== "error") return event;
+    if (!type && this.#undeclared !== "error") return withStoredDueTime(event);
     const refusal = (fault: string) =>
       new TypeError(`The new event ${JSON.stringify(event.type)} ${fault}, so nothing was stored.`);
     if (!type) throw refusal("has a type that the option events does not declare");
@@ -100,8 +101,9 @@ export class Declarations {
     if (!Array.isArray(tags)) throw refusal("gets no array from the function tags of its declaration");
     if (!Array.isArray(event.tags ?? [])) throw refusal("has tags that are no array");
     const metadata = without(event.metadata, VERSION_KEY);
+    const timed = withStoredDueTime(event, () => type.dueAt?.(parsed.value));
     return withClearLastTag({
-      ...without(event, "commandId"),
+      ...without(timed, "commandId"),
       type: type.storedAs[0]!,
       tags: [...new Set([...tags, ...(event.tags ?? [])])],
       metadata: type.version > 1 ? { ...metadata, [VERSION_KEY]: String(type.version) } : metadata,
@@ -114,7 +116,8 @@ export class Declarations {
   }
 
   /** Returns a stored event as the code knows it. It does not change the stored one. */
-  decode(stored: Found): Found {
+  decode(found: Found): Found {
+    const stored = withDueAt(found);
     const type = this.#typeOf(stored);
     if (!type) return this.#passUndeclared(stored);
     const event: Found & { commandId?: string } = { ...without(stored, "metadata"), type: type.name };
