@@ -62,6 +62,10 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
         if isinstance(data, Announced):
             await list_guests(shop, data)
             return
+        # The show may have been moved during an outage of the mail service.
+        latest = await shop.last(ANNOUNCED.query(f"show:{data.show}"))
+        if latest is None or latest.data.starts_at != data.starts_at:
+            return
         key = f"reminded:{data.order}:{data.starts_at.isoformat()}"
         sent = await shop.read(REMINDED.query(f"order:{data.order}"))
         if all(earlier.id != key for earlier in sent.events):

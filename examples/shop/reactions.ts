@@ -41,6 +41,9 @@ async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, call?: Abo
 }
 
 async function remind(shop: Shop, data: Sale & Start, sendMail: SendMail, call?: AbortSignal): Promise<void> {
+  // The show may have been moved during an outage of the mail service.
+  const { event: latest } = await shop.last([{ types: ["announced"], tags: [`show:${data.show}`] }]);
+  if (latest?.type !== "announced" || latest.data.startsAt !== data.startsAt) return;
   const receipt = { type: "reminded", id: `reminded:${data.order}:${data.startsAt}`, data } as const;
   const { events } = await shop.read([{ types: ["reminded"], tags: [`order:${data.order}`] }]);
   if (events.some(({ id }) => id === receipt.id)) return;

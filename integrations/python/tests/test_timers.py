@@ -78,6 +78,9 @@ class Fields(ClientCase):
         self.assertRaisesRegex(TypeError, "excludes a delay", stream.subscribe, "b", url=URL, when="due", delay=1)
         self.assertRaisesRegex(ValueError, "'arrival' or 'due'", stream.subscribe, "b", url=URL, when="later")
         stream.unsubscribe("a")
+        stream.subscribe("a", url=URL, delay=3_600)
+        self.assertRaisesRegex(LeatError, "keep this one until", stream.subscribe, "a", url=URL, when="due")
+        stream.unsubscribe("a")
 
 
 class FieldsInMemory(Fields):

@@ -115,6 +115,9 @@ test("when cannot change, also not by being left out, and excludes a delay", asy
   await assert.rejects(stream.subscribe("b", { ...target, when: "due", delayMs: 1 }), /excludes delayMs/);
   await assert.rejects(stream.subscribe("b", { ...target, when: "later" as never }), /"arrival" or "due"/);
   await stream.unsubscribe("a");
+  await stream.subscribe("a", { ...target, delayMs: HOUR_MS });
+  await assert.rejects(stream.subscribe("a", { ...target, when: "due" }), /keep this one until/);
+  await stream.unsubscribe("a");
 });
 
 testOfLeat("Leat sends each timer that is due to a handler, and none early", async (context) => {

@@ -80,7 +80,7 @@ class MemorySubscription:
         self._active_ms = self._clock.now_ms
 
     def describe(self) -> Json:
-        return self.settings | {"position": self._agenda.position(), "headers": None}
+        return {"when": "arrival"} | self.settings | {"position": self._agenda.position(), "headers": None}
 
     def count_waiting(self) -> int:
         return len(self._agenda.items())

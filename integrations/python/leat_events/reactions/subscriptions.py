@@ -105,6 +105,8 @@ class Subscription:
             await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
     async def _change(self, found: Json, wanted: Settings, *, change_query: bool) -> None:
+        if wanted.when == "due":
+            check_sends_timers(self._name, found)
         if difference := fixed_difference(found, wanted):
             position = found["position"]
             fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
@@ -136,6 +138,16 @@ class Subscription:
                 await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
         if dropped:
             log.warning("The subscription %r has a new query%s", self._name, dropped)
+
+
+def check_sends_timers(name: str, found: Json) -> None:
+    """The usual advice, to subscribe again from the same position, would lose timers or send deadlines early."""
+    if "when" not in found:
+        raise LeatError("This Leat cannot send timers. That needs 0.1.7", code="not_supported")
+    if found["when"] != "due":
+        fact = f"The subscription {name!r} has when='arrival', which cannot be changed"
+        remedy = "Choose a new name, and keep this one until it has sent the events that have no due time"
+        raise LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code="other_subscription")
 
 
 def warn_about_removals(name: str, found: Json, wanted: Settings) -> None:

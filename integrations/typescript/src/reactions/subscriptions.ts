@@ -95,6 +95,7 @@ export class Subscriptions {
   /** Sends only differences, because each change costs a write and ends the pause after a failed call. */
   async #change(name: string, found: Shown, options: SubscribeOptions): Promise<void> {
     this.#checkIsOwn(name, found);
+    if (options.when === "due") checkSendsTimers(name, found);
     const fixed = fixedDifference(found, options);
     if (fixed) {
       const remedy =
@@ -177,6 +178,15 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
   if (found.queue?.endsWith(`/${options.queue}`)) delete wanted.queue;
   if (hasOtherQuery(found, options)) wanted.query = options.query ?? [];
   return Object.entries(wanted).filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
+}
+
+/** The usual advice, to subscribe again from the same position, would lose timers or send deadlines early. */
+function checkSendsTimers(name: string, { when, position }: Shown): void {
+  if (when === "due") return;
+  if (when === undefined) throw new LeatError("not_supported", "This Leat cannot send timers. That needs 0.1.7.");
+  const fact = `The subscription ${JSON.stringify(name)} has when: "arrival", which cannot be changed.`;
+  const remedy = "Choose a new name, and keep this one until it has sent the events that have no due time.";
+  throw new LeatError("other_subscription", `${fact} ${remedy}`, { position });
 }
 
 /** Programs remove a delay or a query by leaving it out, but the same happens if they only forget it. */
