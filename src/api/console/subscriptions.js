@@ -32,6 +32,9 @@ import { seconds, span } from "./forms.js"
  * @property {object[]} [query]
  * @property {"records" | "events"} [format]
  * @property {number | null} [delay_ms]
+ * @property {"arrival" | "due"} [when]
+ * @property {string | null} [next_due_at]
+ * @property {string | null} [next_search_at]
  * @property {number} [parked_events]
  * @property {number | null} [failing_position]
  * @property {{ first: number, last: number, events: number, answer: string } | null} [failed_batch]
@@ -174,6 +177,7 @@ function create(path) {
       input("park_after", { type: "number", min: 1 }),
       "Failed attempts. Without it, a bad event blocks the later ones.",
     ),
+    check("Timers: send each event at its due time", { name: "timers" }),
     check("Begin with the oldest event", { name: "oldest" }),
   ]
   /** @param {FormData} data */
@@ -192,6 +196,7 @@ function create(path) {
       query: wanted.length > 0 ? [{ types: wanted }] : undefined,
       format: format || undefined,
       delay_ms: delay ? delay * 1_000 : undefined,
+      when: data.has("timers") ? "due" : undefined,
       headers: authorization ? { authorization } : undefined,
       park_after: park_after ? Number(park_after) : undefined,
       position: oldest ? 0 : undefined,
@@ -280,12 +285,14 @@ class Card {
       failed_batch: batch,
       failing_position: failing = null,
     } = shown
-    this.retry.hidden = !next
+    // An event that is not yet due has a next attempt, too.
+    const canRetry = Boolean(next) && shown.failures > 0
+    this.retry.hidden = !canRetry
     for (const action of this.ofEvent) action.hidden = batch?.events !== 1
     // Otherwise the receiver may just be down.
     this.skip.hidden = failing === null
     this.parked.hidden = !shown.parked_events
-    this.remedies.hidden = !next && batch?.events !== 1 && !shown.parked_events
+    this.remedies.hidden = !canRetry && batch?.events !== 1 && !shown.parked_events
     this.state.replaceChildren(badge(status, { active: "accent", paused: "warn", failed: "bad" }[status]))
     this.pause.textContent = status === "paused" ? "Resume" : "Pause"
     const filter = [
@@ -306,6 +313,9 @@ class Card {
       [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
       shown.delay_ms > 0 && ["Delay", delayOf(shown.delay_ms)],
+      shown.when === "due" && ["Sends", "at the due time"],
+      shown.next_due_at && ["Next due", time(shown.next_due_at)],
+      shown.next_search_at && ["Nothing due before", time(shown.next_search_at)],
       shown.format && ["Format", shown.format],
       failing !== null && ["Failing event", count(failing)],
       batch && failing === null && ["Failed batch", positionsOf(batch)],
@@ -429,7 +439,8 @@ class Card {
     const input = h("input", { type: "number", min: 0, required: true })
     const hint =
       `It is at ${position}, and the events end at ${tail}. ` +
-      "A lower position delivers events again. A higher one skips events."
+      "A lower position delivers events again. A higher one skips events." +
+      (this.shown.when === "due" ? " Timers that are not yet due still come." : "")
     const warning =
       type !== "events" &&
       h(

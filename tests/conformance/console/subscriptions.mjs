@@ -157,6 +157,28 @@ await step("a subscription can send events, and have a delay", async () => {
   await dialog.getByText(/"order:3".*"cents": 12345678901234567890/s).waitFor()
 })
 
+await step("a deadline and a timer show when they are due, and offer no retry", async () => {
+  await ask("POST", "/v1/basins", { basin: "with-timers", config: { create_stream_on_append: true } })
+  const events = [{ type: "renewal-due", due_at: "2100-06-15T12:00:00Z" }]
+  await ask("POST", "/v1/streams/plans/events", { events }, { "s2-basin": "with-timers" })
+  const url = `http://127.0.0.1:${receiver.address().port}/`
+  const delayed = { url, stream: "plans", delay_ms: 3_600_000, position: 0 }
+  await ask("PUT", "/v1/basins/with-timers/subscriptions/deadlines", delayed)
+  await press("Close", dialog)
+  await go("#/basins/with-timers/subscriptions")
+  await page.locator(fact("Next due")).waitFor()
+  await press("New subscription")
+  await dialog.getByLabel(/^Name/).fill("renewals")
+  await dialog.getByLabel(/^Receiver/).fill(url)
+  await dialog.getByLabel(/^Stream/).fill("plans")
+  await dialog.getByLabel(/^Timers/).check()
+  await dialog.getByLabel("Begin with the oldest event").check()
+  await press("Create", dialog)
+  await page.locator(fact("Next due")).filter({ hasText: "2100-06-1" }).waitFor()
+  assert.equal(await page.getByRole("button", { name: "Retry now" }).count(), 0)
+  await checkLayout()
+})
+
 await step("the subscriptions of a bucket have pages", async () => {
   await ask("PUT", "/v1/stream/wake/pool")
   for (let id = 10; id <= 30; id++) {
