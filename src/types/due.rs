@@ -116,6 +116,12 @@ pub(crate) fn is_reserved(tag: &[u8]) -> bool {
     tag.starts_with(PREFIX)
 }
 
+/// Whether this is a reserved tag as an earlier release shows it, with its first byte replaced.
+pub(crate) fn is_garbled(tag: &str) -> bool {
+    let rest = tag.strip_prefix(char::REPLACEMENT_CHARACTER);
+    rest.is_some_and(|rest| is_reserved(&[b"\xff", rest.as_bytes()].concat()))
+}
+
 fn tag(unit: char, number: u64) -> Bytes {
     [PREFIX, format!("{unit}{number}").as_bytes()]
         .concat()

@@ -9,7 +9,7 @@ use crate::tools::transfer::dump::{self, Spelling};
 use crate::tools::transfer::line::Encoding;
 use crate::tools::transfer::summary::Note;
 use crate::tools::transfer::value::{self, Time};
-use crate::types::due::DueTime;
+use crate::types::due::{DueTime, is_garbled};
 use crate::types::erasure::ERASED;
 use crate::types::event::NewEvent;
 use crate::types::query::{ID, TAG, TYPE};
@@ -311,6 +311,12 @@ impl Given<'_> {
             .flatten()
             .map(|tag| value::name("tags", tag))
             .collect::<Result<_, _>>()?;
+        if event.tags.iter().any(|tag| is_garbled(tag)) {
+            return Err(Invalid(
+                "an earlier release has turned the due time of a timer into tags, so it would fire at once: \
+                 export it with Leat 0.1.7 or later, or without --events".to_owned(),
+            ));
+        }
         event.id = self.id.map(|id| value::name("id", id)).transpose()?;
         for (name, raw) in self.metadata.take().into_iter().flatten() {
             if let Some(raw) = raw

@@ -430,6 +430,12 @@ async fn due_times_survive_both_kinds_of_export() {
         without_zone,
         "lacks its time zone",
     );
+    let of_0_1_6 = r#"{"type":"due","tags":["\ufffdk7Qz2wm31557600","\ufffdk7Qz2ws1893456000"]}"#;
+    folder.fails(
+        "import demo-basin s --start-at 4",
+        of_0_1_6,
+        "would fire at once",
+    );
     for (copy, flag) in [("records", ""), ("events", " --events")] {
         let export = folder.run(&format!("export demo-basin s{flag}"), "");
         assert!(!stderr(&export).contains("UTF-8"), "{}", stderr(&export));
