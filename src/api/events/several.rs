@@ -106,6 +106,10 @@ fn searches_whole_stream(request: &PagesRequest) -> bool {
 /// Takes the memory for so many searches, if enough remains for their pages.
 fn take_room(memory: &Share, reads: usize) -> Option<Held> {
     let bytes = reads * PAGE_BYTES;
+    // A request for more than the whole budget would get all of it.
+    if 4 * bytes > memory.budget_bytes() {
+        return None;
+    }
     let mut room = memory.try_take(4 * bytes)?;
     room.shrink(bytes);
     Some(room)
