@@ -12,6 +12,7 @@ import itertools
 import json
 import subprocess
 import time
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from email.utils import formatdate
@@ -34,7 +35,7 @@ AGE_SECONDS = 3 * 24 * 3_600
 ORDERS_BEFORE_REPEAT = 12
 POLL_SECONDS = 0.005
 IDLE_POLLS = 4
-# Leat would give up on a state, or send a request again.
+# Leat would give up on a state that takes much longer.
 TRIP_SECONDS_MAX = 0.5
 
 
@@ -50,6 +51,11 @@ class SteppedGateway(Gateway):
         self.counts_trips = False
         self.trips = 0
         self.trip: asyncio.Task[None] | None = None
+        self.held: set[tuple[str, str, str | None]] = set()
+
+    def spawn(self, leat: Path, variables: dict[str, str]) -> subprocess.Popen[bytes]:
+        """The key tells from which function a request comes."""
+        return super().spawn(leat, variables | {"AWS_ACCESS_KEY_ID": uuid.uuid4().hex})
 
     def execute(self, request: Request) -> Response:
         response = super().execute(request)
@@ -62,7 +68,14 @@ class SteppedGateway(Gateway):
     async def respond(self, request: Request) -> Response:
         if self.counts_trips:
             self.trip = self.trip or asyncio.create_task(self.end_trip())
+            function = request.headers.get("authorization", "").partition("/")[0]
+            identity = function, request.key, request.headers.get("range")
+            is_repeat = request.operation() == "GET" and identity in self.held
+            self.held.add(identity)
             await self.trip
+            # Leat sends a slow GET again, which only the holding has caused.
+            if is_repeat:
+                return self.execute(request)
         return await super().respond(request)
 
     async def end_trip(self) -> None:
@@ -74,6 +87,7 @@ class SteppedGateway(Gateway):
             idle_polls = 0 if any(map(is_running, ids)) else idle_polls + 1
         self.trips += 1
         self.trip = None
+        self.held.clear()
 
 
 def is_running(process_id: int) -> bool:
