@@ -50,3 +50,12 @@ class Views(IsolatedAsyncioTestCase):
         for shop in clients:
             self.assertEqual(await search_customers(shop, "C1"), [{"customer": "c10", "email": "c10@example.com"}])
             await shop.check_view(CUSTOMERS)
+
+    async def test_forgetting_a_customer_in_a_new_process_leaves_a_copy_of_the_search(self):
+        for number in range(11):
+            await register(self.shop, f"c{number}", f"c{number}@example.com", "a key")
+        await search_customers(self.shop, "c1")
+        other = await self.connect()
+        await forget(other, "c1")
+        status = await other.view_status(CUSTOMERS)
+        self.assertEqual(status.copy.position, status.head)

@@ -45,7 +45,14 @@ class Faults:
 
     def at(self, point, db=None):
         with self.lock:
-            self._pass(point, db)
+            self.passages[point] += 1
+            fault = self.planned.get((point, self.passages[point]))
+            self._cause(fault)
+        # This needs the event loop, on which an answer can be waiting for the lock.
+        if fault == ["time out"]:
+            # The function hides the error, as a careless one would.
+            with suppress(psycopg.Error, sqlite3.Error):
+                self._time_out(db)
 
     def erase_in(self, page):
         """Erases an event of a bounded page, which may have been fetched ahead and still has to wait for others."""
@@ -54,9 +61,8 @@ class Faults:
             if events and self.planned.pop("erase ahead", False):
                 self.stream.erase(positions=[events[-1]["position"]])
 
-    def _pass(self, point, db):
-        self.passages[point] += 1
-        match self.planned.get((point, self.passages[point])):
+    def _cause(self, fault):
+        match fault:
             case ["kill"]:
                 os.kill(os.getpid(), signal.SIGKILL)
             case ["lose"]:
@@ -69,10 +75,6 @@ class Faults:
                 self.relay.cut()
             case ["silence"] if self.relay:
                 self.relay.silence()
-            case ["time out"]:
-                # The function hides the error, as a careless one would.
-                with suppress(psycopg.Error, sqlite3.Error):
-                    self._time_out(db)
 
     def _time_out(self, db):
         if self.relay:
