@@ -40,7 +40,7 @@ TRIP_SECONDS_MAX = 0.5
 
 
 class SteppedGateway(Gateway):
-    """To count round trips, it holds its answers until all processes wait. So their speed hardly matters."""
+    """To count round trips, it holds its answers until all processes wait. A busy machine adds trips."""
 
     def __init__(self, cleanup: ExitStack) -> None:
         super().__init__(cleanup)
