@@ -99,6 +99,7 @@ bench-manual *parts: _event-stores
     CARGO_PROFILE_RELEASE_LTO=false CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite" --version 0.43.4 --bin server s2-lite
     cargo build --release
     npm ci --prefix benches/peer/views --ignore-scripts
+    npm ci --prefix examples/shop --ignore-scripts
     "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet ./integrations/python
     target=$(realpath "${CARGO_TARGET_DIR:-target}") && PATH="$target/event-stores/bin:$PATH" benches/peer/manual "$target/release/leat" "$target/s2-lite/bin/server" {{parts}}
 
@@ -130,6 +131,12 @@ bench-views *args:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/views"
     "${CARGO_TARGET_DIR:-target}/views/bin/pip" install --quiet ./integrations/python 'psycopg[binary,pool]==3.3.11'
     target="${CARGO_TARGET_DIR:-target}" && tests/conformance/with-postgres "$target/views/bin/python" benches/peer/views.py "$target/release/leat" {{args}}
+
+# Count the round trips and bytes of the shop on cold functions; needs Linux, Python and a Node with `node:sqlite`
+bench-shop *args:
+    cargo build --release
+    npm ci --prefix examples/shop --ignore-scripts
+    python3 benches/peer/shop.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 _event-stores:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"
