@@ -130,7 +130,7 @@ impl<'a> Steps<'a> {
                     timers.advance(due.end);
                 }
                 Work::Search { at_ms } if at_ms <= self.now_ms && !deadline.has_passed() => {
-                    self.fill_agenda().await?
+                    self.fill_agenda().await?;
                 }
                 _ => break,
             }
