@@ -277,6 +277,8 @@ async fn an_append_whose_own_commit_fails_is_committed_by_another_process() {
 async fn a_submission_whose_outcome_is_no_longer_known_is_indefinite() {
     let (a, b) = two_processes().await;
     b.append("s", &["second"]).await.expect("appended");
+    // Without a recent version, it would load one before it submits.
+    a.tail("s").await.expect("loaded");
     let submissions = a.faults.count(Operation::Put, "inbox/");
     a.faults.hold(Operation::Get, "manifest/");
     let (mine, ()) = tokio::join!(a.append("s", &["mine"]), async {
