@@ -105,8 +105,7 @@ class Subscription:
             await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
     async def _change(self, found: Json, wanted: Settings, *, change_query: bool) -> None:
-        if wanted.when == "due":
-            check_sends_timers(self._name, found)
+        check_when(self._name, found, wanted.when)
         if difference := fixed_difference(found, wanted):
             position = found["position"]
             fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
@@ -140,14 +139,15 @@ class Subscription:
             log.warning("The subscription %r has a new query%s", self._name, dropped)
 
 
-def check_sends_timers(name: str, found: Json) -> None:
+def check_when(name: str, found: Json, wanted: str) -> None:
     """The usual advice, to subscribe again from the same position, would lose timers or send deadlines early."""
+    if found.get("when", "arrival") == wanted:
+        return
     if "when" not in found:
         raise LeatError("This Leat cannot send timers. That needs 0.1.7", code="not_supported")
-    if found["when"] != "due":
-        fact = f"The subscription {name!r} has when='arrival', which cannot be changed"
-        remedy = "Choose a new name, and keep this one until it has sent the events that have no due time"
-        raise LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code="other_subscription")
+    fact = f"The subscription {name!r} has when={found['when']!r}, which cannot be changed"
+    remedy = "Pass that, or choose a new name, and keep this one until it has sent its waiting events"
+    raise LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code="other_subscription")
 
 
 def warn_about_removals(name: str, found: Json, wanted: Settings) -> None:
@@ -182,8 +182,6 @@ def fixed_difference(found: Json, wanted: Settings) -> str | None:
         return 'the format "records"'
     if (found.get("queue") is None) != (wanted.queue is None):
         return "a url instead of a queue" if wanted.url is None else "a queue instead of a url"
-    if (when := found.get("when") or "arrival") != wanted.when:
-        return f"when={when!r}"
     if found.get("group_by_tag") != wanted.group_by_tag:
         return f"group_by_tag={found.get('group_by_tag')!r}"
     return None

@@ -95,7 +95,7 @@ export class Subscriptions {
   /** Sends only differences, because each change costs a write and ends the pause after a failed call. */
   async #change(name: string, found: Shown, options: SubscribeOptions): Promise<void> {
     this.#checkIsOwn(name, found);
-    if (options.when === "due") checkSendsTimers(name, found);
+    checkWhen(name, found, options.when ?? "arrival");
     const fixed = fixedDifference(found, options);
     if (fixed) {
       const remedy =
@@ -181,11 +181,11 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
 }
 
 /** The usual advice, to subscribe again from the same position, would lose timers or send deadlines early. */
-function checkSendsTimers(name: string, { when, position }: Shown): void {
-  if (when === "due") return;
+function checkWhen(name: string, { when, position }: Shown, wanted: string): void {
+  if ((when ?? "arrival") === wanted) return;
   if (when === undefined) throw new LeatError("not_supported", "This Leat cannot send timers. That needs 0.1.7.");
-  const fact = `The subscription ${JSON.stringify(name)} has when: "arrival", which cannot be changed.`;
-  const remedy = "Choose a new name, and keep this one until it has sent the events that have no due time.";
+  const fact = `The subscription ${JSON.stringify(name)} has when: "${when}", which cannot be changed.`;
+  const remedy = "Pass that, or choose a new name, and keep this one until it has sent its waiting events.";
   throw new LeatError("other_subscription", `${fact} ${remedy}`, { position });
 }
 
@@ -229,12 +229,11 @@ function droppedTypes(found: Shown, query: NonNullable<SubscribeOptions["query"]
 }
 
 /** Describes a setting of the subscription that differs from the options, and that Leat cannot change. */
-function fixedDifference(found: Shown, { url, groupByTag, when = "arrival" }: SubscribeOptions): string | undefined {
+function fixedDifference(found: Shown, { url, groupByTag }: SubscribeOptions): string | undefined {
   if (Boolean(found.url) !== (url !== undefined)) {
     return found.url ? "a url instead of a queue" : "a queue instead of a url";
   }
   if (found.format !== "events") return 'the format "records"';
-  if ((found.when ?? "arrival") !== when) return `when: "${found.when ?? "arrival"}"`;
   if ((found.group_by_tag ?? undefined) !== (groupByTag ?? undefined)) {
     return `groupByTag ${JSON.stringify(found.group_by_tag ?? null)}`;
   }
