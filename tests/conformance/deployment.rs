@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::support::tools;
 
 /// Number of steps in the script, so that a missing step is noticed.
-const STEPS: usize = 20;
+const STEPS: usize = 21;
 
 #[test]
 fn the_template_works_under_its_own_permissions() {

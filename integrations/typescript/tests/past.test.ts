@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Model } from "leat-events";
-import { added, MINE, numbers, range, setUp, TAG } from "./support.js";
+import { added, memory, MINE, numbers, range, setUp, TAG } from "./support.js";
 import type { Added } from "./support.js";
 
 const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
@@ -101,7 +101,11 @@ test("a time in another unit, or as a position, is reported", async (context) =>
   const seconds = 1_790_000_000;
   for (const timeMs of [0, 1_000 * seconds]) await open().read(MINE, { asOf: new Date(timeMs), before: 7 });
   assert.equal(mock.callCount(), 0);
-  for (const timeMs of [seconds, 1_000_000 * seconds]) await open().state(sum, { asOf: new Date(timeMs) });
+  for (const timeMs of [seconds, 1_000_000 * seconds]) {
+    const folding = open().state(sum, { asOf: new Date(timeMs) });
+    // Like Leat 0.1.6, the store in memory leaves it at the warning.
+    await (memory ? folding : assert.rejects(folding, { code: "invalid", message: /must be in milliseconds/ }));
+  }
   for (const before of [seconds, 1_000 * seconds]) await open().read(MINE, { before });
   const hints = mock.calls.map((call) => /milliseconds|pass a Date/.exec(call.arguments[0])?.[0]);
   assert.deepEqual(hints, ["milliseconds", "milliseconds", "pass a Date", "pass a Date"]);

@@ -207,9 +207,7 @@ class Handlers:
 
         Raises `TypeError` for an unknown option or an unfit reaction.
         """
-        from django.db import connections
-
-        return DjangoHandler(Reactor(self._receiver, reactions, options, connections.close_all)).as_view()
+        return DjangoHandler(Reactor(self._receiver, reactions, options, close_django_connections)).as_view()
 
     def lambda_handler(self, reactions: Reactions, **options: Unpack[WebhookOptions]) -> LambdaHandler:
         """Returns a webhook for a Lambda function behind a URL, gateway or load balancer.
@@ -231,6 +229,13 @@ class Handlers:
         check_option_names("sqs_handler", options, HandlerOptions)
         reactor = Reactor(self._receiver, reactions, {**options, "concurrency": None, "group_by_tag": None})
         return SqsHandler(reactor, reports=report_batch_item_failures)
+
+
+def close_django_connections() -> None:
+    """Django closes only the connections of a request's own thread."""
+    from django.db import connections
+
+    connections.close_all()
 
 
 def wrong_arguments(handler: str, needed: str) -> TypeError:
