@@ -365,7 +365,7 @@ fn check_all_come(site: &mut Site) {
         site.spawn(0, async {});
         site.advance(4 * MINUTE);
         site.complete(0, async move |client| {
-            check_received(&Node::new(client), due_until_ms).await
+            check_received(&Node::new(client), due_until_ms).await;
         });
         if due_until_ms > last_ms {
             return;
