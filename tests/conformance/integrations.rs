@@ -73,3 +73,8 @@ fn the_shop_works_with_a_server() {
 fn the_server_works_as_a_package_for_npm_and_pypi() {
     test("server", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }
+
+#[test]
+fn the_samples_of_the_manual_print_what_they_say() {
+    test("samples", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}
