@@ -17,6 +17,7 @@ Usage: python samples.py [PAGE...]
 import difflib
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -45,10 +46,10 @@ BLOCK = re.compile(
 URL_IN_PAGES = "http://127.0.0.1:4437"
 ROOT_TOKEN = "root-token-of-the-samples"
 TIMEOUT_SECONDS = 120
-TSC = (
+TSC = shlex.split(
     "node_modules/.bin/tsc --ignoreConfig --strict --noUncheckedIndexedAccess --verbatimModuleSyntax --skipLibCheck "
     "--target es2023 --module nodenext --types node"
-).split()
+)
 MYPY = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--no-error-summary"]
 
 
@@ -82,14 +83,14 @@ def programs_of(page: Path) -> list[Program]:
 def types_are_right(folder: Path) -> bool:
     """Checks all programs in the folder, and compiles those in TypeScript."""
     checks = [(TSC, sorted(folder.glob("*.mts"))), (MYPY, sorted(folder.glob("*.py")))]
-    statuses = [subprocess.run([*command, *files]).returncode for command, files in checks if files]
+    statuses = [subprocess.call([*command, *files]) for command, files in checks if files]
     return not any(statuses)
 
 
 @contextmanager
 def empty_leat(variables: dict[str, str]) -> Iterator[str]:
     """Runs a Leat, and yields its URL."""
-    flags = "--store memory: --listen 127.0.0.1:0 --webhook-hosts 127.0.0.1".split()
+    flags = ["--store", "memory:", "--listen", "127.0.0.1:0", "--webhook-hosts", "127.0.0.1"]
     command = [os.environ["LEAT_BINARY"], "serve", *flags]
     with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as leat:
         try:
@@ -122,7 +123,7 @@ def run(program: Program, folder: Path) -> tuple[int, list[str]]:
         variables |= {"LEAT_ROOT_TOKEN": ROOT_TOKEN, "LEAT_TOKEN": ROOT_TOKEN}
     with empty_leat(settings) as url:
         path.write_text(path.read_text("utf-8").replace(URL_IN_PAGES, url), "utf-8")
-        status = subprocess.run(command, cwd=folder, env=variables | {"LEAT_URL": url}).returncode
+        status = subprocess.call(command, cwd=folder, env=variables | {"LEAT_URL": url})
     return status, output.read_text("utf-8").splitlines()
 
 

@@ -17,7 +17,7 @@ class WrongSamples(unittest.TestCase):
             page = Path(folder, "page.md")
             page.write_text(text)
             runner = Path(__file__).with_name("samples.py")
-            result = subprocess.run([sys.executable, runner, page], capture_output=True, text=True)
+            result = subprocess.run([sys.executable, runner, page], capture_output=True, text=True, check=False)
         self.assertEqual(result.returncode, 1)
         return result.stdout + result.stderr
 
