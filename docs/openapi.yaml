@@ -10,9 +10,16 @@ info:
     Leat has two HTTP APIs: the **S2 API** under `/v1` for streams of records, and **Durable Streams** under `/ds` and
     `/v1/stream` for streams of messages.
 
-    Names in paths are percent-encoded: the stream `a/b` is `/v1/streams/a%2Fb`. Unknown query parameters and fields are
-    ignored, but misspelled ones are refused. The routes for events refuse unknown ones, too.
-    Request bodies may be compressed with `gzip` or `zstd`.
+    Names in paths are percent-encoded: the stream `a/b` is `/v1/streams/a%2Fb`. Request bodies may be compressed with `gzip` or `zstd`.
+
+    Unknown fields, parameters and headers are ignored, with these exceptions:
+
+    - A clear mistake gets 400 with the right name: a typing error, a field in the wrong place, or a name from another event store, such
+      as `data`, `type`, `expected_version`, `If-Match` or `ES-ExpectedVersion`.
+    - The routes for events refuse all unknown fields and parameters.
+    - A request that can destroy data refuses every unknown query parameter. These are each `DELETE`, an erasure, an append with a trim,
+      `PUT` and `PATCH` of a stream, `PUT` of a feed or snapshot, and `PATCH` of a subscription. A `DELETE` also refuses any body other
+      than `{}` or `null`.
 
     Each response to a token with `auto_prefix_streams` has the header `leat-namespace`, a hash of the prefix. A client can tell by it
     that one name means different streams for two tokens.
@@ -274,7 +281,7 @@ paths:
     put:
       operationId: setBasinProtection
       summary: Protect a basin, or lift its protection
-      description: Needs the operation `reconfigure-basin`. Lifting also needs `delete-basin`.
+      description: Needs the operation `reconfigure-basin`. Lifting it, or allowing erasures, also needs `delete-basin`.
       tags: [Basins]
       requestBody:
         required: true
@@ -303,7 +310,21 @@ paths:
     put:
       operationId: enableBasinFeed
       summary: Enable the feed of a basin, or change its retention
-      description: Needs `reconfigure-basin` and all streams. After 503, the same request continues the work.
+      description: |
+        Needs `reconfigure-basin` and all streams. After 503, the same request continues the work.
+
+        Enabling and removing a feed visit every stream, while appends continue. With `create_stream_on_read`, a reader that comes too
+        early creates an ordinary stream with the name of the feed. Delete that first.
+
+        Filtered reads of the records of a feed have these rules:
+
+        - One batch searches up to 16,000 events or 16 MiB, for about half a second. If the last events did not match, it ends with a
+          record of type `progress` that says how far it got.
+        - `count`, `bytes` and `wait` consider only matches, but `tail_offset` counts all events. `timestamp` and `until` refer to the
+          time at which an event entered the feed.
+
+        While a stream holds up the feed, requests that need its current end get 503, or 500 for damage. That includes a new
+        subscription without `position`, and the creation of a stream that was just deleted.
       tags: [Feeds]
       requestBody: &feed_settings
         content:
@@ -640,6 +661,15 @@ paths:
         With `accept: text/event-stream`, the query is followed. An event `batch` contains a page, and its id is `<head>:<history>`, or
         with `since` `<head>:<history>:<mark>`. `ping` keeps the connection open, and `error` says why it ends. `[DONE]` follows at
         `before`, or after `wait` without a match.
+
+        - An `after` beyond the end of the stream gets 409 `beyond_end`. The exception is a read that has a `limit`, and none of
+          `history`, `since` and `wait`: it gets an empty page.
+        - A stream that the first append would create counts as empty. One that is being restored gets 503.
+        - With `max_age_ms`, a read that uses the index still asks the store every ten seconds, to notice trims.
+        - Behind a gateway with small responses, such as a load balancer, reads return only states of up to about 380 KiB.
+        - Bytes of a type, tag or id that are not UTF-8 appear as U+FFFD.
+        - If a token covers only some streams, each item of its query for a feed should name one of them in `stream`. Otherwise the feed
+          is scanned.
       tags: [Events]
       security: *reads
       parameters: &event_read_parameters
@@ -673,7 +703,9 @@ paths:
           in: query
           description: >-
             Only events whose timestamp is below this one, in milliseconds since 1970. It acts like `before` with the position of the
-            first other event. It cannot be combined with `state`, `wait` or server-sent events, and a feed refuses it
+            first other event. It cannot be combined with `state`, `wait` or server-sent events. A time that looks like seconds or a finer
+            unit gets 422. The `head` is the last position before this time. A feed refuses it, because its timestamps say when it has
+            collected the events
           schema: { $ref: '#/components/schemas/Number' }
         - name: history
           in: query
@@ -735,7 +767,15 @@ paths:
         a condition in the stream, the request is a repeat and gets the earlier positions. All its events must then have the stored
         ids, types, tags and data, or it gets 409. Unknown fields and parameters are refused.
 
-        The first append gives the stream an index, and infinite retention unless somebody has chosen one. A condition needs the permission to read.
+        The first append gives the stream an index, and infinite retention unless somebody has chosen one. From then on, a `PUT` of the
+        stream without a `retention_policy` keeps the retention. A condition needs the permission to read.
+
+        - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON. The data of an erased event
+          cannot be compared. A request with only a part of the earlier events is a repeat, too, because all of its events are stored.
+        - For `tolerate`, an event counts once for each item that it matches, and the placeholder of a lost event for every item. The
+          412 names the first event that is one too many.
+        - The names in `metadata` must not be `type`, `tag` or `id`, or begin with `leat-`.
+        - This request cannot send timestamps, so it cannot append to a stream whose timestamping mode is `client-require`.
       tags: [Events]
       requestBody:
         required: true
@@ -855,7 +895,14 @@ paths:
     put:
       operationId: saveState
       summary: Save the result of a fold, so that later reads can begin after it
-      description: It replaces the state with this name and query. It needs the permissions to read and to append.
+      description: |
+        It replaces the state with this name and query. It needs the permissions to read and to append.
+
+        A caller that sees only a part of a feed neither gets nor saves its states.
+
+        A state outlives an erasure that touches no event of its query up to its position. Leat remembers only a limited number of
+        erased positions exactly, so a state can also end if hundreds of scattered events are erased between two of its reads. Sweeps
+        remove the states that have ended, and those that nobody has saved for 180 days.
       tags: [Events]
       requestBody:
         required: true
@@ -947,6 +994,9 @@ paths:
     put:
       operationId: indexEvents
       summary: Give a stream or feed an index for queries
+      description: |
+        Needs `reconfigure-stream`. A `reference` in a feed keeps the type and tags of its record, unless that is encrypted. Queries by
+        type or tag miss the references without them, and `last_bare_reference` is the last such position.
       tags: [Events]
       responses:
         '200':
@@ -993,6 +1043,61 @@ paths:
     put:
       operationId: createBasinSubscription
       summary: Send the events of the feed or of one stream to a URL or a queue
+      description: |
+        Needs `reconfigure-basin`, and `read` on all streams. Repeating the request with other settings fails with 409. To change
+        `prefix`, `types` or `format`, delete the subscription and create it again with its `position` and `history`.
+
+        **Records.** Without `"format":"events"`, the receiver gets records, as a feed has them. An encrypted stream has only this
+        format.
+
+        ```text
+        {"position":0,"type":"record","stream":"orders","incarnation":"41d7…","seq_num":0,"next_seq_num":1,
+         "timestamp":1798185600000,"headers":[["type","paid"],["tag","order:7"]],"body":"{\"cents\":3200}"}
+        ```
+
+        If a header or the body is not UTF-8, all of them are in base64, and the record has `"encoding":"base64"`. An encrypted or
+        oversized record has the type `reference`. An erased one has an empty `body` and the header `leat-erased`. Expired ones appear
+        as `{"position":41,"type":"expired","count":30}`.
+
+        **Failures.** An answer with 2xx acknowledges the whole batch. Other answers have these effects:
+
+        | Answer | Next attempt |
+        |---|---|
+        | 413 | Half of the batch follows at once. |
+        | 3xx, 401, 402, 405, 407, 410, 429, 503 | The receiver counts as unavailable, so the batch keeps its size. |
+        | with `Retry-After` | The batch keeps its size, and follows after the requested pause of up to an hour. |
+        | 410, with `"pause_on_gone":true` | The subscription pauses. |
+        | any other, or none | Leat halves the batch until one event fails alone. That takes at most twelve calls. |
+
+        **A part of a batch.** The header `leat-next` of an answer has the position of the first unfinished event. Those before it count
+        as done, which resets the pause between attempts. The status speaks of that event, and must not be 2xx:
+
+        | Status | Meaning |
+        |---|---|
+        | 413, after progress and without `Retry-After` | Your time is running out. Nothing has failed, and the rest follows at once. |
+        | 503 | You are unavailable, as above. |
+        | 500 | The event has failed, and comes again alone. |
+        | 504 | The event takes too long, and comes again alone. That counts towards parking only if it was the first of its call. |
+
+        A value that is no position in the batch acknowledges nothing. The header `leat-attempt` of a call numbers the attempts at its
+        first event, except those lost in a crash. Releases before 0.1.7 do not send it, and ignore `leat-next`.
+
+        **Parking.** The answer 422 with the header `leat-refused: <position>` parks that event at once. Attempts do not count towards
+        `park_after` while the receiver is unavailable. No answer, or the status 403, 404, 408, 502, 504 or 520 to 530, can mean an
+        outage or a bad event. Leat then sends a batch without events, and counts the attempt only if that succeeds. An `expired` event
+        is parked without a copy.
+
+        **Timers.** With `"when":"due"`, these rules apply:
+
+        - The stream needs infinite retention. A trim also removes waiting timers, which `last_error` reports.
+        - Batches have `"when":"due"` and the format `events`. Their positions do not rise, and `leat-next` counts in the order of the
+          batch.
+        - A new subscription or query also gets the timers that already wait. `position` 0 adds the past ones.
+        - An erased timer keeps its time, and comes with `"erased":true`.
+        - After more than 256 waiting times, or in a long history, the status may show `next_search_at` instead of `next_due_at`. Later
+          timers still come.
+
+        **Queues.** Leat hashes a message group that SQS would refuse.
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -1032,6 +1137,16 @@ paths:
     patch:
       operationId: changeBasinSubscription
       summary: Change a subscription, or skip, park or resend events
+      description: |
+        Every request, even `{}`, makes a waiting retry happen at once. After a new `query` or `position`, a `skip` or a `park`, Leat
+        waits for a running call, but ignores its answer.
+
+        Events that the former `query` has passed over are not sent. A paused subscription passes over none.
+
+        If the subscription follows a feed, the `timestamp` of a resent event is that of the original record, and not the time at which
+        it entered the feed.
+
+        Set `clock` back if timers were sent early, or if the events of their reactions were lost.
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -1545,6 +1660,11 @@ paths:
     get:
       operationId: accountMetrics
       summary: Get the usage of all basins and buckets
+      description: |
+        Each point has the start of an interval and the sum over that whole interval. Empty intervals are left out. Basins and buckets
+        of the same name are added up.
+
+        Only successful requests count. An append is one batch, and a read is one request, however long it lasts.
       tags: [Usage]
       parameters:
         - name: set
@@ -1579,6 +1699,11 @@ paths:
     get:
       operationId: basinMetrics
       summary: Get the usage of a basin or bucket
+      description: |
+        Each point has the start of an interval and the sum over that whole interval. Empty intervals are left out. Basins and buckets
+        of the same name are added up.
+
+        Only successful requests count. An append is one batch, and a read is one request, however long it lasts.
       tags: [Usage]
       parameters:
         - name: set
@@ -1678,7 +1803,7 @@ paths:
     put:
       operationId: setBucketProtection
       summary: Protect a bucket, or lift its protection
-      description: Needs the operation `reconfigure-basin`. Lifting also needs `delete-basin`.
+      description: Needs the operation `reconfigure-basin`. Lifting it, or allowing erasures, also needs `delete-basin`.
       tags: [Buckets]
       requestBody:
         required: true
