@@ -24,6 +24,9 @@ info:
     Each response to a token with `auto_prefix_streams` has the header `leat-namespace`, a hash of the prefix. A client can tell by it
     that one name means different streams for two tokens.
 
+    A Lambda function with streamed responses sends no empty body. An empty read gets a compressed body or the status 204, and other
+    empty responses get a line break.
+
     ## Errors
 
     Errors are JSON with `code` and `message`. Decide by the status and the code, not by the message. An operation lists the
@@ -325,6 +328,16 @@ paths:
 
         While a stream holds up the feed, requests that need its current end get 503, or 500 for damage. That includes a new
         subscription without `position`, and the creation of a stream that was just deleted.
+
+        The metric `leat_feed_obstacles` then names the stream and the way out:
+
+        | Cause | `remedy` |
+        |---|---|
+        | The store does not answer | `wait` |
+        | The store refuses an object | `grant_access` |
+        | The express store does not answer, or has lost a stream | `wait_or_recover`, `recover` |
+        | This process lacks the express store, or is too old | `reconfigure` |
+        | A stream or the feed is damaged | `repair` |
       tags: [Feeds]
       requestBody: &feed_settings
         content:
@@ -378,7 +391,11 @@ paths:
     post:
       operationId: createStream
       summary: Create a stream
-      description: A request that repeats an earlier one with the same `s2-request-token` is answered like the first.
+      description: |
+        A request that repeats an earlier one with the same `s2-request-token` is answered like the first.
+
+        `delete_on_empty` deletes a stream that has been empty and unused for the given time, or up to a quarter longer. If its
+        retention is limited, a stream that was never written stays at least for that retention.
       tags: [Streams]
       parameters:
         - $ref: '#/components/parameters/RequestToken'
@@ -493,7 +510,7 @@ paths:
         - `application/protobuf`: the same as message `ReadBatch` of the S2 API.
         - `text/event-stream`: server-sent events until `count`, `bytes`, `until` or `wait` ends the read. Without them, the
           stream is followed. An event `batch` contains records, `ping` the tail, `error` the reason why the connection
-          ends. The last event of a complete read is `[DONE]`.
+          ends. The last event of a complete read is `[DONE]`. A `ping` comes every 5 to 15 idle seconds.
 
         A request with `content-type: s2s/proto` gets the frames of a read session.
 
@@ -776,6 +793,10 @@ paths:
           412 names the first event that is one too many.
         - The names in `metadata` must not be `type`, `tag` or `id`, or begin with `leat-`.
         - This request cannot send timestamps, so it cannot append to a stream whose timestamping mode is `client-require`.
+
+        A token with only `append` can learn by a repeat whether an id exists. It can then test guesses of that event, and of those that
+        follow it with the same timestamp. Use random ids if that matters, or a stream for each writer that must not learn about the
+        others.
       tags: [Events]
       requestBody:
         required: true
@@ -1147,6 +1168,14 @@ paths:
         it entered the feed.
 
         Set `clock` back if timers were sent early, or if the events of their reactions were lost.
+
+        A subscription needs a new `position` in these cases:
+
+        - A repair has begun another history.
+        - It finds itself beyond the end, because the newest events were lost. Setting its `position` then begins another history for
+          all readers.
+        - It was failing for another history at the time of a backup, and was restored. Set its `position` before you resume it. A
+          restore brings back a subscription only with the stream or feed that it followed.
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -1307,6 +1336,8 @@ paths:
     put:
       operationId: createDurableSubscription
       summary: Wake a receiver or worker when streams have new messages
+      description: |
+        All streams of a pattern must lie in one bucket. Patterns skip feeds and the wake streams of existing subscriptions.
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -2039,6 +2070,14 @@ paths:
 
         With `live=sse`, an event `data` has messages, and an event `control` after it has the next offset as
         `streamNextOffset`. The connection ends after 50 s.
+
+        Server-sent events can only carry UTF-8 with LF as the line end. So Leat converts line ends and single-byte charsets, and sends
+        binary content and other charsets, such as UTF-16, as base64. It joins a character that is split between messages, unless the
+        client changes between plain reads and events at that offset.
+
+        Caches may reuse a response that does not reach the end for 60 s, and for 300 s more while they revalidate it. If the server
+        requires a token, such responses are `private` and vary by token. Responses from 1 KiB on are compressed if the client accepts
+        it, except server-sent events.
       tags: [Durable Streams]
       security: *reads
       parameters: &read_durable_parameters
