@@ -32,6 +32,7 @@ pub mod identified;
 pub(crate) mod index_page;
 pub(crate) mod journal_survey;
 pub mod key;
+pub(crate) mod lost_container;
 pub(crate) mod lost_stream;
 pub mod placement;
 pub mod startup;

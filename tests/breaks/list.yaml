@@ -819,6 +819,15 @@
       old: 'Box::pin(self.stream.update_known(change)).await?'
       new: 'Box::pin(self.stream.update_stored(change)).await?'
 
+- name: erasure-beside-lost-basin
+  invariant: I-40
+  description: An erasure takes a basin without its record for one without a feed.
+  test: erasure::beside_repairs::an_erasure_waits_for_the_repair_of_a_basin_whose_record_is_lost_meanwhile
+  edits:
+    - file: src/service/events/erasure/stages.rs
+      old: 'streams.items.is_empty()'
+      new: 'true'
+
 - name: erasure-before-collection
   invariant: I-40
   description: The feed is searched while a collector can still append the old records.

@@ -9,6 +9,7 @@ use crate::storage::damaged::salvage;
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, due_marker::DueMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::Salvaged};
 use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
+use crate::storage::lost_container::LostContainer;
 use crate::store::{Object, Store, list_all};
 use crate::tools::repair::erasures::warn_of_revival;
 use crate::tools::repair::feed::header_with_feed;
@@ -17,7 +18,7 @@ use crate::tools::walk::{self, Container};
 use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, StreamHash};
-use crate::types::name::{BasinName, BucketName, ContainerName};
+use crate::types::name::{BasinName, ContainerName};
 
 /// Replaces the damaged record of a basin or bucket.
 pub(super) async fn replace_container(work: &mut Work<'_>, name: &ContainerName) -> Result<()> {
@@ -74,14 +75,8 @@ pub(super) async fn add_container(
     kind: StreamKind,
     id: Incarnation,
 ) -> Result<()> {
-    let text = format!("lost-{id}");
-    let valid = "37 letters, digits and hyphens are a valid name";
-    let mut name = match kind {
-        StreamKind::S2 => ContainerName::Basin(BasinName::try_from(text.as_str()).expect(valid)),
-        StreamKind::Durable => {
-            ContainerName::Bucket(BucketName::try_from(text.as_str()).expect(valid))
-        }
-    };
+    let new_name = LostContainer(id).new_name(kind);
+    let mut name = new_name.clone();
     for (former, listed_id) in basin_entries(work.store()).await? {
         if listed_id != id {
             continue;
@@ -93,7 +88,7 @@ pub(super) async fn add_container(
         }
     }
     work.does(format!("keep all its streams in {name}"));
-    if name.as_str() == text {
+    if name == new_name {
         work.loses(
             "its name: restart the servers, which may still use these streams under that name",
         );

@@ -448,3 +448,44 @@ async fn sweeps_remove_the_chunks_of_a_deleted_stream_whose_tombstone_was_lost()
     clean_up(&cluster).await;
     assert!(secrets(&process).await.is_empty());
 }
+
+#[apply(simulated_test!)]
+async fn an_erasure_waits_for_the_repair_of_a_basin_whose_record_is_lost_meanwhile() {
+    for is_name_taken in [false, true] {
+        let (cluster, process) = with_feed().await;
+        // The stream has then saved its position, and needs no collection.
+        clean_up(&cluster).await;
+        let eraser = cluster.process();
+        eraser.faults.hold(Operation::Put, "data/");
+        let lose_record = async {
+            eraser.faults.seen(1, Operation::Put, "data/").await;
+            let record = key::basin(&basin());
+            cluster.store.delete(&record).await.expect("deleted");
+            if is_name_taken {
+                keeping(&cluster).await;
+            }
+            eraser.faults.release();
+        };
+        let request = odd();
+        let (erased, ()) = tokio::join!(erase(&eraser, &request), lose_record);
+        let error = erased.expect_err("incomplete");
+        assert!(error.is_indefinite(), "{error}");
+        let advice = "was lost; run `leat repair` first";
+        assert!(error.to_string().contains(advice), "{error}");
+
+        repair(&cluster).await;
+        clean_up(&cluster).await;
+        assert_eq!(secrets(&process).await, [0, 2], "{is_name_taken}");
+        assert!(!has_pending_erasure(&process).await);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_basin_that_is_deleted_and_created_again_does_not_count_as_lost() {
+    let (cluster, process, _) = with_interrupted_erasure().await;
+    crate::restores::delete_basin(&process).await;
+    keeping(&cluster).await;
+    clean_up(&cluster).await;
+    assert!(secrets(&process).await.is_empty());
+    assert!(!has_pending_erasure(&process).await);
+}

@@ -16,8 +16,9 @@ use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
 use crate::storage::format::{
     erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest,
 };
+use crate::storage::lost_container::LostContainer;
 use crate::storage::lost_stream::{LostStream, catalog_entries};
-use crate::types::name::{ContainerName, StreamName};
+use crate::types::name::StreamName;
 use crate::types::{id::ObjectId, record::FencingToken, stream::ListRequest, time::Deadline};
 
 /// Whether records are changed.
@@ -45,7 +46,7 @@ impl Stages<'_> {
         if erasure.origin.has_copies {
             return Ok(());
         }
-        let Some(name) = self.feed_name(&erasure.container()).await? else {
+        let Some(name) = self.feed_name(erasure).await? else {
             return Ok(());
         };
         let identity = Identity {
@@ -69,10 +70,27 @@ impl Stages<'_> {
         Ok(())
     }
 
-    async fn feed_name(self, container: &ContainerName) -> Result<Option<StreamName>> {
-        let header = self.feeds.load_header(container).await?;
-        let link = header.as_ref().and_then(|header| header.feed_link());
-        Ok(link.map(|link| link.config.name.clone()))
+    /// The feed in the basin or bucket of the origin. Fails while their record is lost, because only it names the feed.
+    async fn feed_name(self, erasure: &Erasure) -> Result<Option<StreamName>> {
+        let origin = erasure.own().identity();
+        let lost = LostContainer(origin.container);
+        for name in [erasure.container(), lost.new_name(origin.kind)] {
+            if let Some(header) = self.feeds.load_header(&name).await?
+                && header.incarnation == origin.container
+            {
+                return Ok(header.feed_link().map(|link| link.config.name.clone()));
+            }
+        }
+        // A deletion frees the name only after the catalog is empty (I-10).
+        let request = ListRequest::after(None);
+        let streams = list_catalog(self.context, origin.container, &request).await?;
+        if streams.items.is_empty() {
+            return Ok(None);
+        }
+        Err(Error::Storage {
+            message: format!("the record of {} was lost", erasure.container()),
+            source: Arc::new(lost),
+        })
     }
 
     /// Advances an erasure and saves its progress, also after an error.
@@ -198,7 +216,6 @@ impl Stages<'_> {
     /// collector that has read the records before their erasure cannot append them any more.
     async fn add_feeds(self, erasure: &mut Erasure) -> Result<()> {
         let origin = erasure.own().identity();
-        let container = erasure.container();
         let feed_named = |name| Identity {
             name,
             ..origin.clone()
@@ -210,8 +227,13 @@ impl Stages<'_> {
                 .await
                 .map_err(|error| stream_error(&origin.name, error))?;
             self.feeds.settle_in_feed(&stream).await?;
-            if let Some(name) = self.feed_name(&container).await? {
-                self.add_copies(erasure, &feed_named(name)).await?;
+            let linked = self.feed_name(erasure).await?.map(feed_named);
+            // The record that a repair writes may no longer name the feed that the request has noted.
+            let noted = erasure.parts.get(1).map(Part::identity);
+            let unlinked =
+                noted.filter(|noted| Some(noted) != linked.as_ref() && noted.name != parked_name());
+            for feed in linked.iter().chain(&unlinked) {
+                self.add_copies(erasure, feed).await?;
             }
         }
         // A repair lists a lost feed as a former one before it frees its name. In this order, the erasure meets one of the two.
