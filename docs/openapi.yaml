@@ -971,7 +971,18 @@ paths:
     post:
       operationId: eraseRecords
       summary: Erase the content of records, and of their copies
-      description: An access token needs `erase` in its scope.
+      description: |
+        An access token needs `erase` in its scope.
+
+        An erased event has `"erased":true`, and its record the header `leat-erased: true`. A record with almost 1 MiB of tags is erased
+        without that header. An erased record of an encrypted stream becomes a `trim` to 0, because the server has no key to write
+        anything else.
+
+        A `query` also covers the copies of trimmed records, and of earlier streams of this name. Encrypted records, the placeholders of
+        a repair and the events `lost` of a feed can be selected only by `positions`; send the `history` with them. The `trim` and
+        `fence` records of the S2 API cannot be erased.
+
+        A dry run that runs out of time has `is_complete` false, and its numbers are lower bounds.
       tags: [Events]
       requestBody: &erase_request
         required: true
