@@ -2,7 +2,7 @@
 
 import { S2, S2Error } from "@s2-dev/streamstore";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
-import { isFrameworkSignal, isTemporaryFailure, retry, withoutCache } from "./retries.js";
+import { isFrameworkSignal, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
 import type { Failure } from "./retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
@@ -23,6 +23,7 @@ export class Client {
   readonly timeoutMs: number;
   readonly #endpoint: string;
   readonly #accessToken: string;
+  readonly #outages: OutageWarning;
 
   constructor({ url, accessToken = "unused", timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
     if (!/^https?:\/\/./.test(url)) {
@@ -34,6 +35,8 @@ export class Client {
     this.timeoutMs = timeoutMs;
     this.#accessToken = accessToken;
     this.#endpoint = `${url.replace(/\/+$/, "")}/v1`;
+    const describe = (error: unknown) => (isTemporary(error) ? `Leat at ${url}: ${error}` : undefined);
+    this.#outages = new OutageWarning(timeoutMs, describe);
     const endpoints = { account: this.#endpoint, basin: this.#endpoint };
     // Retries in the SDK would hide that an earlier attempt had an unknown outcome.
     this.s2 = new S2({ accessToken, endpoints, retry: { maxAttempts: 1 } });
@@ -49,7 +52,8 @@ export class Client {
    * failing.
    */
   retry<Result>(operation: () => Promise<Result>, stop?: AbortSignal, waitMs = 0): Promise<Result> {
-    return retry(operation, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
+    const observed = this.#outages.observe(operation, waitMs, stop);
+    return retry(observed, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
   }
 
   /** Sends one request through the SDK, and keeps its answer out of caches. */

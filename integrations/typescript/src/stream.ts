@@ -4,21 +4,24 @@ import type { CommandClient } from "./commands/command.js";
 import { decide } from "./commands/decide.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
-import type { Erasure, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
-import type { Query, RangeOptions, ReadEvent, ReadOptions, StateOptions } from "./common/types.js";
+import type { Erasure, FollowOptions, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
+import type { Query, RangeOptions, ReadEvent, ReadOptions, StateOptions, WatchOptions } from "./common/types.js";
 import { Warnings } from "./common/warnings.js";
 import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
 import { withFirstId, Writer } from "./events/append.js";
 import type { DeclaredEvents } from "./events/define.js";
 import { createLink } from "./events/links.js";
-import { checkClientOptions, conditionOf, warnAboutUnknown } from "./events/options.js";
+import { checkClientOptions, checkInterval, conditionOf, warnAboutUnknown } from "./events/options.js";
 import type { LenientMethod } from "./events/options.js";
-import { Reader } from "./events/pages.js";
+import { Reader, WAIT_SECS } from "./events/pages.js";
 import { Reads } from "./events/read.js";
 import { setUp } from "./events/setup.js";
 import { Declarations } from "./events/stored-form.js";
 import { Connection } from "./http/connection.js";
+import { startOf } from "./models/handover.js";
+import { isModel } from "./models/model.js";
 import { States } from "./models/states.js";
+import { Watch } from "./models/watch.js";
 import { sqsHandler, WebhookHandlers } from "./reactions/handlers.js";
 import { Receiver, subscriptionsOf } from "./reactions/receiver.js";
 import { Subscriptions } from "./reactions/subscriptions.js";
@@ -27,9 +30,6 @@ import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } 
 import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
 import { checkNotNested, OpenViews } from "./views/view.js";
 import type { EraseWithViewsOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
-
-/** Gateways end a request after about 30 seconds. */
-const WAIT_SECS = 20;
 
 /**
  * A client of one stream, which reads events of the type `E`, and writes those of the type `In`. Both follow from the
@@ -145,6 +145,19 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
+   * Yields the current state of a model, and then each different one, also after an erasure or a restore. It outlasts
+   * outages, and ends when the signal aborts. On Lambda, set `intervalMs`.
+   *
+   * @example
+   * for await (const cents of bank.watch(wallet("ann"), { intervalMs: 5_000, signal })) show(cents);
+   * @throws {LeatError} that no retry cures: `authn` if the link has expired, `no_index`, and the codes of {@link read}.
+   * @throws {TypeError} as {@link state} does, or at an unknown option. An error of `apply` passes through.
+   */
+  watch<State>(model: Model<State, E, OnErased>, options: WatchOptions = {}): AsyncGenerator<State, void> {
+    return new Watch(this.#client, model, options).states() as AsyncGenerator<State, void>;
+  }
+
+  /**
    * Drops all saved states of the stream. Each client then folds its models again, beginning with its next read.
    *
    * @throws {LeatError} `not_supported` before Leat 0.1.5.
@@ -242,15 +255,19 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /**
    * Yields the events that match in batches of up to 1,000, and waits for more. It ends when the signal aborts.
+   * On Lambda, set `intervalMs`.
    *
    * @example
    * for await (const { events } of shop.follow([{ tags: ["show:1"] }], { signal })) show(events);
    * @throws {LeatError} with the codes of {@link read}. After `no_answer`, continue after the last cursor.
    */
-  async *follow(query: Query<E["type"]> = [], options: ReadOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
+  async *follow(query: Query<E["type"]> = [], options: FollowOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
     this.#warnAboutUnknown("follow", options);
+    const { intervalMs } = options;
+    checkInterval(intervalMs);
+    const pace = intervalMs ? { intervalMs } : { waitSecs: WAIT_SECS };
     try {
-      yield* this.#reads.batches(query, options, WAIT_SECS) as AsyncGenerator<Batch<E, OnErased>, void>;
+      yield* this.#reads.batches(query, options, pace) as AsyncGenerator<Batch<E, OnErased>, void>;
     } catch (error) {
       if (!options.signal?.aborted) throw error;
     }
@@ -456,8 +473,25 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {TypeError} if the query matches every event, or at an unknown option.
    * @throws {LeatError} `not_supported` if Leat cannot limit a link to a query.
    */
-  link(query: Query<E["type"]>, options: LinkOptions = {}): Promise<Link> {
-    return createLink(this.#client, query, options);
+  link(query: Query<E["type"]>, options?: LinkOptions): Promise<Link>;
+  /**
+   * Returns a link for the query of a model, together with its current state. In the browser, `watch` and `state` begin
+   * with that state. The link can still read all events of the query.
+   *
+   * @example
+   * return Response.json(await bank.link(wallet("ann")));
+   * @throws {TypeError} if the query matches every event, or at an unknown option.
+   * @throws {LeatError} with the codes of {@link state}.
+   */
+  link<State>(model: Model<State, E, OnErased>, options?: LinkOptions): Promise<Link>;
+  async link(subject: unknown, options: LinkOptions = {}): Promise<Link> {
+    if (!isModel(subject)) return createLink(this.#client, subject as Query, options);
+    const { states } = this.#client;
+    const model = states.check(subject);
+    const link = await createLink(this.#client, model.query, options);
+    const folded = await states.read(model, { signal: options.signal });
+    await states.keep(folded, options.signal);
+    return { ...link, start: startOf(folded, this.#client.options) };
   }
 
   #warnAboutUnknown(method: LenientMethod, options: object | undefined): void {

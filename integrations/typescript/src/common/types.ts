@@ -125,6 +125,21 @@ export type Appended = {
 
 export type ReadOptions = { after?: Cursor; signal?: AbortSignal };
 
+export type FollowOptions = ReadOptions & {
+  /**
+   * The pause between two requests at the end of the stream. Without it, a request always waits at Leat, which holds an
+   * invocation on Lambda.
+   */
+  intervalMs?: number;
+};
+
+export type WatchOptions = Omit<FollowOptions, "after"> & {
+  /** Is called when an outage begins. The last state may then be outdated. Default: a warning in the console. */
+  onOffline?: (error: Error & { code: string; status: number | undefined }) => void;
+  /** Is called when the state is current again after an outage, also if it has not changed. */
+  onOnline?: () => void;
+};
+
 /** A moment in the past of a stream: a position, the cursor of a read, or a time. The events at that moment count. */
 export type AsOf = number | Cursor | Date;
 
@@ -180,6 +195,13 @@ export type Options<OnErased extends "deliver" = never> = {
   accessToken?: string;
   /** Replaces the token in a browser. The client can then only read the events of the link's query. */
   link?: string;
+  /** The state that comes with the link for a model. */
+  start?: string | null;
+  /**
+   * Gets the link again from your backend. It is called when Leat refuses the link, as after its expiry, and when the
+   * state in `start` is of no use any more, as after an erasure. If it fails, it is repeated.
+   */
+  renewLink?: () => Promise<{ link: string; start?: string | null }>;
   /**
    * A failing request is repeated for this long, and one attempt may take half of it. The time for which a command has
    * waited for others counts. Default: 30,000.
@@ -246,4 +268,12 @@ export type LinkOptions = {
 };
 
 /** The options for `new EventStream(…)` in a browser. `expiresAt` is a time in the form of RFC 3339. */
-export type Link = { url: string; basin: string; stream: string; link: string; expiresAt: string };
+export type Link = {
+  url: string;
+  basin: string;
+  stream: string;
+  link: string;
+  expiresAt: string;
+  /** In the link for a model, its state and some of its events. */
+  start?: string;
+};

@@ -2,10 +2,13 @@
 
 import type { AppendOptions, Condition, Options, RangeOptions } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { checkArray, isOptions } from "../errors.js";
+import { checkArray, checkWholeNumber, isOptions } from "../errors.js";
 import { withoutCopiedTag } from "./command-tag.js";
 
 const PAST = ["after", "before", "asOf"];
+/** A link from the client for Python has these further fields. */
+const FIELDS_OF_PYTHON = ["expires_at", "events_url"];
+const INTERVAL_MS_MAX = 86_400_000;
 
 /**
  * The options of the methods that only warn about others, because their earlier releases have ignored those. A link
@@ -13,7 +16,7 @@ const PAST = ["after", "before", "asOf"];
  */
 const KNOWN = {
   EventStream: [
-    ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "events", "metadata"],
+    ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "start", "renewLink", "events", "metadata"],
     ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch"],
   ],
   setUp: [],
@@ -21,7 +24,7 @@ const KNOWN = {
   readBackwards: [...PAST, "limit", "signal"],
   last: [...PAST, "signal"],
   catchUp: ["after", "signal"],
-  follow: ["after", "signal"],
+  follow: ["after", "intervalMs", "signal"],
   state: ["asOf", "signal"],
   dropStates: ["signal"],
   append: ["failIfEventsMatch", "after", "signal"],
@@ -38,7 +41,7 @@ export function warnAboutUnknown(warnings: Warnings, method: LenientMethod, opti
   if (known.length > 0 && method !== "EventStream") checkNotBare(warnings, method, options ?? {});
   if (known.includes("asOf")) warnAboutUnits(warnings, options ?? {});
   for (const name of Object.keys(options ?? {})) {
-    if (known.includes(name)) continue;
+    if (known.includes(name) || (method === "EventStream" && FIELDS_OF_PYTHON.includes(name))) continue;
     const list = known.length > 0 ? `only ${new Intl.ListFormat("en-GB").format(known)}` : "none";
     warnings.once(
       `option ${name} of ${method}`,
@@ -100,6 +103,14 @@ export function checkClientOptions(options: Options<"deliver">): void {
     throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
   }
   if (typeof metadata !== "function") checkMetadata(metadata);
+}
+
+/** A timer that is far too long would fire at once. */
+export function checkInterval(intervalMs: number | undefined): void {
+  checkWholeNumber("intervalMs", intervalMs, 1);
+  if ((intervalMs ?? 0) > INTERVAL_MS_MAX) {
+    throw new TypeError(`intervalMs must be at most ${INTERVAL_MS_MAX}, which is a day, but is ${intervalMs}.`);
+  }
 }
 
 /** Returns the fields that have a value. */

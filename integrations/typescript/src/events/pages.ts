@@ -5,6 +5,7 @@ import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
+import { pause } from "../http/retries.js";
 import { withWholeCharacters } from "./data.js";
 import type { Found } from "./found.js";
 import { queryOfLink } from "./queries.js";
@@ -13,6 +14,8 @@ import type { Declarations } from "./stored-form.js";
 export const START: Cursor = { position: null, history: null };
 /** Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page. */
 export const LARGE_PAGE_EVENTS = 10_000;
+/** Time for which a follower waits at Leat. Gateways end a request after about 30 seconds. */
+export const WAIT_SECS = 20;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
 const READS_PER_REQUEST_MAX = 8;
@@ -69,6 +72,9 @@ export type PageOptions = Limits & {
   answer?: Promise<Page>;
 };
 
+/** How a read goes on at the end of the stream: it waits at Leat, or pauses. Without either, it ends. */
+export type Pace = { waitSecs?: number; intervalMs?: number };
+
 /** The first request of a read. */
 export type FirstRead = Pick<PageOptions, "state" | "keepsMarks"> & { query: Query; cursor: Cursor };
 type SharedOptions = Limits & Pick<PageOptions, "maxAgeMs">;
@@ -112,9 +118,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return answers;
   }
 
-  /** Yields batches of up to 1,000 events, and at least one. With `waitSecs`, it does not end. */
-  async *batches(query: Query, after: Cursor | undefined, options: PageOptions): AsyncGenerator<FoundBatch<E>, void> {
-    const { waitSecs, signal } = options;
+  /** Yields batches of up to 1,000 events, and at least one. */
+  async *batches(query: Query, after: Cursor | undefined, options: Limits & Pace): AsyncGenerator<FoundBatch<E>, void> {
+    const { waitSecs, intervalMs, signal } = options;
     const ahead = new ReadAhead(LARGE_PAGE_EVENTS);
     let cursor = checkCursor(after);
     // The first request does not wait, so that a wrong cursor is noticed at once.
@@ -126,7 +132,8 @@ export class Reader<E extends AnyEvent = AnyEvent> {
           signal?.throwIfAborted();
           yield batch;
         }
-        if (!page.has_more && !waitSecs) return;
+        if (!page.has_more && !waitSecs && !intervalMs) return;
+        if (!page.has_more && intervalMs) await pause(intervalMs, signal);
         cursor = { position: page.head, history: page.history };
         next = page.has_more ? { limit: LARGE_PAGE_EVENTS } : { waitSecs };
       }

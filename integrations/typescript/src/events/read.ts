@@ -7,6 +7,7 @@ import type { Client } from "./client.js";
 import { hasCopiedTag, itemForRead } from "./command-tag.js";
 import { LongRead } from "./long-read.js";
 import { checkCursor, START } from "./pages.js";
+import type { Pace } from "./pages.js";
 import type { Found } from "./found.js";
 
 type Result = { events: Found[]; cursor: Cursor };
@@ -48,11 +49,11 @@ export class Reads {
     return this.#client.reader.backwards(query, await this.#rangeOf(query, options));
   }
 
-  /** Yields only batches that advance. With `waitSecs`, it does not end. */
-  async *batches(query: Query, { after, signal }: ReadOptions, waitSecs?: number): AsyncGenerator<Result, void> {
+  /** Yields only batches that advance. */
+  async *batches(query: Query, { after, signal }: ReadOptions, pace: Pace = {}): AsyncGenerator<Result, void> {
     const { reader } = this.#client;
     let position = after?.position ?? null;
-    for await (const { events, cursor } of reader.batches(this.#queryOf(query), after, { signal, waitSecs })) {
+    for await (const { events, cursor } of reader.batches(this.#queryOf(query), after, { signal, ...pace })) {
       if (cursor.position === position) continue;
       position = cursor.position;
       yield { events: reader.delivered(events), cursor };

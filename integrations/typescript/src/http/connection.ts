@@ -1,9 +1,10 @@
 // Sends requests to Leat, with time limits and retries.
 
 import type { Options } from "../common/types.js";
-import { LeatError } from "../errors.js";
+import { LeatError, messageOf, withAdvice } from "../errors.js";
+import { CurrentLink } from "./link.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
-import { isRedirect, isTemporaryFailure, retry, withoutCache } from "./retries.js";
+import { isRedirect, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
 import { noteThrottling } from "./throttling.js";
 
 /** What ends the requests of a call early. */
@@ -47,13 +48,15 @@ const LOOPBACK_HOST = /^(localhost|127(\.\d+){3}|\[::1\])$/;
 
 export class Connection {
   readonly timeoutMs: number;
+  readonly link: CurrentLink;
   readonly #url: string;
   readonly #headers: Headers;
   readonly #headersOfLargePage: Headers;
-  readonly #link: string | undefined;
+  readonly #outages: OutageWarning;
   readonly #fetch: NonNullable<Options["fetch"]>;
 
-  constructor({ url, accessToken, link, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
+  constructor(options: Options<"deliver">) {
+    const { url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch } = options;
     if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
       throw new TypeError(
         `url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`,
@@ -62,18 +65,10 @@ export class Connection {
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
     }
-    if (link !== undefined && (typeof link !== "string" || link === "")) {
-      throw new TypeError("link must be the field link of what the method link returns.");
-    }
-    if (link && accessToken) {
-      throw new TypeError("A client takes either a link or an accessToken, and a browser must not get the token.");
-    }
-    this.#link = link;
+    this.link = new CurrentLink(options, timeoutMs);
+    this.#outages = new OutageWarning(timeoutMs, (error) => (isTemporary(error) ? messageOf(error) : undefined));
     this.#url = url.replace(/\/+$/, "");
-    this.#headers = new Headers({
-      "content-type": "application/json",
-      ...(accessToken && { authorization: `Bearer ${accessToken}` }),
-    });
+    this.#headers = new Headers(accessToken ? { authorization: `Bearer ${accessToken}` } : {});
     this.#headersOfLargePage = new Headers(this.#headers);
     // Within one machine, compression would double the work for a large page. Browsers ignore this header.
     if (LOOPBACK_HOST.test(new URL(url).hostname)) this.#headersOfLargePage.set("accept-encoding", "identity");
@@ -94,8 +89,10 @@ export class Connection {
         throw error;
       }
     };
-    if (request.isSingleAttempt) return attempt();
-    return this.retry(attempt, isTemporary, request.signal, () => request.waitedMs ?? 0);
+    const renewing = this.link.isRenewable ? () => this.#withValidLink(attempt, request.signal) : attempt;
+    if (request.isSingleAttempt) return renewing();
+    const observed = this.#outages.observe(renewing, request.waitMs ?? 0, request.signal);
+    return this.retry(observed, isTemporary, request.signal, () => request.waitedMs ?? 0);
   }
 
   /** Sends a request once, and waits for it only briefly. It does not throw, but returns the error if there is one. */
@@ -127,6 +124,23 @@ export class Connection {
     });
   }
 
+  /** If Leat refuses the link, it renews that, and makes one more attempt. */
+  async #withValidLink<Result>(attempt: () => Promise<Result>, signal: AbortSignal | undefined): Promise<Result> {
+    try {
+      return await attempt();
+    } catch (error) {
+      if (!isUnauthenticated(error)) throw error;
+    }
+    const advice = await this.link.renew(signal).then(
+      () => "renewLink has just returned this link.",
+      (failure: unknown) => `renewLink has failed: ${messageOf(failure)}`,
+    );
+    // After a failed renewal, this attempt shows whether the client has gone offline meanwhile.
+    return attempt().catch((error: unknown) => {
+      throw isUnauthenticated(error) ? withAdvice(error, advice) : error;
+    });
+  }
+
   #answerOf<Body>(request: Request, [response, text]: Exchanged): Answer<Body> {
     const { ok, status, headers } = response;
     if (isRedirect(status)) {
@@ -151,7 +165,7 @@ export class Connection {
 
   async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<Exchanged> {
     signal?.throwIfAborted();
-    const given = Object.entries({ ...parameters, link: this.#link });
+    const given = Object.entries({ ...parameters, link: this.link.text });
     const query = given.flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
     const url = `${this.#url}/v1/${path}${query.length > 0 ? "?" : ""}${query.join("&")}`;
     const attempt = new AbortController();
@@ -159,7 +173,10 @@ export class Connection {
     const timer = setTimeout(abort, limitMs);
     signal?.addEventListener("abort", abort);
     try {
-      const headers = Number(parameters.limit) > PAGE_EVENTS_MAX ? this.#headersOfLargePage : this.#headers;
+      const isLargePage = Number(parameters.limit) > PAGE_EVENTS_MAX;
+      const headers = new Headers(isLargePage ? this.#headersOfLargePage : this.#headers);
+      // On a GET with a link, this header alone would make a browser send a preflight request for each new URL.
+      if (body) headers.set("content-type", "application/json");
       const init = { method: method ?? (body ? "POST" : "GET"), headers, body, signal: attempt.signal };
       const response = await this.#fetchAsSent(url, { ...init, ...withoutCache() });
       if (response.status === 429) noteThrottling();
@@ -218,6 +235,10 @@ function hasNotConnected(failure: unknown): boolean {
 
 export function isTemporary(error: unknown): boolean {
   return error instanceof LeatError && isTemporaryFailure(error);
+}
+
+function isUnauthenticated(error: unknown): error is LeatError {
+  return error instanceof LeatError && error.status === 401;
 }
 
 /** The query of a URL can have a link. */

@@ -6,6 +6,8 @@
 export const DEFAULT_TIMEOUT_MS = 30_000;
 const FIRST_PAUSE_MS = 20;
 const PAUSE_MS_MAX = 1_000;
+/** Time for which a request is repeated without a warning. */
+const SILENT_MS = 2_000;
 const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
 
 /** A failed request. It has no `status` if it got no answer. */
@@ -76,6 +78,42 @@ export function attemptMs(timeoutMs: number, waitMs: number): number {
   return Math.ceil(timeoutMs / 2) + waitMs;
 }
 
+/** Warns once in each outage, so that a call which repeats its request does not seem to hang. */
+export class OutageWarning {
+  readonly #timeoutMs: number;
+  readonly #describe: (error: unknown) => string | undefined;
+  #hasWarned = false;
+
+  /** `describe` returns nothing for an error that is no outage. */
+  constructor(timeoutMs: number, describe: (error: unknown) => string | undefined) {
+    this.#timeoutMs = timeoutMs;
+    this.#describe = describe;
+  }
+
+  /** Returns the operation for `retry`. Leat may hold its first attempt for `waitMs`. */
+  observe<Result>(operation: () => Promise<Result>, waitMs: number, stop?: AbortSignal): () => Promise<Result> {
+    let failingSince = performance.now() + waitMs;
+    return async () => {
+      try {
+        const result = await operation();
+        this.#hasWarned = false;
+        return result;
+      } catch (error) {
+        failingSince = Math.min(failingSince, performance.now());
+        if (performance.now() - failingSince >= SILENT_MS && !stop?.aborted) this.#warn(error);
+        throw error;
+      }
+    };
+  }
+
+  #warn(error: unknown): void {
+    const cause = this.#describe(error);
+    if (this.#hasWarned || cause === undefined) return;
+    this.#hasWarned = true;
+    console.warn(`A request keeps failing, and is repeated for up to ${this.#timeoutMs / 1_000} s. ${cause}`);
+  }
+}
+
 /** Repeats a failing operation after growing pauses. */
 export async function retry<Result>(operation: () => Promise<Result>, options: RetryOptions): Promise<Result> {
   const { timeoutMs, waitMs = Infinity, spentMs, mayRepeat, stop, wake } = options;
@@ -94,7 +132,7 @@ export async function retry<Result>(operation: () => Promise<Result>, options: R
   }
 }
 
-function pause(durationMs: number, wake: AbortSignal | undefined): Promise<void> {
+export function pause(durationMs: number, wake: AbortSignal | undefined): Promise<void> {
   return new Promise((resolve) => {
     const end = () => {
       clearTimeout(timer);

@@ -25,6 +25,8 @@ export type Folded = Snapshot & {
   identity: Identity;
   /** The first position that the stream had. */
   oldest: number;
+  /** That of the last page. */
+  mark: string | undefined;
   /** Why another fold must not begin with this state. */
   flaw: "several editions" | "lossy codec" | undefined;
   /** Returns the state for the user, who may change it. */
@@ -39,6 +41,7 @@ export class Fold {
   #snapshot: Omit<Snapshot, "json">;
   #state: unknown;
   #oldest = 0;
+  #mark: string | undefined;
   #hasSeveralEditions = false;
   readonly #gaps: Gap[] = [];
 
@@ -65,6 +68,7 @@ export class Fold {
   apply(page: Page, accepted: readonly Found[]): void {
     this.#hasSeveralEditions ||= !this.hasEditionOf(page);
     this.#oldest = page.oldest;
+    this.#mark = page.mark;
     for (const { position, erased, lost } of page.events) {
       if (erased || lost) this.#gaps.push({ position, kind: lost ? "lost" : "erased" });
     }
@@ -96,6 +100,6 @@ export class Fold {
     const isWhole = survives(identity.model, original, json);
     const flaw = !isWhole ? "lossy codec" : this.#hasSeveralEditions ? "several editions" : undefined;
     const state = () => (isWhole ? decodeState(identity.model, json) : original);
-    return { ...this.#snapshot, json, identity, oldest: this.#oldest, flaw, state };
+    return { ...this.#snapshot, json, identity, oldest: this.#oldest, mark: this.#mark, flaw, state };
   }
 }

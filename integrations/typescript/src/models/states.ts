@@ -11,6 +11,7 @@ import type { Limits } from "../http/connection.js";
 import { Cache } from "./cache.js";
 import { Fold } from "./fold.js";
 import type { Folded, Snapshot } from "./fold.js";
+import { handedState, renewedState } from "./handover.js";
 import { identify, NO_SAMPLE, reproduces } from "./identity.js";
 import type { Identity, Sample } from "./identity.js";
 import { checkModel, isCapacity, withStoredNames } from "./model.js";
@@ -26,7 +27,7 @@ export const STATE_BYTES_MAX = 1 << 20;
 /** Attempts that end when the edition changes. Erasures and expiring events can change it all the time. */
 const STRICT_ATTEMPTS = 2;
 /** The errors of a read whose cursor does not fit the stream any more. */
-const CURSOR_CODES = ["other_history", "beyond_end", "events_gone"];
+export const CURSOR_CODES = ["other_history", "beyond_end", "events_gone"];
 
 /** Where an attempt begins, unless the client has a state. */
 type Origin = "saved state" | "first event";
@@ -41,6 +42,8 @@ export type FoldOptions = Limits & {
   before?: number;
   /** Whether the fold is for the user's `asOf`, and must not begin with a state. */
   isPast?: boolean;
+  /** Whether the caller repeats the fold after a request has failed. */
+  isSingleAttempt?: boolean;
 };
 
 /** A fold that has not sent its first request, so that a command can send it with others. */
@@ -74,7 +77,7 @@ export class States {
   /** Chooses where `read` begins. */
   plan(model: AnyModel, options: FoldOptions): Planned {
     const identity = identify(model, this.#client.options, this.#client.declarations);
-    const cached = this.#cache.get(identity.key);
+    const cached = this.#cache.get(identity.key) ?? handedState(this.#client, identity);
     const isEarlyEnough = cached && (cached.cursor.position ?? -1) < (options.before ?? Infinity);
     const isUsable = isEarlyEnough && this.#reproduces(identity, cached.sample);
     const start = isUsable ? cached : "saved state";
@@ -90,10 +93,11 @@ export class States {
     return folded;
   }
 
-  /** Folds the events that follow a state of the same call. */
-  advance(folded: Folded, options: FoldOptions): Promise<Folded> {
+  /** Folds the events that follow a state of the same call. `page` is the next one, if the caller has it. */
+  advance(folded: Folded, options: FoldOptions, page?: Page): Promise<Folded> {
     const isUsable = folded.edition !== undefined && !folded.flaw;
-    return this.#read(folded.identity, isUsable ? folded : "saved state", options);
+    if (!isUsable) return this.#read(folded.identity, "saved state", options);
+    return this.#read(folded.identity, folded, options, page && Promise.resolve(page));
   }
 
   /** Caches a state at once, and saves it if that spares other clients enough events. It does not fail. */
@@ -142,12 +146,19 @@ export class States {
   ): Promise<Folded> {
     let start = first;
     for (let attempts = 0; attempts < STRICT_ATTEMPTS; attempts++) {
+      if (attempts > 0 && start === "saved state") start = await this.#startAgain(identity, options);
       const attempt: Attempt = { identity, onChange: "restart", options };
       const outcome = await this.#attempt(attempt, start, attempts === 0 ? answer : undefined);
       if (outcome instanceof Fold) return outcome.result();
       start = options.isPast ? "first event" : outcome;
     }
     return this.#readAcrossEditions(identity, options);
+  }
+
+  /** A client with a link gets the saved state through its backend. */
+  async #startAgain(identity: Identity, { signal }: FoldOptions): Promise<Snapshot | Origin> {
+    const renewed = await renewedState(this.#client, identity, signal);
+    return renewed && this.#reproduces(identity, renewed.sample) ? renewed : "saved state";
   }
 
   /**

@@ -1,0 +1,92 @@
+// Passes the state of a model from a backend to a page, beside a link.
+//
+// Leat gives no saved state to a link, and a bundler changes the code that is part of a saved name.
+
+import type { Cursor, Options, Query } from "../common/types.js";
+import { messageOf } from "../errors.js";
+import type { Client } from "../events/client.js";
+import { canonicalQuery } from "../events/queries.js";
+import type { Folded, Snapshot } from "./fold.js";
+import { NO_SAMPLE } from "./identity.js";
+import type { Identity, Sample } from "./identity.js";
+
+/** A page may show erased data meanwhile, and can do without its backend. */
+const REPEAT_RENEWAL_MS = 2_000;
+
+/** What the models of both sides must have in common. */
+type Traits = { query: Query; initial: unknown; erased: string; lost: string; from: string; codeVersion: string };
+
+/** The content of the field `start` of a link. The client for Python writes it, too, but without a sample. */
+type Start = Traits & { name: string; folded?: { state: unknown; sample?: Sample; cursor: Cursor; edition: string } };
+
+/** Returns the field `start` for a link. If no fold may begin with this state, it only describes the model. */
+export function startOf(folded: Folded, options: Options<"deliver">): string {
+  const { identity, json, sample, cursor, edition, flaw } = folded;
+  const start: Start = { name: identity.model.name, ...traitsOf(identity, options) };
+  if (!flaw && edition !== undefined) start.folded = { state: JSON.parse(json), sample, cursor, edition };
+  // A backend may put the link into a script element, which the text of a user must not end.
+  return JSON.stringify(start).replaceAll("<", "\\u003c");
+}
+
+/** Returns the state that has come with the link of a client, if it is one of this model. */
+export function handedState(client: Client, identity: Identity): Snapshot | undefined {
+  const folded = startFor(client, identity)?.folded;
+  if (!folded) return undefined;
+  const { state, sample = NO_SAMPLE, cursor, edition } = folded;
+  return { json: JSON.stringify(state), sample, timestamp: 0, cursor, edition, unsaved: 0 };
+}
+
+/** Asks the backend for a current state of the model, if the link is one that brings such a state. */
+export async function renewedState(
+  client: Client,
+  identity: Identity,
+  signal?: AbortSignal,
+): Promise<Snapshot | undefined> {
+  const { link } = client.connection;
+  if (!link.isRenewable || !startFor(client, identity)) return undefined;
+  try {
+    await link.renew(signal, REPEAT_RENEWAL_MS);
+  } catch (error) {
+    signal?.throwIfAborted();
+    const fact = `The model ${JSON.stringify(identity.model.name)} reads all its events, because renewLink has failed`;
+    client.warnings.once("renewal", `${fact}: ${messageOf(error)}`);
+    return undefined;
+  }
+  return handedState(client, identity);
+}
+
+function startFor({ connection, options, warnings }: Client, identity: Identity): Start | undefined {
+  const { name } = identity.model;
+  if (connection.link.start === undefined) return undefined;
+  const start = parseStart(connection.link.start);
+  if (start.name !== name) return undefined;
+  const trait = differingTrait(traitsOf(identity, options), start);
+  if (trait) {
+    const fact = `The model ${JSON.stringify(name)} differs in ${trait} from the one for which its link was made`;
+    warnings.once("other model of link", `${fact}, so it reads all its events. Use the same on both sides.`);
+    return undefined;
+  }
+  return start;
+}
+
+function traitsOf({ model, initialJson, erased }: Identity, options: Options<"deliver">): Traits {
+  const { query, from = "start" } = model;
+  const { lost = "error", codeVersion = "" } = options;
+  return { query, initial: JSON.parse(initialJson), erased, lost, from, codeVersion };
+}
+
+function differingTrait(own: Traits, other: Traits): keyof Traits | undefined {
+  if (canonicalQuery(own.query) !== canonicalQuery(other.query)) return "query";
+  // A page need not know the version of its backend.
+  if (own.codeVersion !== "" && own.codeVersion !== other.codeVersion) return "codeVersion";
+  const traits = ["initial", "erased", "lost", "from"] as const;
+  return traits.find((trait) => JSON.stringify(own[trait]) !== JSON.stringify(other[trait]));
+}
+
+function parseStart(text: string): Start {
+  try {
+    return JSON.parse(text);
+  } catch {
+    throw new TypeError("start must be the unchanged field start of what the method link returns.");
+  }
+}

@@ -1,0 +1,145 @@
+// Yields the state of a model whenever it changes, and outlasts outages.
+
+import type { WatchOptions } from "../common/types.js";
+import { checkOptions, hasCode, LeatError } from "../errors.js";
+import type { Client } from "../events/client.js";
+import { checkInterval } from "../events/options.js";
+import { WAIT_SECS } from "../events/pages.js";
+import type { Page } from "../events/pages.js";
+import { isTemporary } from "../http/connection.js";
+import { pause } from "../http/retries.js";
+import type { Folded } from "./fold.js";
+import type { AnyModel } from "./model.js";
+import { CURSOR_CODES } from "./states.js";
+import type { States } from "./states.js";
+
+/** The pauses in an outage are longer than those of a request, because many pages share it. */
+const FIRST_PAUSE_MS = 250;
+const PAUSE_MS_MAX = 10_000;
+/** All watchers of a model get the same events, so each saves its state more rarely than a command. */
+const SAVE_AFTER_EVENTS = 1_000;
+
+type StateClient = Client & { states: States };
+
+export class Watch {
+  readonly #client: StateClient;
+  readonly #model: AnyModel;
+  readonly #options: WatchOptions;
+  /** The state after which the next request reads. */
+  #current: Folded | undefined;
+
+  constructor(client: StateClient, model: unknown, options: WatchOptions) {
+    checkWatchOptions(options);
+    this.#client = client;
+    this.#model = client.states.check(model);
+    this.#options = options;
+  }
+
+  /** It reads only while the caller waits for a state, so a slow caller gets the newest one. */
+  async *states(): AsyncGenerator<unknown, void> {
+    const { intervalMs, signal } = this.#options;
+    let shown: Folded | undefined;
+    try {
+      for (;;) {
+        const folded = await this.#outlastOutages();
+        signal?.throwIfAborted();
+        if (!shown || mayDiffer(shown, folded)) yield folded.state();
+        shown = folded;
+        if (intervalMs) await pause(intervalMs, signal);
+      }
+    } catch (error) {
+      if (!signal?.aborted) throw error;
+    }
+  }
+
+  async #outlastOutages(): Promise<Folded> {
+    const { intervalMs = 0, signal, onOnline, onOffline = (error) => this.#warn(error) } = this.#options;
+    let folded: Folded | undefined;
+    let failures = 0;
+    while (!folded) {
+      try {
+        // After a failure, a request that waits would hide the end of the outage.
+        folded = await this.#update(intervalMs || failures > 0 ? undefined : WAIT_SECS);
+      } catch (error) {
+        if (signal?.aborted || !isOutage(error)) throw error;
+        if (failures === 0) onOffline(error);
+        const pauseMs = Math.max(Math.min(FIRST_PAUSE_MS * 2 ** failures, PAUSE_MS_MAX), intervalMs);
+        failures++;
+        await pause(pauseMs * (0.5 + Math.random()), signal);
+      }
+    }
+    if (failures > 0) onOnline?.();
+    return folded;
+  }
+
+  async #update(waitSecs: number | undefined): Promise<Folded> {
+    const earlier = this.#current;
+    const page = earlier && (await this.#pageAfter(earlier, waitSecs));
+    // A fold that fails leaves its progress in the cache, where the next one must begin.
+    this.#current = undefined;
+    const folded = earlier && page && isQuiet(page, earlier) ? movedTo(page, earlier) : await this.#fold(earlier, page);
+    if (folded.edition === undefined && folded.cursor.position !== null) throw this.#noIndex();
+    this.#current = folded;
+    return folded;
+  }
+
+  /** Returns nothing if the state does not fit the stream any more. With the mark, an erasure ends a wait. */
+  async #pageAfter({ cursor, mark }: Folded, waitSecs: number | undefined): Promise<Page | undefined> {
+    const options = { since: mark, waitSecs, signal: this.#options.signal, mayBeginLate: true, isSingleAttempt: true };
+    try {
+      return await this.#client.reader.page(this.#model.query, cursor, options);
+    } catch (error) {
+      if ([...CURSOR_CODES, "unknown_mark"].some((code) => hasCode(error, code))) return undefined;
+      throw error;
+    }
+  }
+
+  async #fold(earlier: Folded | undefined, page: Page | undefined): Promise<Folded> {
+    const { states } = this.#client;
+    const options = { signal: this.#options.signal, isSingleAttempt: true };
+    const folded = await (earlier ? states.advance(earlier, options, page) : states.read(this.#model, options));
+    if (folded.edition === earlier?.edition && folded.unsaved < SAVE_AFTER_EVENTS) return folded;
+    await states.keep(folded, options.signal);
+    return { ...folded, unsaved: 0 };
+  }
+
+  #warn({ message }: Error): void {
+    console.warn(`The watch of the model ${JSON.stringify(this.#model.name)} is offline, and keeps trying. ${message}`);
+  }
+
+  #noIndex(): LeatError {
+    const { options, path } = this.#client;
+    const fact = `watch needs an index of ${JSON.stringify(options.stream)} to notice erasures.`;
+    return new LeatError("no_index", `${fact} Start one with PUT /v1/${path}/index.`);
+  }
+}
+
+function checkWatchOptions(options: WatchOptions): void {
+  if (options instanceof AbortSignal) throw new TypeError("watch needs its signal in an object: { signal }.");
+  checkOptions("watch", options, ["intervalMs", "signal", "onOffline", "onOnline"]);
+  checkInterval(options.intervalMs);
+  for (const name of ["onOffline", "onOnline"] as const) {
+    if (!["undefined", "function"].includes(typeof options[name])) throw new TypeError(`${name} must be a function.`);
+  }
+}
+
+/** Whether the page leaves the state as it is. */
+function isQuiet(page: Page, { edition }: Folded): boolean {
+  return page.events.length === 0 && !page.has_more && page.edition === edition;
+}
+
+function movedTo({ head, history, mark }: Page, folded: Folded): Folded {
+  return { ...folded, cursor: { position: head, history }, mark };
+}
+
+/** If a codec loses a part of the state, each new fold may have changed that part. */
+function mayDiffer(earlier: Folded, later: Folded): boolean {
+  const isLossy = [earlier.flaw, later.flaw].includes("lossy codec");
+  return earlier.json !== later.json || (isLossy && earlier.state !== later.state);
+}
+
+/** Errors that the client finds itself have no status, and most of them stay. */
+function isOutage(error: unknown): error is LeatError {
+  if (!(error instanceof LeatError)) return false;
+  return error.status === undefined ? ["no_answer", "other_edition"].includes(error.code) : isTemporary(error);
+}
