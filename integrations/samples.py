@@ -9,7 +9,7 @@ Usage: python samples.py [PAGE...]
 - It must print exactly what its comments `prints: TEXT` say, one line for each, in their order.
 - Each program gets an empty Leat, in place of http://127.0.0.1:4437 and as LEAT_URL. If the program names LEAT_TOKEN or
   LEAT_ROOT_TOKEN, that Leat requires the root token in these variables.
-- A program that imports the views for PostgreSQL gets an empty cluster in the variables PGHOST and so on.
+- A program that names `postgres` gets an empty cluster of PostgreSQL in the variables PGHOST and so on.
 - A block is left out only below the line `<!-- not run: REASON -->`, or `<!-- input of: COMMAND -->`, with which
   tests/conformance/commands_in_pages.rs runs it.
 """
@@ -32,8 +32,6 @@ MANUAL = ["README.md", "docs/*.md", "integrations/python/README.md", "integratio
 TESTED_ELSEWHERE = {
     "docs/shop.md",  # by the tests of examples/shop
     "docs/migrate.md",  # by tests/conformance/python/migration.py
-    "docs/access-tokens.md",
-    "integrations/python/README.md",
 }
 SUFFIXES = {"ts": ".mts", "js": ".mjs", "python": ".py"}
 # Any other language is an error, so that no sample is missed because it says `py` or `typescript`.
@@ -114,9 +112,11 @@ def run(program: Program, folder: Path) -> tuple[int, list[str]]:
     output = path.with_suffix(".out")
     output.touch()
     command = ["sh", "-c", 'exec "$@" >"$0"', str(output), "timeout", str(TIMEOUT_SECONDS), interpreter, str(path)]
-    if re.search(r"leat.events.postgres", program.code):
+    if "postgres" in program.code:
         command.insert(0, str(ROOT / "tests/conformance/with-postgres"))
-    variables = {name: value for name, value in os.environ.items() if not name.startswith("LEAT_")}
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(("LEAT_", "PG"))}
+    # A program without its own cluster must not find the default one of this machine.
+    variables["PGHOST"] = str(folder)
     settings = {}
     if re.search(r"LEAT_(ROOT_)?TOKEN", program.code):
         settings = {"LEAT_ROOT_TOKEN": ROOT_TOKEN}

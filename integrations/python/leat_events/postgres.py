@@ -74,7 +74,15 @@ def view(
     """Defines tables that follow the events of a query, as `leat_events.sqlite.view` does.
 
     They are in a schema of their own. `EventStream` needs a `ConnectionPool` and plain functions. `AsyncEventStream`
-    needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool.
+    needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool. If one of its idle connections
+    is dead, the view replaces them all, which needs psycopg-pool 3.3.
+
+    `timeout` limits each wait for a connection or a statement. A wait for a lock gets half of it, unless the pool sets
+    `lock_timeout`, and a statement in `select` gets ten times as much. It cannot interrupt a plain function that hangs
+    elsewhere. PostgreSQL then ends its transaction.
+
+    PostgreSQL cannot store a NUL in a text, so `apply` fails at such an event. A write outside the schema of the view
+    stops it even with `bad_events="set-aside"`.
 
     Raises `TypeError` or `ValueError` for a wrong argument. The first read raises `ValueError` if the schema fails,
     creates something in another schema, or has a column of a type such as `public.citext`.

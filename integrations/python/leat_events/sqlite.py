@@ -43,7 +43,9 @@ def view(
     With `from_="oldest"`, the view does without events that are gone.
 
     An event at which `apply` fails stops the view. With `bad_events="set-aside"`, or if `apply` raises `BadEventError`,
-    the view goes on without it, and `view_status` lists it. An outage of the database never does either.
+    the view goes on without it, and `view_status` lists it. An outage of the database never does either. If such
+    an event is erased, it leaves that list, and `erase` is not called. A commit in `apply` stops any view. A deferred
+    constraint must hold after each event.
 
     Other code of the functions or the declared types builds new tables, unless `hash_code` is `False`.
 

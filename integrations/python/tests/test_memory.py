@@ -1,14 +1,9 @@
-"""Compares the store in memory with Leat call by call, and runs its example."""
+"""Compares the store in memory with Leat call by call."""
 
-import re
-import subprocess
-import sys
 from dataclasses import replace
-from pathlib import Path
 from random import Random
-from unittest import TestCase
 
-from support import WAIT_SECONDS, ClientCase
+from support import ClientCase
 
 from leat_events import Condition, Cursor, Event, LeatError, MemoryStore
 
@@ -55,11 +50,3 @@ class Comparison(ClientCase):
         for seed in range(300):
             tail = len(memory.read().events)
             self.assertEqual(outcome(memory, seed, tail), outcome(leat, seed, tail), f"seed {seed}")
-
-
-class Readme(TestCase):
-    def test_the_unit_test_in_the_readme_passes(self):
-        # `integrations/test` runs the programs that need a server, whose language is spelt `python`.
-        readme = Path(__file__).parents[1].joinpath("README.md").read_text("utf-8")
-        [program] = re.findall(r"^```py\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
-        subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT_SECONDS)

@@ -54,6 +54,16 @@ class Event:
 
 @dataclass(frozen=True)
 class StoredEvent(Event, Generic[D]):
+    """An event that was read from a stream.
+
+    If it comes from a command with an id, its last tag is `command:{command_id}`, also after an erasure. An event of a
+    declared type has the field `command_id` instead. If you copy that tag into a new event, a condition or a model, the
+    client leaves it out, unless an item of a query has no other tag. A read leaves it out only if you pass `event.tags`
+    itself. An erasure keeps it in its query, and logs a warning.
+
+    If another writer has stored an unpaired surrogate, such as half of an emoji, the data has U+FFFD in its place.
+    """
+
     data: D = field(default=cast(Any, None))
     _: KW_ONLY
     position: int

@@ -107,6 +107,9 @@ def event_type(
 ) -> EventTypes[E]:
     """Declares that events of the type `name` have a dataclass or Pydantic model as data, and which tags they get.
 
+    The fields of a dataclass can be JSON's scalars, `list`, `tuple`, `set`, `dict` with `str` keys, unions, `Literal`,
+    enums, `datetime`, `date`, `time`, `UUID`, `Decimal`, `Any`, and further dataclasses and models.
+
     New events have the `version`. `upcast[n]` turns the stored JSON of version n into that of n + 1, and `downcast[n]`
     into that of n - 1. `stored_as` are the names in the stream, of which the first is written. `due_at` returns the
     time at which a new event is due, unless it has its own.

@@ -28,7 +28,7 @@ class MemoryStore:
     """Stands in for Leat in unit tests: pass it to a client instead of the URL.
 
     Any number of clients, threads and tasks may share it. It has no tokens, feeds or expiry, and parks only an event
-    that a receiver refuses as bad. Only `advance` moves its clock.
+    that a receiver refuses as bad. Only `advance` moves its clock. It allows any address for a receiver.
     """
 
     def __init__(self) -> None:

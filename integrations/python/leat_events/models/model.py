@@ -47,11 +47,21 @@ class Model(Generic[S]):
         Models share a state only if they have the same name, query, initial state and functions. For a difference that
         the client cannot see, such as one in a library or a file, change the name or the client's `code_version`.
 
+        To compare functions, the client hashes your code, and the values of the variables that it uses. Your code is
+        all code outside of installed distributions, and the distributions that define `apply` and your classes. A
+        variable that the functions only write to, such as a log or a counter, is not hashed. A cache that they fill,
+        and a collection of more than 1,000 elements, are hashed only at their first use in a process, so the client
+        does not notice later changes of them.
+
         Only events that match `conflicts` fail a decision. By default, that is the query.
 
         Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take
         units then do not fail each other as long as there are enough. `uses` must be an item of the query. A decision
         may only ask whether enough is left, and its events must not contain anything that was derived from the count.
+
+        A state consists of `None`, `bool`, `int`, finite `float`, `str`, `list`, `tuple`, `set`, `frozenset`, `dict`,
+        `Decimal`, `UUID`, the dates and times of `datetime`, dataclasses, Pydantic models and enums. Any other type
+        needs `encode` and `decode`. The whole state can be `None` only if `initial` is.
 
         `classes` are the dataclasses, Pydantic models and enums of a state that neither the class of `initial` nor its
         annotations name.

@@ -67,7 +67,10 @@ class ViewStatus:
     """Whether the stream has events, and these tables have never reached its end."""
     set_aside: SetAside
     place: Mapping[str, str]
-    """`{"file": path}` for SQLite, and `{"schema": name}` for PostgreSQL."""
+    """`{"file": path}` for SQLite, and `{"schema": name}` for PostgreSQL.
+
+    It changes with each version. A reporting tool that reads there sees only what the last catch-up has brought.
+    """
     copy: CopyStatus | None = None
     """Only temporary tables have it."""
 

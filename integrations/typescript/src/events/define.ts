@@ -32,7 +32,15 @@ type DataOf<Schema, Side extends "input" | "output", Otherwise> = Schema extends
 export type Casts = { readonly [version: number]: (data: Unchecked) => unknown };
 
 export type EventDeclaration<Schema = unknown> = {
-  /** Checks the data of each new and stored event. Its input is stored, and its output is read. */
+  /**
+   * Checks the data of each new and stored event. Its input is stored, and your code and `tags` get its output.
+   *
+   * It must be synchronous, and must accept its input after the way through JSON. The client refuses an event to which
+   * the schema adds the time or a random value, but cannot notice a constant such as `.default(Date.now())`.
+   *
+   * An error names the field but not its value. The messages of the schema are in its field `issues`, which logs do not
+   * show.
+   */
   schema?: Schema & StandardSchema;
   /** Returns the tags that each new event of this type gets. */
   tags?: (data: DataOf<Schema, "output", Unchecked>) => readonly string[];
