@@ -5,6 +5,7 @@ import importlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -14,6 +15,8 @@ from typing import Self
 __all__ = ["LeatServer", "start_leat"]
 
 START_TIMEOUT_SECONDS = 60
+# An idle server stops in order within this time. For an unanswered webhook, it would wait for seconds.
+STOP_TIMEOUT_SECONDS = 0.1
 # Flags take precedence over these variables.
 SETTINGS = {
     "LEAT_STORE": "memory:",
@@ -22,7 +25,7 @@ SETTINGS = {
     "LEAT_DRAIN_TIMEOUT_MS": "0",
 }
 # Runs its arguments, and ends its process group when its input has a line or ends, as when the test is killed.
-SUPERVISOR = """"$@" & trap '' TERM; exec >&- 2>&-; read -r _; kill 0; wait $!"""
+SUPERVISOR = """"$@" & trap '' TERM USR2; exec >&- 2>&-; read -r _; kill 0; wait $!"""
 
 
 class LeatServer:
@@ -110,6 +113,12 @@ def _ask_to_stop(supervisor: "subprocess.Popen[bytes]") -> None:
 
 def _stop(supervisor: "subprocess.Popen[bytes]") -> None:
     _ask_to_stop(supervisor)
-    supervisor.wait()
+    try:
+        supervisor.wait(STOP_TIMEOUT_SECONDS)
+    except subprocess.TimeoutExpired:
+        # Leat does not handle this signal. Unlike with SIGKILL, the supervisor survives, and waits for the end.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(supervisor.pid, signal.SIGUSR2)
+        supervisor.wait()
     if supervisor.stdout:
         supervisor.stdout.close()

@@ -3,6 +3,8 @@
 import os
 import re
 import shutil
+import signal
+import socket
 import subprocess
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -105,6 +107,20 @@ def test_stop_waits_for_the_end_of_the_server(program, tmp_path, is_running):
         print("stop", file=process.stdin, flush=True)
         assert process.stdout.readline() == "stopped\n"
         assert not is_running()
+
+
+def test_stop_does_not_wait_for_an_unanswered_webhook(program, tmp_path):
+    write_program(tmp_path / "bin/leat", f'#!/bin/sh\ntrap : TERM USR2\n"{binary_path()}" "$@"\necho $? >status\n')
+    command = [*program, "--drain-timeout-ms", "30000"]
+    with socket.create_server(("127.0.0.1", 0)) as receiver, started(command, **without_package(tmp_path)) as process:
+        url = process.stdout.readline().strip()
+        shop = EventStream(url, "test-shop", "orders")
+        shop.set_up()
+        shop.subscribe("silent", url=f"http://127.0.0.1:{receiver.getsockname()[1]}")
+        shop.append([Event("placed")])
+        with receiver.accept()[0]:
+            assert process.communicate("stop")[0] == "stopped\n"
+    assert int((tmp_path / "status").read_text()) == 128 + signal.SIGUSR2
 
 
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "without stop"])

@@ -7,7 +7,10 @@ import { createRequire } from "node:module";
 import type { Socket } from "node:net";
 import { join } from "node:path";
 
+const SERVER_PACKAGE = "leat-server";
 const START_TIMEOUT_MS = 60_000;
+/** An idle server stops in order within this time. For an unanswered webhook, it would wait for seconds. */
+const STOP_TIMEOUT_MS = 100;
 const OUTPUT_CHARACTERS_MAX = 10_000;
 /** Flags take precedence over these variables. */
 const SETTINGS = {
@@ -17,7 +20,7 @@ const SETTINGS = {
   LEAT_DRAIN_TIMEOUT_MS: "0",
 };
 /** Runs its arguments, and ends its process group when its input ends. That also happens if the test is killed. */
-const SUPERVISOR = `"$@" & trap '' TERM; exec >&- 2>&-; read -r _; kill 0; wait $!`;
+const SUPERVISOR = `"$@" & trap '' TERM USR2; exec >&- 2>&-; read -r _; kill 0; wait $!`;
 
 /** A running Leat. `await using` stops it at the end of the block. */
 export interface TestServer extends AsyncDisposable {
@@ -44,7 +47,7 @@ export interface TestServerOptions {
  */
 export async function startLeat({ args = [] }: TestServerOptions = {}): Promise<TestServer> {
   if (process.platform === "win32") throw new Error("Leat does not run on Windows. Run the tests in WSL.");
-  const program = findProgram();
+  const program = await findProgram();
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("LEAT_"));
   const env = { ...Object.fromEntries(inherited), ...SETTINGS };
   const shell = spawn("/bin/sh", ["-c", SUPERVISOR, "sh", program.path, "serve", ...args], { env, detached: true });
@@ -52,10 +55,21 @@ export async function startLeat({ args = [] }: TestServerOptions = {}): Promise<
   const handles = [shell, shell.stdout as Socket, shell.stderr as Socket];
   shell.stdin.on("error", () => {});
 
+  /** Leat does not handle this signal. Unlike with SIGKILL, the supervisor survives, and waits for the end. */
+  function kill(): void {
+    try {
+      if (shell.pid) process.kill(-shell.pid, "SIGUSR2");
+    } catch {
+      // The server has just ended.
+    }
+  }
+
   async function stop(): Promise<void> {
     for (const handle of handles) handle.ref();
     shell.stdin.end();
-    await ended;
+    const deadline = AbortSignal.timeout(STOP_TIMEOUT_MS);
+    deadline.addEventListener("abort", kill);
+    await ended.finally(() => deadline.removeEventListener("abort", kill));
   }
 
   let output = "";
@@ -86,14 +100,19 @@ export async function startLeat({ args = [] }: TestServerOptions = {}): Promise<
 }
 
 /** Returns the program, and if that is not the one of the package, why not. */
-function findProgram(): { path: string; absence?: string } {
-  // If this client is a link to a checkout, only the working directory leads to the packages of the project.
-  for (const origin of [join(process.cwd(), "test.js"), import.meta.url]) {
+async function findProgram(): Promise<{ path: string; absence?: string }> {
+  const loaders = [
+    // If this client is a link to a checkout, only the working directory leads to the packages of the project.
+    async () => createRequire(join(process.cwd(), "test.js"))(SERVER_PACKAGE),
+    async () => import(SERVER_PACKAGE),
+  ];
+  for (const load of loaders) {
+    // Each runtime and test runner has its own error for a missing package.
+    const server = await load().catch(() => undefined);
     try {
-      return { path: createRequire(origin)("leat-server").binaryPath() };
+      if (server) return { path: server.binaryPath() };
     } catch (error) {
-      const { code, message } = Object(error);
-      if (code !== "MODULE_NOT_FOUND") return { path: "leat", absence: message };
+      return { path: "leat", absence: Object(error).message };
     }
   }
   return { path: "leat", absence: "The package is not installed." };
