@@ -1,4 +1,8 @@
-// Finds the program `leat` in the package for this platform.
+// Finds the program `leat` for this platform.
+
+const { existsSync } = require("node:fs");
+const { join } = require("node:path");
+const manifest = require("./package.json");
 
 const PLATFORMS = ["linux-x64", "linux-arm64", "darwin-x64", "darwin-arm64"];
 
@@ -22,6 +26,18 @@ exports.binaryPath = function binaryPath() {
         "on x86-64 and arm64. On Windows, use WSL. Elsewhere, use a container, or build Leat with Cargo.",
     );
   }
+  return "optionalDependencies" in manifest ? pathInDependency(platform) : pathInThisPackage(platform);
+};
+
+/** @param {string} platform */
+function pathInThisPackage(platform) {
+  const path = join(__dirname, platform, "leat");
+  if (existsSync(path)) return path;
+  throw new Error(`This leat-server was packed without a program for ${platform}. Pack a build for that platform.`);
+}
+
+/** @param {string} platform */
+function pathInDependency(platform) {
   const name = `@leat-server/${platform}`;
   let installed;
   try {
@@ -32,9 +48,9 @@ exports.binaryPath = function binaryPath() {
       { cause },
     );
   }
-  const { version } = require("./package.json");
+  const { version } = manifest;
   if (installed !== version) {
     throw new Error(`leat-server has version ${version}, but ${name} has ${installed}. Install leat-server again.`);
   }
   return require.resolve(`${name}/leat`);
-};
+}

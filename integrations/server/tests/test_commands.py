@@ -57,12 +57,12 @@ def leat(request):
     return request.param
 
 
-def copy_npm_packages(folder):
-    """Copies the packages without the binary, and returns the command and the place of the binary."""
-    for name in ("leat-server", "@leat-server"):
-        shutil.copytree(PROJECT / "node_modules" / name, folder / "node_modules" / name, ignore=lambda *_: ["leat"])
-    (platform,) = (folder / "node_modules/@leat-server").iterdir()
-    return folder / "node_modules/leat-server/leat.js", platform / "leat"
+def copy_npm_package(folder):
+    """Copies the package without the binary, and returns the command and the place of the binary."""
+    package = folder / "node_modules/leat-server"
+    shutil.copytree(PROJECT / "node_modules/leat-server", package, ignore=lambda *_: ["leat"])
+    (platform,) = package.glob("*-*64")
+    return package / "leat.js", platform / "leat"
 
 
 def copy_python_package(folder):
@@ -70,7 +70,7 @@ def copy_python_package(folder):
     return Path(shutil.copy(PIP_COMMAND, folder)), folder / "leat_server/leat"
 
 
-@pytest.fixture(params=[copy_npm_packages, copy_python_package], ids=["npm", "pip"])
+@pytest.fixture(params=[copy_npm_package, copy_python_package], ids=["npm", "pip"])
 def python(request, tmp_path):
     """The command of a package that has Python in the place of Leat."""
     command, binary = request.param(tmp_path)
@@ -135,7 +135,7 @@ def test_each_signal_to_the_command_arrives(python):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_the_npm_command_passes_on_neither_a_signal_of_its_group_nor_the_repeat_of_npx(tmp_path, number):
-    command, binary = copy_npm_packages(tmp_path)
+    command, binary = copy_npm_package(tmp_path)
     write_program(binary, PYTHON)
     (tmp_path / "spy.cjs").write_text(SPY)
     with started("node", "--require", tmp_path / "spy.cjs", command, SIGNAL_PRINTER) as process:
@@ -181,13 +181,11 @@ def test_the_npm_command_names_an_unsupported_platform(tmp_path, change, named):
 
 
 def test_the_npm_command_explains_an_incomplete_installation(tmp_path):
-    command, binary = copy_npm_packages(tmp_path)
+    command, binary = copy_npm_package(tmp_path)
     binary.touch()
     assert re.fullmatch("Cannot run .*EACCES\n", run(command).stderr)
-    binary.with_name("package.json").write_text('{ "version": "0.0.1" }')
-    assert "has 0.0.1. Install leat-server again" in run(command).stderr
-    shutil.rmtree(binary.parent)
-    assert "with its optional dependencies" in run(command).stderr
+    binary.unlink()
+    assert f"was packed without a program for {binary.parent.name}" in run(command).stderr
 
 
 def test_the_wheel_without_a_program_names_the_supported_platforms(tmp_path):

@@ -1,11 +1,12 @@
 """The packages for all platforms, with short files in the place of the binaries."""
 
 import json
+import shutil
 import sys
 import tarfile
 import zipfile
 
-from support import CHECKOUT, output_of, run
+from support import CHECKOUT, output_of, run, write_program
 
 PACK = [sys.executable, CHECKOUT / "integrations/server/pack"]
 LICENSE = (CHECKOUT / "LICENSE").read_bytes()
@@ -30,7 +31,7 @@ def read_npm_package(path):
 def test_each_platform_gets_its_binary_as_an_executable(tmp_path):
     for name, binary, *_ in PLATFORMS:
         (tmp_path / name).write_bytes(binary)
-    output_of(*PACK, ".", *(f"{name}={name}" for name, *_ in PLATFORMS), cwd=tmp_path)
+    output_of(*PACK, "--for-registry", ".", *(f"{name}={name}" for name, *_ in PLATFORMS), cwd=tmp_path)
     main, _, executables = read_npm_package(*tmp_path.glob("leat-server-[0-9]*.tgz"))
     version = main["version"]
     assert executables == ["package/leat.js"]
@@ -47,6 +48,36 @@ def test_each_platform_gets_its_binary_as_an_executable(tmp_path):
             assert wheel.read(f"leat_server-{version}.dist-info/licenses/LICENSE") == LICENSE
     with zipfile.ZipFile(tmp_path / f"leat_server-{version}-py3-none-any.whl") as wheel:
         assert "leat_server/leat" not in wheel.namelist()
+
+
+def install(project, says, *flags):
+    """Packs a program that prints a text, unpacks the npm packages into a project, and returns their command."""
+    folder = project / says
+    write_program(folder / "leat", f"#!/bin/sh\necho {says}\n")
+    output_of(*PACK, *flags, ".", *(f"{name}=leat" for name, *_ in PLATFORMS), cwd=folder)
+    for package in folder.glob("*.tgz"):
+        manifest, files, _ = read_npm_package(package)
+        for name, content in files.items():
+            write_program(project / "node_modules" / manifest["name"] / name, content.decode())
+    return project / "node_modules/leat-server/leat.js"
+
+
+def test_an_own_build_needs_no_package_of_the_registry_and_ignores_it(tmp_path):
+    install(tmp_path, "published", "--for-registry")
+    assert output_of(install(tmp_path, "own")) == "own\n"
+    (package,) = tmp_path.glob("own/*.tgz")
+    manifest, _, _ = read_npm_package(package)
+    assert not [field for field in manifest if field.lower().endswith("dependencies")]
+
+
+def test_the_command_of_the_registry_needs_the_package_of_its_platform_and_version(tmp_path):
+    command = install(tmp_path, "published", "--for-registry")
+    assert output_of(command) == "published\n"
+    for manifest in tmp_path.glob("node_modules/@leat-server/*/package.json"):
+        manifest.write_text('{ "version": "0.0.1" }')
+    assert "has 0.0.1. Install leat-server again" in run(command).stderr
+    shutil.rmtree(tmp_path / "node_modules/@leat-server")
+    assert "with its optional dependencies" in run(command).stderr
 
 
 def test_wrong_arguments_are_refused(tmp_path):
