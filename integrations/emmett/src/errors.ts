@@ -35,3 +35,14 @@ export class ErasedEventError extends Error {
     super(`${fact}, and your state may depend on it. ${remedy}`);
   }
 }
+
+// A program that uses both `import` and `require` has each class twice. `instanceof` accepts the errors of both.
+for (const [name, type] of Object.entries({ UnknownOutcomeError, MissingEventsError, ErasedEventError })) {
+  const brand = Symbol.for(`leat-emmett.${name}`);
+  function hasInstance(this: unknown, value: unknown): boolean {
+    // A subclass inherits this method, and must accept only its own instances.
+    return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+  }
+  Object.defineProperty(type.prototype, brand, { value: true });
+  Object.defineProperty(type, Symbol.hasInstance, { value: hasInstance });
+}

@@ -1,5 +1,7 @@
 // The errors of the client.
 
+import { isBuiltIn } from "./common/built-ins.js";
+import { shareClass } from "./common/shared.js";
 import type { Appended } from "./common/types.js";
 
 /** The codes that a program may want to handle. Leat has further ones, so any string is allowed. */
@@ -86,6 +88,9 @@ export class UnknownOutcomeError extends Error {
   }
 }
 
+shareClass("LeatError", LeatError);
+shareClass("UnknownOutcomeError", UnknownOutcomeError);
+
 /** The same error with a further sentence. */
 export function withAdvice(error: LeatError, advice: string): LeatError {
   const { code, message, status, position, oldest, namespace } = error;
@@ -93,7 +98,7 @@ export function withAdvice(error: LeatError, advice: string): LeatError {
 }
 
 export function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
+  return isBuiltIn(error, "Error") ? error.message : String(error);
 }
 
 export function hasCode(error: unknown, code: ErrorCode): boolean {

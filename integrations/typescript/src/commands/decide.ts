@@ -1,5 +1,6 @@
 // Prepares the call of `decide`, and runs a decision on the events of a query.
 
+import { copyJson } from "../common/json-values.js";
 import { untilAborted } from "../common/signals.js";
 import type { Appended, DecideOptions, Decision, Query } from "../common/types.js";
 import { checkArray, hasCode } from "../errors.js";
@@ -46,7 +47,7 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
   const query = given.map(withoutCopiedTag);
   const boundary = declarations.expand(id && query.length > 0 ? [...query, id.item] : query);
   // A decision that changes its argument must not change that of the next attempt.
-  const inputOf = (events: Found[]) => reader.delivered(structuredClone(events));
+  const inputOf = (events: Found[]) => reader.delivered(copyJson(events));
   let known = { events: [] as Found[], cursor: START };
   const adviseModel = (error: unknown) => {
     const oldest = hasCode(error, "events_gone") ? (error as LeatError).oldest : undefined;

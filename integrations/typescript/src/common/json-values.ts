@@ -27,3 +27,12 @@ export function classOf(object: object): string | undefined {
 export function isObject(value: unknown): value is object {
   return typeof value === "object" && value !== null;
 }
+
+/** Copies parsed JSON. In Jest, the copies of `structuredClone` are no instances of the test's `Array` and `Object`. */
+export function copyJson<Value>(value: Value): Value {
+  if (!isObject(value)) return value;
+  if (Array.isArray(value)) return value.map(copyJson) as Value;
+  const copy = { ...value };
+  for (const field of Object.keys(copy) as (keyof Value)[]) copy[field] = copyJson(copy[field]);
+  return copy;
+}

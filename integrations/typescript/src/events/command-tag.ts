@@ -4,6 +4,7 @@
 // an event names the client's tag in its metadata. Reads remove that mark, and remember the tag. An erasure
 // removes the mark, too, so only the order of its tags tells which one an erased event has from its command.
 
+import { shared } from "../common/shared.js";
 import type { AnyEvent, NewEvent, Query, QueryItem } from "../common/types.js";
 import { isBare } from "./found.js";
 import type { Found } from "./found.js";
@@ -18,9 +19,9 @@ export const COMMAND_KEYS = [MARK, INPUT_HASH];
 const REMEMBERED_TAGS_MAX = 10_000;
 
 /** All clients share these, because a program can copy tags from one stream to another. The oldest comes first. */
-const remembered = new Set<string>();
+const remembered = shared("commandTags", new Set<string>());
 /** For the `tags` of each event that was read, the one that it has from its command. */
-const markedLists = new WeakMap<readonly string[], string>();
+const markedLists = shared("markedTagLists", new WeakMap<readonly string[], string>());
 
 /** Adds the tag of a command after those of the user. */
 export function withCommandTag<E extends AnyEvent>(event: NewEvent<E>, tag: string): NewEvent<E> {

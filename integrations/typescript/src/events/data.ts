@@ -1,5 +1,6 @@
 // Checks and compares the data of events, which travels as JSON.
 
+import { kindOf } from "../common/built-ins.js";
 import { fromBase64 } from "../common/bytes.js";
 import { describe, nameInArray } from "../common/json-values.js";
 import type { AnyEvent } from "../common/types.js";
@@ -135,8 +136,4 @@ function isPlainObject(object: object): boolean {
 
 function isDate(value: unknown): boolean {
   return kindOf(value) === "Date";
-}
-
-function kindOf(value: unknown): string {
-  return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }

@@ -1,5 +1,6 @@
 // Erases events, and repeats the request until the erasure is complete.
 
+import { isBuiltIn } from "../common/built-ins.js";
 import type { EraseOptions, Erasure, Query } from "../common/types.js";
 import { checkArray, checkOptions, LeatError } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
@@ -58,7 +59,7 @@ export async function erase(client: Client, query: Query, options: EraseOptions)
     }
   } catch (cause) {
     if (!hasBegun) throw declarations.explainDenial(cause, query);
-    const reason = isAbort(cause, signal) || !(cause instanceof Error) ? "The signal has aborted." : cause.message;
+    const reason = isAbort(cause, signal) || !isBuiltIn(cause, "Error") ? "The signal has aborted." : cause.message;
     throw new LeatError(
       STALLED,
       `The erasure may have begun, and is not known to be complete: call erase again. ${reason}`,

@@ -1,5 +1,6 @@
 // Fetches several ranges of positions at once, and returns their pages in order.
 
+import { shared } from "../common/shared.js";
 import { isThrottled } from "../http/throttling.js";
 import type { Page } from "./pages.js";
 
@@ -29,8 +30,11 @@ type Plan = {
   fetch(range: Range, signal: AbortSignal): Promise<Fetched>;
 };
 
+/** What a long read takes of the limits. */
+type Usage = { extraRequests: number; waitingBytes: number; requestedBytes: number };
+
 /** All long reads of the process share the limits. */
-const open = new Set<Ranges>();
+const open = shared("longReads", new Set<{ readonly usage: Usage }>());
 
 /** It reports no error. After a failure it has no page for that place, and the caller sends an ordinary request. */
 export class Ranges {
@@ -58,7 +62,12 @@ export class Ranges {
 
   /** Whether the process may send another extra request. */
   static hasCapacity(extraReads: number): boolean {
-    return !isThrottled() && sumOfOpen((ranges) => ranges.#extraRequests) < extraReads;
+    return !isThrottled() && sumOfOpen("extraRequests") < extraReads;
+  }
+
+  get usage(): Usage {
+    const requestedBytes = this.#running.size * this.#size.bytes;
+    return { extraRequests: this.#extraRequests, waitingBytes: this.#waitingBytes, requestedBytes };
   }
 
   /** Returns the page that begins at a position, if that is the next one. While it waits, it fetches ranges, too. */
@@ -102,7 +111,7 @@ export class Ranges {
   #startRequest(): Promise<void> | undefined {
     const [first] = this.#free;
     if (!first || this.#isStopped) return undefined;
-    const expectedBytes = sumOfOpen((ranges) => ranges.#waitingBytes + ranges.#running.size * ranges.#size.bytes);
+    const expectedBytes = sumOfOpen("waitingBytes") + sumOfOpen("requestedBytes");
     const mayGoAhead = !isThrottled() && expectedBytes + this.#size.bytes <= WAITING_BYTES_MAX;
     if (first.start !== this.#next && !mayGoAhead) return undefined;
     const range = { start: first.start, end: first.start + this.#lengthWithin(first) };
@@ -133,7 +142,7 @@ export class Ranges {
     }
     const { page, bytes } = fetched;
     this.#learnSize(range, fetched);
-    const hasRoom = sumOfOpen((ranges) => ranges.#waitingBytes) + bytes <= WAITING_BYTES_MAX;
+    const hasRoom = sumOfOpen("waitingBytes") + bytes <= WAITING_BYTES_MAX;
     if (!hasRoom && range.start !== this.#next) return this.#giveBack(range);
     this.#waiting.set(range.start, fetched);
     this.#waitingBytes += bytes;
@@ -163,6 +172,6 @@ export function positionsOf(page: Page, start: number): number {
   return endOf(page) - (page.events[0]?.position ?? start);
 }
 
-function sumOfOpen(amountOf: (ranges: Ranges) => number): number {
-  return [...open].reduce((sum, ranges) => sum + amountOf(ranges), 0);
+function sumOfOpen(amount: keyof Usage): number {
+  return [...open].reduce((sum, { usage }) => sum + usage[amount], 0);
 }

@@ -1,6 +1,7 @@
 // A store in memory for unit tests. It replaces only `fetch`, so all logic of the client is the real one.
 
 import { toBase64Url, utf8 } from "../common/bytes.js";
+import { shareClass } from "../common/shared.js";
 import type { AnyEvent, Options } from "../common/types.js";
 import type { DeclaredEvents } from "../events/define.js";
 import type { SqsAnswer, SqsEvent } from "../reactions/types.js";
@@ -180,6 +181,8 @@ export class MemoryStore {
     return this.#keyPair;
   }
 }
+
+shareClass("MemoryStore", MemoryStore);
 
 /** Reads an answer as Leat does. A header counts only if it names an event of the call. */
 function outcomeOf({ ok, status, headers }: Response, { positions, nextPosition }: Call): Outcome {

@@ -1,5 +1,6 @@
 // Converts the states of models to JSON and back.
 
+import { isBuiltIn } from "../common/built-ins.js";
 import { classOf, describe, isJson, isObject, nameInArray } from "../common/json-values.js";
 import type { AnyModel } from "./model.js";
 
@@ -54,7 +55,7 @@ export function survives(model: AnyModel, state: unknown, json: string): boolean
   const isSame = (original: unknown, copy: unknown): boolean => {
     if (typeof original === "function") return typeof copy === "function";
     if (!isObject(original) || !isObject(copy)) return original === copy || Object.is(original, copy);
-    if (original instanceof Date) return copy instanceof Date && Object.is(original.getTime(), copy.getTime());
+    if (isBuiltIn(original, "Date")) return isBuiltIn(copy, "Date") && Object.is(original.getTime(), copy.getTime());
     if (copies.has(original)) return copies.get(original) === copy;
     copies.set(original, copy);
     const [parts, copiedParts] = [partsOf(original), partsOf(copy)];
@@ -74,7 +75,7 @@ export function initialSurvives(model: AnyModel): boolean {
 function partsOf(object: object): unknown[] {
   const fields = Object.entries(object).filter(([, value]) => value !== undefined);
   fields.sort(([one], [other]) => (one < other ? -1 : 1));
-  const entries = object instanceof Map || object instanceof Set ? [...object.entries()] : [];
+  const entries = isBuiltIn(object, "Map") || isBuiltIn(object, "Set") ? [...object.entries()] : [];
   return [classOf(object), ...fields.flat(), ...entries.flat()];
 }
 

@@ -1,5 +1,7 @@
 // The errors of reactions, and the answers that they cause.
 
+import { isBuiltIn } from "../common/built-ins.js";
+import { shareClass } from "../common/shared.js";
 import { hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
 import { isTemporary } from "../http/connection.js";
 import type { Failure } from "./schedule.js";
@@ -33,6 +35,9 @@ export class UnavailableError extends Error {
     this.retryAfterMs = isPause ? pauseMs : undefined;
   }
 }
+
+shareClass("BadEventError", BadEventError);
+shareClass("UnavailableError", UnavailableError);
 
 export type Answer = { status: number; headers: Record<string, string>; text: string };
 
@@ -78,7 +83,7 @@ export function answerToFailure({ error, isLate }: Failure, { position, hasProgr
 
 function messageOf(error: unknown): string {
   try {
-    return String(error instanceof Error ? error.message : error);
+    return String(isBuiltIn(error, "Error") ? error.message : error);
   } catch {
     return "The reaction has thrown an object that has no text.";
   }

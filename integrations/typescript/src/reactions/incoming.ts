@@ -1,5 +1,6 @@
 // Reads the headers and the body of a webhook's request, in the forms of fetch, Node and Lambda.
 
+import { isBuiltIn } from "../common/built-ins.js";
 import { concat, fromBase64, utf8 } from "../common/bytes.js";
 import { LeatError } from "../errors.js";
 import type { WebhookRequest } from "./types.js";
@@ -72,7 +73,7 @@ export async function bodyOf(request: WebhookRequest): Promise<Uint8Array> {
 function bytesOf(body: unknown, { isBase64Encoded }: Fields): Uint8Array {
   if (typeof body === "string") return isBase64Encoded ? fromBase64(body) : utf8(body);
   if (ArrayBuffer.isView(body)) return new Uint8Array(body.buffer, body.byteOffset, body.byteLength);
-  if (body instanceof ArrayBuffer) return new Uint8Array(body);
+  if (isBuiltIn(body, "ArrayBuffer")) return new Uint8Array(body);
   throw new TypeError(
     "The body of the request was already read or parsed, and its signature needs the bytes. " +
       "Put this route before any body parser.",

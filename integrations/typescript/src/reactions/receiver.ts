@@ -1,5 +1,6 @@
 // Turns the calls and messages of subscriptions into events.
 
+import { isBuiltIn } from "../common/built-ins.js";
 import type { Options } from "../common/types.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
@@ -138,7 +139,7 @@ export async function complete(returned: unknown, what: string): Promise<void> {
   }
   if (!Array.isArray(result)) return;
   // As from `items.map(async …)`. After a failure, none of them may outlast the call.
-  const promises = result.filter((item) => item instanceof Promise);
+  const promises = result.filter((item) => isBuiltIn(item, "Promise"));
   await Promise.allSettled(promises);
   await Promise.all(promises);
 }

@@ -90,7 +90,7 @@ export class Applier<Db> {
       try {
         const outcome = event && this.#call(event);
         // To await each event would take as long as a simple statement.
-        if (outcome instanceof Promise) await outcome;
+        if (isThenable(outcome)) await outcome;
       } catch (cause) {
         this.#throwIfPassing(cause);
         throw new Rejection(this.#stopped(stored, cause), count, maySetAside(this.#definition, stored, cause));

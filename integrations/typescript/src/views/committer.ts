@@ -1,5 +1,6 @@
 // Commits the pages of one catch-up, and finds the events that the tables cannot take.
 
+import { copyJson } from "../common/json-values.js";
 import { hasCode, messageOf } from "../errors.js";
 import type { Found } from "../events/found.js";
 import { Rejection } from "./applier.js";
@@ -22,7 +23,7 @@ export class Committer<Db> {
   /** Returns whether all of the change is in the tables. If it is not, its page must be requested again. */
   async commit(change: Change): Promise<boolean> {
     const { source, tables } = this.#parts;
-    const decode = (event: Found) => source.decode(this.#copiesEvents ? structuredClone(event) : event);
+    const decode = (event: Found) => source.decode(this.#copiesEvents ? copyJson(event) : event);
     let rest = change;
     for (;;) {
       this.#signal?.throwIfAborted();

@@ -1,6 +1,7 @@
 // Keeps the functions of the user inside their transaction.
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import { shared } from "../common/shared.js";
 import { BrokenRule, callbacks } from "./view.js";
 import type { Callback } from "./view.js";
 
@@ -10,7 +11,7 @@ const CONTROL = /(?:^|;)\s*(BEGIN|START|COMMIT|END|ABORT|PREPARE\s+TRANSACTION|R
 /** The body of a trigger or function, whose `END` is not that of a transaction. */
 const BODY = /\b(?:CREATE\s+(?:TEMP\w*\s+)?TRIGGER\b[^;]*\bBEGIN|BEGIN\s+ATOMIC)\b.*?;\s*END\b/gis;
 
-const leases = new AsyncLocalStorage<Lease>();
+const leases = shared("leases", new AsyncLocalStorage<Pick<Lease, "callback" | "isOpen">>());
 
 callbacks.current = () => {
   const lease = leases.getStore();

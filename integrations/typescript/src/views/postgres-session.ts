@@ -1,6 +1,7 @@
 // One transaction of PostgreSQL, and its handle for the user.
 
 import { hash } from "../common/code-hash.js";
+import { shared } from "../common/shared.js";
 import { messageOf } from "../errors.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
@@ -42,7 +43,7 @@ const POOLER_STATES = ["26000", "42P05"];
 /** Behind a pooler such as PgBouncer, each transaction can get another connection to the server. */
 const poolsWithoutNames = new WeakSet<Pool>();
 /** `pg` lets a statement with a name omit its text from the second time on. */
-const textsByName = new Map<string, string>();
+const textsByName = shared("statementTexts", new Map<string, string>());
 
 export class PostgresSession implements Session<Db> {
   outage: unknown;

@@ -1,6 +1,7 @@
 // Keeps the connections to files of SQLite, within limits for the whole process.
 
 import type { DatabaseSync } from "node:sqlite";
+import { shared } from "../common/shared.js";
 import { BUSY } from "./sqlite-module.js";
 
 /** Each connection has up to three open files, and a function on Lambda may have 1,024. */
@@ -8,9 +9,9 @@ const IDLE_MAX = 64;
 const IN_USE_MAX = 128;
 const IDLE_PER_FILE_MAX = 2;
 
-/** The idle connections of all files and their owners, the least recently used first. */
-const owners = new Map<DatabaseSync, Connections>();
-let inUse = 0;
+/** The idle connections of all files and how to discard them, the least recently used first. */
+const allIdle = shared("idleConnections", new Map<DatabaseSync, () => void>());
+const inUse = shared("connectionsInUse", { count: 0 });
 
 /** The connections to one file. */
 export class Connections {
@@ -19,20 +20,20 @@ export class Connections {
 
   /** Runs the work on an idle connection, or on a new one. It fails like a locked file if too many are in use. */
   async use<Result>(connect: () => DatabaseSync, work: (connection: DatabaseSync) => Promise<Result>): Promise<Result> {
-    if (inUse >= IN_USE_MAX) {
+    if (inUse.count >= IN_USE_MAX) {
       throw Object.assign(new Error(`${IN_USE_MAX} transactions of views are open already`), { errcode: BUSY });
     }
     const [idle] = this.#idle;
     const connection = idle ?? connect();
     this.#forget(connection);
     let hasSucceeded = false;
-    inUse++;
+    inUse.count++;
     try {
       const result = await work(connection);
       hasSucceeded = true;
       return result;
     } finally {
-      inUse--;
+      inUse.count--;
       // Closing also rolls back.
       if (hasSucceeded && !this.#isClosed && this.#idle.size < IDLE_PER_FILE_MAX) this.#keep(connection);
       else connection.close();
@@ -47,10 +48,10 @@ export class Connections {
 
   #keep(connection: DatabaseSync): void {
     this.#idle.add(connection);
-    owners.set(connection, this);
-    for (const [oldest, owner] of owners) {
-      if (owners.size <= IDLE_MAX) break;
-      owner.#discard(oldest);
+    allIdle.set(connection, () => this.#discard(connection));
+    for (const discardOldest of allIdle.values()) {
+      if (allIdle.size <= IDLE_MAX) break;
+      discardOldest();
     }
   }
 
@@ -61,6 +62,6 @@ export class Connections {
 
   #forget(connection: DatabaseSync): void {
     this.#idle.delete(connection);
-    owners.delete(connection);
+    allIdle.delete(connection);
   }
 }

@@ -1,5 +1,6 @@
 // What a stream knows of views. Unlike the other files in this folder, it does not need Node.
 
+import { shareClass, shared } from "../common/shared.js";
 import type { AnyEvent, ErasedEvent, EraseOptions, Erasure, Query, StoredEvent } from "../common/types.js";
 import { checkArray, checkOptions, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
@@ -89,12 +90,13 @@ export type OpenView<Db> = {
 
 /** The code of a view has done what it may do for no event. */
 export class BrokenRule extends TypeError {}
+shareClass("BrokenRule", BrokenRule);
 
 /** A function of the user that has the tables. `apply` also stands for `erase`. */
 export type Callback = "apply" | "select";
 
 /** The engine replaces `current`, because only Node can tell from which callback a call comes. */
-export const callbacks = { current: (): Callback | undefined => undefined };
+export const callbacks = shared("callbacks", { current: (): Callback | undefined => undefined });
 
 export function checkNotNested(method: string, forbidden: readonly Callback[]): void {
   const callback = callbacks.current();

@@ -17,6 +17,7 @@ const { LEAT_URL: url = assert.fail("Run integrations/test."), LEAT_TOKEN: acces
 /** Writes the modules of the Worker, and a configuration with which it can reach only Leat. */
 function writeWorker(folder, options) {
   cpSync(new URL("node_modules/leat-events/dist", import.meta.url), `${folder}/client`, { recursive: true });
+  rmSync(`${folder}/client/cjs`, { recursive: true });
   const source = readFileSync(new URL("worker.js", import.meta.url), "utf8").replace("export async", "async");
   writeFileSync(`${folder}/worker.js`, `${source}\n${mountingOf("Cloudflare Workers").line}`);
   writeFileSync(`${folder}/options.json`, JSON.stringify(options));
