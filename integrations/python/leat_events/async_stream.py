@@ -30,9 +30,10 @@ from .common.types import (
     StoredEvent,
     TypedQuery,
 )
-from .errors import UnknownOutcomeError
+from .errors import LeatError, UnknownOutcomeError
 from .events.append import MetadataOption, check_events, common_metadata, prepared, with_first_id
 from .events.define import EventTypes
+from .events.pace import Pace
 from .events.past import AsOf, check_before, cursor_at
 from .events.queries import check_cursor, without_copied_tag
 from .events.read import Batches, Following, Reader, check_tags
@@ -49,8 +50,10 @@ from .events.stored_form import UNDECLARED
 from .http.api import NAME_BYTES_MAX, URL, Api, Json
 from .http.connections import Connections, Sender
 from .memory import MemorySender, MemoryStore
+from .models.handover import start_of
 from .models.model import Model
 from .models.states import Bounds, States
+from .models.watch import Listeners, Watch
 from .reactions.deliveries import Body, Delivery, Headers, OnExpired, Reception, incoming_of, message_body
 from .reactions.handlers import Handlers
 from .reactions.reactor import Receiver
@@ -151,7 +154,7 @@ class AsyncEventStream(Handlers):
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
+        """Closes the connections, ends `follow`, `watch` and `follow_view`, and removes temporary tables.
 
         The client stays closed until this event loop has ended, or `async with` or `set_up` opens it again.
 
@@ -248,8 +251,17 @@ class AsyncEventStream(Handlers):
         """
         return Batches(Reader(self._routes, query), check_cursor(after))
 
-    def follow(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
+    def follow(
+        self,
+        query: Query | TypedQuery[D] = (),
+        *,
+        after: Cursor | None = None,
+        interval: timedelta | float | None = None,
+    ) -> AsyncIterator[Batch[D]]:
         """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed.
+
+        `interval` is the pause in seconds between two requests at the end of the stream. Without it, a request always
+        waits at Leat, which holds an invocation on Lambda.
 
         Raises what `read` does, during the iteration.
 
@@ -257,7 +269,7 @@ class AsyncEventStream(Handlers):
             async for events, cursor in shop.follow([{"types": ["paid"]}], after=saved_cursor):
                 print(events)
         """
-        return Following(Reader(self._routes, query), check_cursor(after))
+        return Following(Reader(self._routes, query), check_cursor(after), Pace(self._routes.api, interval))
 
     async def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
         """Returns the current state of a model. The caller may change it.
@@ -278,6 +290,29 @@ class AsyncEventStream(Handlers):
             folded = await self._states.read_past(identity, await cursor_at(self._routes, identity.model.query, as_of))
         state: A = folded.state()
         return state
+
+    def watch(
+        self,
+        model: Model[A],
+        *,
+        interval: timedelta | float | None = None,
+        on_offline: Callable[[LeatError], object] | None = None,
+        on_online: Callable[[], object] | None = None,
+    ) -> AsyncIterator[A]:
+        """Yields the state of a model, and then each different one, also after an erasure, until the client is closed.
+
+        `on_offline` and `on_online` may be coroutine functions.
+
+        Raises what `state` does, unless that can pass, and `LeatError` with `no_index`, during the iteration.
+
+        Example:
+            async for cents in bank.watch(balance, interval=5):
+                print(cents)
+        """
+        if not isinstance(model, Model):
+            raise TypeError(f"watch needs a Model, but got {model!r}")
+        pace = Pace(self._routes.api, interval)
+        return Watch(self._routes, self._states, self._states.identify(model), pace, Listeners(on_offline, on_online))
 
     async def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
@@ -544,12 +579,23 @@ class AsyncEventStream(Handlers):
             types[bound.declarations.name_of(name)] += count
         return replace(erasure, types=dict(types))
 
-    async def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
+    async def link(self, query: AnyQuery | Model[Any], *, expires_in: timedelta | float = 3_600) -> Link:
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
 
-        Raises `ValueError` for a query for all events, and `LeatError` with `permission_denied`.
+        The link for a model is for its query, and brings its state, which must be plain JSON. A page begins with that
+        state if its model has the same name, query and initial state. Its `apply` must give the same results.
+
+        Raises `ValueError` for a query for all events, `LeatError` with `permission_denied`, and what `state` does.
         """
-        items = self._routes.bind(query).items
+        if not isinstance(query, Model):
+            return await self._link(self._routes.bind(query).items, expires_in)
+        identity = self._states.identify(query)
+        link = await self._link(identity.model.query, expires_in)
+        folded = await self._states.read(identity, Bounds())
+        await self._states.keep(folded)
+        return replace(link, start=start_of(folded, lost=self._routes.lost, code_version=self._code_version))
+
+    async def _link(self, items: Query, expires_in: timedelta | float) -> Link:
         if {} in items:
             raise ValueError("Each item in the query of a link needs a type or tag, or the link would read all events")
         with explaining_denial(items):

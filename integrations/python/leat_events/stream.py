@@ -22,7 +22,7 @@ from .common.types import (
     StoredEvent,
     TypedQuery,
 )
-from .errors import UnknownOutcomeError
+from .errors import LeatError, UnknownOutcomeError
 from .events.append import MetadataOption
 from .events.define import EventTypes
 from .events.past import AsOf
@@ -117,7 +117,7 @@ class EventStream(Handlers):
         self.close()
 
     def close(self) -> None:
-        """Closes the connections, ends `follow` and `follow_view`, and removes temporary tables.
+        """Closes the connections, ends `follow`, `watch` and `follow_view`, and removes temporary tables.
 
         Other calls that are under way send no further request. `with` or `set_up` opens the client again.
 
@@ -187,8 +187,17 @@ class EventStream(Handlers):
         """
         return each_of(self._core.catch_up(query, after=after))
 
-    def follow(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> Iterator[Batch[D]]:
+    def follow(
+        self,
+        query: Query | TypedQuery[D] = (),
+        *,
+        after: Cursor | None = None,
+        interval: timedelta | float | None = None,
+    ) -> Iterator[Batch[D]]:
         """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed.
+
+        `interval` is the pause in seconds between two requests at the end of the stream. Without it, a request always
+        waits at Leat, which holds an invocation on Lambda.
 
         Raises what `read` does, during the iteration.
 
@@ -196,7 +205,7 @@ class EventStream(Handlers):
             for events, cursor in shop.follow([{"types": ["paid"]}], after=saved_cursor):
                 print(events)
         """
-        return each_of(self._core.follow(query, after=after))
+        return each_of(self._core.follow(query, after=after, interval=interval))
 
     def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
         """Returns the current state of a model. The caller may change it.
@@ -210,6 +219,27 @@ class EventStream(Handlers):
             cents = bank.state(balance, as_of=datetime(2026, 3, 31, 23, 59, 59, tzinfo=UTC))
         """
         return finish(self._core.state(model, as_of=as_of))
+
+    def watch(
+        self,
+        model: Model[A],
+        *,
+        interval: timedelta | float | None = None,
+        on_offline: Callable[[LeatError], object] | None = None,
+        on_online: Callable[[], object] | None = None,
+    ) -> Iterator[A]:
+        """Yields the state of a model, and then each different one, also after an erasure, until the client is closed.
+
+        It outlasts outages. It calls `on_offline` when one begins, or else logs a warning, and `on_online` when the
+        state is current again. `interval` is that of `follow`.
+
+        Raises what `state` does, unless that can pass, and `LeatError` with `no_index`, during the iteration.
+
+        Example:
+            for cents in bank.watch(balance, interval=5):
+                print(cents)
+        """
+        return each_of(self._core.watch(model, interval=interval, on_offline=on_offline, on_online=on_online))
 
     def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
@@ -475,17 +505,24 @@ class EventStream(Handlers):
         erasing = self._core.erase(query, positions=positions, dry_run=dry_run, confirm_all=confirm_all, views=views)
         return finish(erasing)
 
-    def link(self, query: AnyQuery, *, expires_in: timedelta | float = 3_600) -> Link:
+    def link(self, query: AnyQuery | Model[Any], *, expires_in: timedelta | float = 3_600) -> Link:
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
 
-        Raises `ValueError` for a query for all events, and `LeatError` with `permission_denied`.
+        The link for a model is for its query, and brings its state, which must be plain JSON. A page begins with that
+        state if its model has the same name, query and initial state. Its `apply` must give the same results.
+
+        Raises `ValueError` for a query for all events, `LeatError` with `permission_denied`, and what `state` does.
         """
         return finish(self._core.link(query, expires_in=expires_in))
 
 
-def each_of(batches: AsyncIterator[Batch[D]]) -> Iterator[Batch[D]]:
-    async def next_batch() -> Batch[D] | None:
-        return await anext(batches, None)
+def each_of(items: AsyncIterator[A]) -> Iterator[A]:
+    async def next_item() -> A:
+        return await anext(items)
 
-    while batch := finish(next_batch()):
-        yield batch
+    while True:
+        try:
+            item = finish(next_item())
+        except StopAsyncIteration:
+            return
+        yield item

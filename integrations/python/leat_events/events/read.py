@@ -11,6 +11,7 @@ from ..http.api import RECORDS_MAX, Json, Transmit
 from ..http.read_ahead import ReadAhead
 from .command_tag import is_from_event
 from .long_read import LongRead
+from .pace import Pace
 from .queries import without_copied_tag
 from .routes import Routes, cursor_of
 
@@ -176,12 +177,19 @@ class Batches(Generic[D]):
 class Following(Batches[D]):
     """Waits for more at the end of the stream, until the client is closed."""
 
+    def __init__(self, reader: Reader[D], after: Cursor, pace: Pace) -> None:
+        super().__init__(reader, after)
+        self._pace = pace
+
     async def __anext__(self) -> Batch[D]:
         try:
             while True:
+                await self._pace.finish_pause()
                 # The first read does not wait, so that a wrong cursor is noticed at once.
-                wait_seconds = self._reader.routes.api.wait_seconds if self._is_at_end else None
-                if batch := await self._next_batch(wait_seconds):
+                batch = await self._next_batch(self._pace.wait_seconds if self._is_at_end else None)
+                if self._is_at_end:
+                    self._pace.begin_pause(self._pace.interval)
+                if batch:
                     return batch
         except LeatError as error:
             if error.code != "closed":

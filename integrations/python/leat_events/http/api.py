@@ -1,6 +1,7 @@
 """Sends any request to Leat, repeats it, and turns its failures into errors."""
 
 import json
+import logging
 import random
 import threading
 import time
@@ -18,6 +19,8 @@ from .connections import Message, Response, Sender
 from .pools import is_loopback
 from .throttling import THROTTLING
 
+log = logging.getLogger("leat_events")
+
 T = TypeVar("T")
 Json = dict[str, Any]
 
@@ -28,6 +31,8 @@ NAME_BYTES_MAX = 512
 REQUEST_BYTES_MAX = 2 << 20
 # Gateways take URLs of about 8 KiB, which also have the name of the stream.
 URL_QUERY_BYTES_MAX = 6_000
+# Time for which a request is repeated without a warning.
+SILENT_SECONDS = 2
 
 ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
 
@@ -56,6 +61,11 @@ class Request:
     """The seconds of the timeout that the call has spent before this request."""
     transmit: "Transmit | None" = None
     """Takes the place of `Api.transmit` in each attempt."""
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether Leat may hold the request."""
+        return self.query.get("wait") is not None
 
 
 Transmit = Callable[[Request], Awaitable[Response]]
@@ -89,6 +99,7 @@ class Api:
         self.namespace: str | None = None
         """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
         self._was_closed = False
+        self._has_warned = False
         self._closed_in: Hashable = None
         # The calls that wait, each with the event that stops it.
         self._waiting: dict[Signal, threading.Event | None] = {}
@@ -124,15 +135,18 @@ class Api:
         self.check_open(stop)
         response = await (request.transmit(request) if request.transmit else self.transmit(request, stop))
         try:
-            return self._answer_of(request, response)
+            answer = self._answer_of(request, response)
         except LeatError as error:
             error.follows_unseen_attempt = response.was_repeated
+            self._has_warned &= error.is_temporary()
             raise
+        self._has_warned = False
+        return answer
 
     async def transmit(self, request: Request, stop: threading.Event | None = None) -> Response:
         """Sends a request once, and does not look at its response."""
         message = self._message_of(request)
-        if request.query.get("wait") is None:
+        if not request.may_wait:
             return await self._sender.send(message)
         return await self._send_until_ended(message, stop)
 
@@ -150,10 +164,11 @@ class Api:
 
     async def call(self, request: Request, stop: threading.Event | None = None) -> Json:
         """Sends a request that may be repeated."""
-        return await self.retry(lambda: self.send(request, stop), request.waited)
+        return await self.retry(lambda: self.send(request, stop), request.waited, may_wait=request.may_wait)
 
-    async def retry(self, operation: Callable[[], Awaitable[T]], waited: float = 0) -> T:
+    async def retry(self, operation: Callable[[], Awaitable[T]], waited: float = 0, *, may_wait: bool = False) -> T:
         """Repeats an operation while it fails with a temporary error."""
+        failing_since = time.monotonic() + (self.wait_seconds if may_wait else 0)
         for seconds in self.pauses(waited):
             await self.pause(seconds)
             try:
@@ -162,7 +177,15 @@ class Api:
                 if not error.is_temporary():
                     raise
                 last = error
+            failing_since = min(failing_since, time.monotonic())
+            self._warn_about_outage(last, failing_since)
         raise last
+
+    def _warn_about_outage(self, error: LeatError, failing_since: float) -> None:
+        """Warns once in each outage, so that a call which repeats its request does not seem to hang."""
+        if not self._has_warned and time.monotonic() - failing_since >= SILENT_SECONDS:
+            self._has_warned = True
+            log.warning("A request keeps failing, and is repeated for up to %g s. %s", self.timeout, error)
 
     def pauses(self, waited: float = 0) -> Iterator[float]:
         """The seconds to wait before each attempt: none at first, and then more and more until the timeout."""

@@ -53,6 +53,8 @@ class Folded(NamedTuple):
     """The first position that the stream had."""
     has_several_editions: bool
     original: Original | None
+    mark: str | None
+    """That of the last page."""
 
     @property
     def end(self) -> int:
@@ -83,6 +85,7 @@ class Fold:
         self._edition = start.edition
         self._unsaved = start.unsaved
         self._oldest = 0
+        self._mark: str | None = None
         # The positions of the events without content, each with whether it is lost rather than erased.
         self._gaps: list[tuple[int, bool]] = []
         self.cursor = start.cursor
@@ -97,6 +100,7 @@ class Fold:
         self.cursor = cursor_of(page)
         self._edition = page.get("edition")
         self._oldest = page["oldest"]
+        self._mark = page.get("mark")
         if events := page["events"]:
             gaps = [found for found in events if found.get("erased") or found.get("lost")]
             self._gaps += [(found["position"], bool(found.get("lost"))) for found in gaps]
@@ -118,4 +122,4 @@ class Fold:
         is_whole = self._json is not None or model.keeps_shared_objects(self._state, text)
         snapshot = Snapshot(text, self._timestamp, self.cursor, self._edition, self._unsaved)
         original = None if is_whole else Original(self._state)
-        return Folded(self._identity, snapshot, self._oldest, self.has_several_editions, original)
+        return Folded(self._identity, snapshot, self._oldest, self.has_several_editions, original, self._mark)

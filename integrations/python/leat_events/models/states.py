@@ -52,6 +52,8 @@ class Bounds(NamedTuple):
     """Only the events below this position are folded."""
     uses_states: bool = True
     """Otherwise, each attempt begins with the first event."""
+    is_single_attempt: bool = False
+    """Whether the caller repeats the fold after a request has failed."""
 
 
 class Planned(NamedTuple):
@@ -144,10 +146,11 @@ class States:
             raise LeatError(f"The history of {self._routes.name!r} has changed during the call", code="other_history")
         return folded
 
-    async def advance(self, folded: Folded, bounds: Bounds) -> Folded:
-        """Folds the events that follow a state of the same call."""
-        start = folded.snapshot if folded.can_continue else Origin.SAVED_STATE
-        return await self.run(Planned(folded.identity, start, bounds))
+    async def advance(self, folded: Folded, bounds: Bounds, page: Json | None = None) -> Folded:
+        """Folds the events that follow a state of the same call. `page` is the next one, if the caller has it."""
+        if not folded.can_continue:
+            return await self.run(Planned(folded.identity, Origin.SAVED_STATE, bounds))
+        return await self.run(Planned(folded.identity, folded.snapshot, bounds, page))
 
     async def keep(self, folded: Folded) -> None:
         """Caches a state, and saves it if that spares other processes enough events."""
@@ -296,7 +299,13 @@ class States:
         before = bounds.before if state is None else None
         try:
             page = await read.page(
-                after, answer=answer, waited=bounds.waited, max_age_ms=bounds.max_age_ms, state=state, before=before
+                after,
+                answer=answer,
+                waited=bounds.waited,
+                max_age_ms=bounds.max_age_ms,
+                state=state,
+                before=before,
+                is_single_attempt=bounds.is_single_attempt,
             )
             if after.position is not None:
                 self._routes.check_kept(page, after)

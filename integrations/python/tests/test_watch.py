@@ -1,0 +1,264 @@
+"""Watches models and follows at intervals, also through outages in simulated time."""
+
+import asyncio
+import json
+import time
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from unittest import TestCase
+from unittest.mock import patch
+
+from simulation import in_lockstep, simulate, wait_for
+from support import ClientCase, call, everywhere, needs_leat, recorded_requests
+
+from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model
+from leat_events.http.connections import Response
+from leat_events.memory import MemorySender
+
+LIST = [{"tags": ["list"]}]
+SECRET = Event("added", ["list", "secret"], 777)
+SECRETS = [{"tags": ["secret"]}]
+
+
+def added(*numbers):
+    return [Event("added", ["list"], number) for number in numbers]
+
+
+def keep_three(numbers, event):
+    numbers.append(event.data)
+    del numbers[:-3]
+    return numbers
+
+
+LATEST = Model("latest", LIST, [], keep_three, erased="skip")
+SUM = Model("sum", LIST, 0, lambda total, event: total + event.data, erased="skip")
+
+
+@everywhere
+class Watching(ClientCase):
+    def test_a_slow_caller_gets_a_copy_of_the_newest_state(self):
+        states = self.stream.watch(LATEST)
+        self.assertEqual(next(states), [])
+        self.stream.append(added(1))
+        first = next(states)
+        first.append(99)
+        self.stream.append(added(2))
+        self.stream.append(added(3))
+        self.assertEqual((first, next(states)), ([1, 99], [1, 2, 3]))
+        self.stream.close()
+        self.assertEqual(list(states), [])
+
+    def test_it_begins_with_the_saved_state_and_follows_an_erasure_without_a_further_event(self):
+        self.stream.append([*added(*range(50)), SECRET])
+        self.stream.state(LATEST)
+        watches = [self.new_stream().watch(LATEST, interval=interval) for interval in (None, 0.001)]
+        with recorded_requests() as requests, patch.object(Model, "fold", side_effect=AssertionError):
+            self.assertEqual(list(map(next, watches)), [[48, 49, 777]] * 2)
+        self.assertEqual(len(requests), 2)
+        self.stream.erase(SECRETS)
+        self.assertEqual(list(map(next, watches)), [[47, 48, 49]] * 2)
+
+    @needs_leat
+    def test_it_begins_again_in_another_history_and_fails_without_its_stream(self):
+        self.stream.append(added(1, 2))
+        states = self.stream.watch(LATEST)
+        next(states)
+        call("DELETE", f"streams/shop?basin={self.basin}")
+        self.stream.set_up()
+        self.stream.append(added(7))
+        self.assertEqual(next(states), [7])
+        call("DELETE", f"streams/shop?basin={self.basin}")
+        self.assert_fails("stream_not_found", next, states)
+
+    @needs_leat
+    def test_a_trim_fails_it_unless_the_model_begins_at_the_oldest_event(self):
+        self.stream.append(added(1, 2, 3))
+        whole = self.stream.watch(LATEST, interval=0.01)
+        rest = self.stream.watch(Model("rest", LIST, [], keep_three, from_="oldest"), interval=0.01)
+        self.assertEqual(next(whole), next(rest))
+        self.post("shop", "records", {"records": [{"headers": [["", "trim"]], "body": "\0" * 7 + "\2"}]})
+        self.assertEqual(next(rest), [3])
+        self.assert_fails("events_gone", next, whole)
+
+    @needs_leat
+    def test_it_refuses_a_stream_on_which_it_would_miss_erasures(self):
+        self.post("shop", "records", {"records": [{"body": "1"}]})
+        self.assert_fails("no_index", next, self.stream.watch(Model("all", [], [], keep_three)))
+
+    def test_it_raises_the_errors_that_no_retry_cures(self):
+        self.stream.append([*added("text"), SECRET])
+        self.stream.erase(SECRETS)
+        strict = Model("strict", LIST, [], keep_three)
+        self.assert_fails("event_erased", next, self.stream.watch(strict, on_offline=self.fail))
+        self.assertRaises(TypeError, next, self.stream.watch(SUM))
+        self.assertRaises(TypeError, self.stream.watch, LIST)
+        self.assertRaises(TypeError, self.stream.watch, SUM, on_online=1)
+        for interval in (0, -1, 1e12):
+            self.assertRaises(ValueError, self.stream.watch, SUM, interval=interval)
+            self.assertRaises(ValueError, self.stream.follow, interval=interval)
+
+    def test_the_link_for_a_model_has_its_state_as_a_page_reads_it(self):
+        self.stream.append(added(42))
+        expected = json.loads((Path(__file__).parents[2] / "scenarios/vectors/start-of-link.json").read_text())
+        start = json.loads(self.stream.link(SUM).start)
+        expected["folded"] |= {"cursor": self.stream.read().cursor._asdict(), "edition": start["folded"]["edition"]}
+        self.assertEqual(start, expected)
+
+        self.stream.append(added({"$name": "</script>"}))
+        text = self.stream.link(LATEST).start
+        self.assertNotIn("<", text)
+        self.assertEqual(json.loads(text)["folded"]["state"], [[42, {"$name": "</script>"}], []])
+        for apply in (lambda *_: {1}, lambda *_: {1: 2}, lambda *_: [[]] * 2):
+            self.assertRaisesRegex(TypeError, "not plain JSON", self.stream.link, Model("odd", LIST, [], apply))
+
+
+async def lose():
+    raise LeatError("Leat has not answered")
+
+
+async def hang():
+    await wait_for(asyncio.sleep(15))
+    await lose()
+
+
+def answer(status, text):
+    async def fault():
+        return Response(status, text, {})
+
+    return fault
+
+
+class World:
+    """A backend, and a client whose network can fail."""
+
+    def __init__(self, kind):
+        store = MemoryStore()
+        self.backend = AsyncEventStream(store, "test-basin", "shop")
+        self.client = kind(store, "test-basin", "shop")
+        self.seen = []
+        self.targets = []
+        self.fault = None
+        self._sender = getattr(self.client, "_core", self.client)._routes.api._sender
+        self._sender.send = self._send
+
+    async def _send(self, message):
+        self.targets.append(message.target)
+        return await (self.fault() if self.fault else MemorySender.send(self._sender, message))
+
+    def collect(self, items):
+        async def run():
+            if isinstance(self.client, EventStream):
+                await in_lockstep(lambda: self.seen.extend(items))
+                return
+            async for item in items:
+                self.seen.append(item)
+
+        return asyncio.create_task(run())
+
+    async def call(self, method):
+        await (in_lockstep(method) if isinstance(self.client, EventStream) else method())
+
+
+def simulated(story, kind, *arguments):
+    async def main():
+        world = World(kind)
+        await world.backend.set_up()
+        await world.backend.append(added(1))
+        await story(world, *arguments)
+
+    with patch("leat_events.models.watch.random", Random(1)):
+        simulate(main(), 1)
+
+
+class InSimulatedTime(TestCase):
+    def test_a_watch_reports_and_outlasts_ten_minutes_offline(self):
+        async def story(world, interval, fault):
+            note = world.seen.append
+            listeners = {"on_offline": lambda _: note("offline"), "on_online": lambda: note("online")}
+            watching = world.collect(world.client.watch(SUM, interval=interval, **listeners))
+            await asyncio.sleep(1)
+            world.fault = fault
+            await asyncio.sleep(22)
+            self.assertEqual(world.seen, [1, "offline"])
+            await world.backend.append(added(2))
+            await asyncio.sleep(600)
+            self.assertLess(len(world.targets), 80)
+            world.fault = None
+            await asyncio.sleep(30)
+            await world.call(world.client.close)
+            await watching
+            self.assertEqual(world.seen, [1, "offline", "online", 3])
+
+        for fault in (lose, hang, answer(429, '{"Message":"Rate Exceeded."}'), answer(200, "<html>")):
+            for kind, interval in [(EventStream, 5), (AsyncEventStream, 5), (AsyncEventStream, None)]:
+                with self.subTest(kind=kind, interval=interval, fault=fault), self.assertNoLogs("leat_events"):
+                    simulated(story, kind, interval, fault)
+
+    def test_a_watch_that_begins_offline_warns_once(self):
+        async def story(world):
+            world.fault = lose
+            world.collect(world.client.watch(SUM))
+            await asyncio.sleep(300)
+
+        with self.assertLogs("leat_events") as logs:
+            simulated(story, AsyncEventStream)
+        [warning] = logs.output
+        self.assertIn("'sum' is offline, and keeps trying", warning)
+
+    def test_an_erasure_is_shown_at_once_and_an_equal_state_is_not(self):
+        async def story(world):
+            states = world.client.watch(SUM)
+            await anext(states)
+            await world.backend.erase(LIST)
+            world.collect(states)
+            await asyncio.sleep(1)
+            self.assertEqual(world.seen, [0])
+            await world.backend.append(added(0))
+            await asyncio.sleep(30)
+            self.assertEqual(world.seen, [0])
+
+        simulated(story, AsyncEventStream)
+
+    def test_each_interval_has_one_request_that_does_not_wait_and_close_ends_the_pause(self):
+        async def story(world, method, subject):
+            following = world.collect(getattr(world.client, method)(subject, interval=5))
+            await asyncio.sleep(58)
+            await world.backend.append(added(2))
+            await asyncio.sleep(3)
+            await world.call(world.client.close)
+            await following
+            self.assertEqual((round(time.monotonic()), len(world.seen), len(world.targets)), (61, 2, 13))
+            self.assertNotIn("wait=", "".join(world.targets))
+
+        for kind in (EventStream, AsyncEventStream):
+            simulated(story, kind, "watch", SUM)
+            simulated(story, kind, "follow", LIST)
+
+    def test_calls_that_are_cancelled_within_the_interval_add_up(self):
+        async def story(world):
+            states = world.client.watch(SUM, interval=5)
+            await anext(states)
+            await world.backend.append(added(2))
+            for _ in range(3):
+                with suppress(TimeoutError):
+                    world.seen.append(await asyncio.wait_for(anext(states), 2))
+            self.assertEqual(world.seen, [3])
+
+        simulated(story, AsyncEventStream)
+
+    def test_a_call_that_repeats_its_request_warns_early_and_once_in_each_outage(self):
+        async def story(world):
+            for method in (world.client.set_up, world.client.read):
+                with self.assertLogs("leat_events") as logs:
+                    world.fault = lose
+                    calling = asyncio.create_task(world.call(method))
+                    for seconds, count in [(1.5, 0), (2, 1), (10, 1)]:
+                        await asyncio.sleep(seconds)
+                        self.assertEqual(len(logs.output), count)
+                    world.fault = None
+                    await calling
+                self.assertIn("repeated for up to 30 s. Leat has not answered", logs.output[0])
+
+        for kind in (EventStream, AsyncEventStream):
+            simulated(story, kind)
