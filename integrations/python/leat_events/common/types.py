@@ -139,7 +139,7 @@ class Erasure:
 
 @dataclass(frozen=True)
 class Link:
-    """Lets a browser read the events of a query. The first four fields are options of the client for TypeScript."""
+    """Lets a browser read the events of a query. As JSON, it has the options of the client for TypeScript."""
 
     url: str
     basin: str
@@ -149,3 +149,5 @@ class Link:
     """A time in the form of RFC 3339."""
     events_url: str
     """The whole address, for `fetch` or `EventSource`."""
+    start: str | None = field(default=None, repr=False)
+    """In the link for a model, its state."""

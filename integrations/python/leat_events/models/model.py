@@ -153,8 +153,12 @@ class Model(Generic[S]):
         """Raises `TypeError` for a state that `from_json` would not bring back."""
         return self._to_json(state, self._codec.encode)
 
+    def encoded_value(self, text: str) -> Any:
+        """What `encode` has returned for the state with this JSON, or else that state."""
+        return self._codec.decode(json.loads(text))
+
     def from_json(self, text: str) -> S:
-        decoded = self._codec.decode(json.loads(text))
+        decoded = self.encoded_value(text)
         state: S = decoded if self._decode is None else self._decode(decoded)
         return state
 
