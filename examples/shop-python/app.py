@@ -1,115 +1,74 @@
-"""The routes of the shop. A real one must also check who may call them."""
+"""The web site: its routes, the guard of all of them, and the answers to errors."""
 
-import os
-from typing import Annotated
+import logging
+from os import PathLike
+from pathlib import Path
 
-from fastapi import Body, FastAPI, Path, Query, Request, Response
-from fastapi.responses import JSONResponse, RedirectResponse
-from leat_events import LeatError, UnknownOutcomeError
-from pydantic import AwareDatetime
+from fastapi import Depends, FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from fastapi.responses import FileResponse
+from fastapi.staticfiles import StaticFiles
+from leat_events import AsyncEventStream, LeatError, UnknownOutcomeError
+from starlette.exceptions import HTTPException
 
-import commands
-from events import Price, Ticket
-from models import seats_of
-from pages import PROGRAMME, link_to, orders_of
-from reactions import reactions
-from reminders import announce
-from services import send_mail, shop
-from views import Rows, best_customers, revenue_of_shows, search_customers
+import staff
+import visitors
+from commands import RefusalError
+from dependencies import Settings
+from forms import describe
+from rendering import page
 
-ID = r"^[A-Za-z0-9_-]{1,64}$"
-Id = Annotated[str, Path(pattern=ID)]
-IdField = Annotated[str, Body(pattern=ID)]
-NumberField = Annotated[int, Body(ge=0, lt=10**9)]
-
-if not os.environ.get("SHOP_HASH_KEY"):
-    raise SystemExit("set SHOP_HASH_KEY to a secret, and keep it for good")
-
-app = FastAPI(title="Ticket shop")
-app.add_route("/hook", shop.asgi_handler(reactions(shop, send_mail)), methods=["POST"])
+logger = logging.getLogger(__name__)
 
 
-@app.put("/shows/{show}", status_code=204)
-async def schedule(show: Id, seats: NumberField, cents: NumberField) -> None:
-    await commands.schedule(shop, show, seats, Price(cents, "EUR"))
+def create_app(shop: AsyncEventStream, settings: Settings) -> FastAPI:
+    app = FastAPI(openapi_url=None, dependencies=[Depends(refuse_other_sites)])
+    app.state.shop = shop
+    app.state.settings = settings
+    app.mount("/static", Assets(directory=Path(__file__).with_name("static")))
+    app.include_router(visitors.routes)
+    app.include_router(staff.open_routes)
+    app.include_router(staff.routes)
+    for kind in [HTTPException, RequestValidationError, RefusalError, LeatError, UnknownOutcomeError, Exception]:
+        app.add_exception_handler(kind, answer_error)
+    return app
 
 
-@app.put("/shows/{show}/start", status_code=204)
-async def set_start(show: Id, at: Annotated[AwareDatetime, Body(embed=True)]) -> None:
-    if at.year not in range(2000, 2100):
-        raise commands.RefusalError("a show must start in this century")
-    await announce(shop, show, at)
+class Assets(StaticFiles):
+    """SAM dates all files to 1980, so by their date, browsers would keep them for years after a change."""
+
+    def file_response(self, full_path: str | PathLike[str], *_: object, **__: object) -> Response:
+        return FileResponse(full_path, headers={"cache-control": "max-age=60"})
 
 
-@app.get("/shows")
-async def shows() -> list[dict[str, object]]:
-    listed: list[dict[str, object]] = []
-    for show, price in (await shop.state(PROGRAMME)).items():
-        seats = await shop.state(seats_of(show))
-        listed.append({"show": show, "free": seats.free, **vars(price)})
-    return listed
+async def refuse_other_sites(request: Request) -> None:
+    """A form on another site must not act with the cookies of a visitor."""
+    if request.method in ("GET", "HEAD") or request.headers.get("sec-fetch-site") == "same-origin":
+        return
+    if request.headers.get("origin") != f"{request.url.scheme}://{request.url.netloc}":
+        raise HTTPException(403, "this form must be sent from a page of the shop")
 
 
-@app.get("/revenue")
-async def revenue() -> Rows:
-    return await revenue_of_shows(shop)
+async def answer_error(request: Request, error: Exception) -> Response:
+    status, message = explain(error)
+    if status >= 500:
+        logger.error("%s %r has failed", request.method, request.url.path, exc_info=error)
+    response = page(request, "error.html", message=message)
+    response.status_code = status
+    if isinstance(error, HTTPException):
+        response.headers.update(error.headers or {})
+    return response
 
 
-@app.get("/best-customers")
-async def best() -> Rows:
-    return await best_customers(shop)
-
-
-@app.get("/customers")
-async def customers(search: Annotated[str, Query(max_length=254)] = "") -> Rows:
-    return await search_customers(shop, search)
-
-
-@app.put("/customers/{customer}", status_code=204)
-async def register(customer: Id, email: Annotated[str, Body(embed=True, min_length=3, max_length=254)]) -> None:
-    await commands.register(shop, customer, email, os.environ["SHOP_HASH_KEY"])
-
-
-@app.delete("/customers/{customer}", status_code=204)
-async def forget(customer: Id) -> None:
-    await commands.forget(shop, customer)
-
-
-@app.get("/customers/{customer}/orders")
-async def orders(customer: Id, before: Annotated[int | None, Query(ge=0)] = None) -> list[dict[str, object]]:
-    events = await orders_of(shop, customer, before)
-    return [{"order": event.data.order, "show": event.data.show, "position": event.position} for event in events]
-
-
-@app.put("/orders/{order}", status_code=204)
-async def place_order(order: Id, show: IdField, customer: IdField) -> None:
-    await commands.order(shop, Ticket(order, show, customer))
-
-
-@app.put("/orders/{order}/payment", status_code=204)
-async def pay(order: Id) -> None:
-    await commands.pay(shop, order)
-
-
-@app.get("/orders/{order}/events")
-async def events_of(order: Id) -> RedirectResponse:
-    """Sends the browser to Leat, where it can read and follow only this order."""
-    link = await link_to(shop, order)
-    return RedirectResponse(link.events_url)
-
-
-@app.exception_handler(commands.RefusalError)
-async def refuse(_: Request, error: commands.RefusalError) -> Response:
-    return JSONResponse({"detail": str(error)}, 409)
-
-
-@app.exception_handler(LeatError)
-@app.exception_handler(UnknownOutcomeError)
-async def fail(_: Request, error: LeatError | UnknownOutcomeError) -> Response:
-    if isinstance(error, UnknownOutcomeError) or error.is_temporary():
-        return JSONResponse({"detail": "send the same request again"}, 503)
-    if error.code == "id_in_use":
-        return JSONResponse({"detail": "there is another order with this id"}, 409)
-    if error.code == "basin_not_found":
-        return JSONResponse({"detail": "open the shop first"}, 503)
-    raise error
+def explain(error: Exception) -> tuple[int, str]:
+    if isinstance(error, HTTPException):
+        return error.status_code, "there is no such page" if error.detail == "Not Found" else error.detail
+    if isinstance(error, RequestValidationError):
+        return 400, describe(error)
+    if isinstance(error, RefusalError):
+        return 409, str(error)
+    if isinstance(error, LeatError) and error.code == "id_in_use":
+        return 409, "there is another order with this id"
+    if isinstance(error, UnknownOutcomeError) or (isinstance(error, LeatError) and error.is_temporary()):
+        return 503, "this may or may not have worked. Reload the page, which does nothing twice"
+    return 500, "the shop has failed"

@@ -41,9 +41,9 @@ async def order(shop: AsyncEventStream, ticket: Ticket) -> None:
         if seats.price is None:
             raise RefusalError(f"there is no show {ticket.show}")
         if not buyer.is_registered:
-            raise RefusalError(f"{ticket.customer} is not registered")
+            raise RefusalError("the customer is not registered")
         if buyer.tickets >= TICKETS_MAX:
-            raise RefusalError(f"{ticket.customer} has {TICKETS_MAX} tickets already")
+            raise RefusalError(f"the customer has {TICKETS_MAX} tickets already")
         if seats.free < 1:
             raise RefusalError(f"{ticket.show} is sold out")
         return [SHOP.event(Ordered(**vars(ticket), price=seats.price))]

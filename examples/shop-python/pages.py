@@ -4,6 +4,8 @@ from leat_events import AsyncEventStream, Link, Model, StoredEvent
 
 from events import ORDERED, SCHEDULED, Ordered, Price, Scheduled
 
+PAGE_ORDERS = 20
+
 
 def add_show(prices: dict[str, Price], event: StoredEvent[Scheduled]) -> dict[str, Price]:
     return prices | {event.data.show: event.data.price}
@@ -13,7 +15,7 @@ PROGRAMME: Model[dict[str, Price]] = Model("programme-2", SCHEDULED.query(), {},
 
 
 async def orders_of(shop: AsyncEventStream, customer: str, before: int | None = None) -> list[StoredEvent[Ordered]]:
-    batch = await shop.read(ORDERED.query(f"customer:{customer}"), backwards=True, limit=20, before=before)
+    batch = await shop.read(ORDERED.query(f"customer:{customer}"), backwards=True, limit=PAGE_ORDERS, before=before)
     return batch.events
 
 

@@ -1,4 +1,4 @@
-"""The services that the shop uses: Leat, and one for mail."""
+"""The services that the shop uses: Leat, and a stand-in for mail."""
 
 import os
 import sys
@@ -8,10 +8,17 @@ from leat_events import AsyncEventStream
 from events import SHOP
 from reactions import Mail
 
-url = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")
-token = os.environ.get("LEAT_TOKEN") or os.environ.get("LEAT_ROOT_TOKEN")
+BASIN = "python-ticket-shop"
+STREAM = "shop"
 
-shop = AsyncEventStream(url, "python-ticket-shop", "shop", token=token, events=SHOP, undeclared="error", erased="skip")
+
+def connect(url: str, token: str | None = None) -> AsyncEventStream:
+    return AsyncEventStream(url, BASIN, STREAM, token=token, events=SHOP, undeclared="error", erased="skip")
+
+
+url = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")
+shop = connect(url, os.environ.get("LEAT_TOKEN") or os.environ.get("LEAT_ROOT_TOKEN"))
+"""A client for your own scripts."""
 
 
 async def send_mail(mail: Mail) -> None:

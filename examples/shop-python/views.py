@@ -28,7 +28,8 @@ def add_spending(db: Connection, event: StoredEvent[Paid]) -> None:
 
 def add_revenue(db: Connection, event: StoredEvent[Paid]) -> None:
     db.execute(
-        "INSERT INTO revenue VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET cents = cents + excluded.cents",
+        "INSERT INTO revenue VALUES (?, ?, 1, ?)"
+        " ON CONFLICT DO UPDATE SET tickets = tickets + 1, cents = cents + excluded.cents",
         [event.data.show, event.data.price.currency, event.data.price.cents],
     )
 
@@ -51,16 +52,18 @@ SPENDING = view(
 )
 REVENUE = view(
     "revenue",
-    version=1,
+    version=2,
     query=PAID.query(),
-    schema="CREATE TABLE revenue (show TEXT, currency TEXT, cents INTEGER, PRIMARY KEY (show, currency))",
+    schema="CREATE TABLE revenue (show TEXT, currency TEXT, tickets INT, cents INT, PRIMARY KEY (show, currency))",
     apply=add_revenue,
 )
 
 
 async def search_customers(shop: AsyncEventStream, text: str) -> Rows:
-    statement = "SELECT customer, email FROM customers WHERE instr(lower(email), lower(?)) ORDER BY email LIMIT 20"
-    return await rows_of(shop, CUSTOMERS, statement, text)
+    statement = """
+        SELECT customer, email FROM customers
+        WHERE instr(lower(email), lower(?)) OR customer = ? ORDER BY email LIMIT 20"""
+    return await rows_of(shop, CUSTOMERS, statement, text, text)
 
 
 async def best_customers(shop: AsyncEventStream) -> Rows:

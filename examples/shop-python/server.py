@@ -1,0 +1,58 @@
+"""Runs Leat, the pages and the reactions on your machine."""
+
+import asyncio
+import os
+import secrets
+import socket
+from contextlib import suppress
+from pathlib import Path
+
+import uvicorn
+from leat_events.testing import start_leat
+
+from app import create_app
+from dependencies import Settings
+from prepare import Leat
+from reactions import reactions
+from services import connect, send_mail
+
+FOLDER = Path(__file__).resolve().parent
+DATA = Path("leat-data").resolve()
+
+
+def main() -> None:
+    port = os.environ.get("PORT", "3000")
+    try:
+        listener = socket.create_server(("127.0.0.1", int(port)))
+    except (OSError, OverflowError, ValueError) as error:
+        raise SystemExit(f"The shop cannot use the port {port}. Set PORT to another one. {error}") from None
+
+    # Leat checks tokens here, too, so you notice a missing right before you deploy.
+    DATA.mkdir(mode=0o700, exist_ok=True)
+    token_file = DATA / "root-token"
+    if not token_file.exists():
+        token_file.write_text(secrets.token_hex(24))
+    os.environ["PATH"] = os.pathsep.join([str(FOLDER / "vendor/bin"), *os.get_exec_path()])
+    with start_leat("--store", str(DATA / "store"), "--root-token-file", str(token_file)) as server:
+        asyncio.run(serve(Leat(server.url, token_file.read_text().strip()), listener))
+
+
+async def serve(leat: Leat, listener: socket.socket) -> None:
+    address = f"http://127.0.0.1:{listener.getsockname()[1]}"
+    await leat.create_stream()
+    await leat.subscribe(f"{address}/hook", float(os.environ.get("SECONDS_TO_PAY", "900")))
+    issued = await leat.issue_token("local")
+    settings = Settings(leat.url, hash_key="a local hash key", cookie_key="a local cookie key", staff_password="staff")
+
+    async with connect(leat.url, issued["token"]) as shop:
+        app = create_app(shop, settings)
+        app.add_route("/hook", shop.asgi_handler(reactions(shop, send_mail)), methods=["POST"])
+        print(f"The console of Leat is at {leat.url}, and its token is in leat-data/root-token.")
+        print(f'The password of the staff is "{settings.staff_password}".')
+        print(f"The shop is open at {address}", flush=True)
+        await uvicorn.Server(uvicorn.Config(app, log_level="warning")).serve([listener])
+
+
+if __name__ == "__main__":
+    with suppress(KeyboardInterrupt):
+        main()
