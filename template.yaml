@@ -942,6 +942,12 @@ Outputs:
     Description: Prints the root token as SecretString
     # SAM breaks longer values into several lines.
     Value: !Sub 'aws secretsmanager get-secret-value --secret-id ${AWS::StackName}-root-token'
+  RootTokenArn:
+    Description: Secret with the root token, for a stack that nests this one
+    Value: !GetAtt RootToken.Id
+  AlarmTopicArn:
+    Description: Topic that receives the alarms, and can also take those of your application
+    Value: !Ref AlarmTopic
   BucketName:
     Description: Bucket with the data; deleting the stack does not delete it
     Value: !If [CreateBucket, !Ref Bucket, !Ref ExistingBucket]

@@ -212,7 +212,10 @@ class Stack:
                 f"{event['LogicalResourceId']}: {event.get('ResourceStatusReason')}" for event in failed
             )
             raise Failure(f"the deployment has ended as {found['StackStatus']}: {reasons}")
-        self.outputs = {output["OutputKey"]: output["OutputValue"] for output in found["Outputs"]}
+        self.load_outputs()
+
+    def load_outputs(self) -> None:
+        self.outputs = {output["OutputKey"]: output["OutputValue"] for output in self._describe()["Outputs"]}
 
     def _describe(self) -> Any:
         return self._cloudformation.describe_stacks(StackName=self.name)["Stacks"][0]

@@ -32,8 +32,8 @@ export async function order(shop: Shop, ticket: Ticket): Promise<void> {
     models,
     ({ seats, buyer }) => {
       if (!seats.price) throw new Refusal(`there is no show ${ticket.show}`);
-      if (!buyer.isRegistered) throw new Refusal(`${ticket.customer} is not registered`);
-      if (buyer.tickets >= TICKETS_MAX) throw new Refusal(`${ticket.customer} has ${TICKETS_MAX} tickets already`);
+      if (!buyer.isRegistered) throw new Refusal("the customer is not registered");
+      if (buyer.tickets >= TICKETS_MAX) throw new Refusal(`the customer has ${TICKETS_MAX} tickets already`);
       if (seats.free < 1) throw new Refusal(`${ticket.show} is sold out`);
       return [{ type: "ordered", data: { ...ticket, price: seats.price } }];
     },
@@ -58,7 +58,7 @@ export async function cancelIfUnpaid(shop: Shop, sale: Sale): Promise<void> {
 }
 
 export async function forget(shop: Shop, customer: string): Promise<void> {
-  // The other commands do not need the query builder.
+  // A script that runs the other commands needs neither SQLite nor the query builder.
   const { customers } = await import("./views.ts");
   await shop.erase([{ types: ["registered"], tags: [`customer:${customer}`] }], { views: [customers] });
 }

@@ -10,6 +10,8 @@ export const programme: Model<{ show: string; price: Price }[], ShopEvent> = {
   apply: (shows, { type, data }) => (type === "scheduled" ? [...shows, { show: data.show, price: data.price }] : shows),
 };
 
+export const PAGE_ORDERS = 20;
+
 export function ordersOf(shop: Shop, customer: string, before?: number): ReturnType<Shop["readBackwards"]> {
-  return shop.readBackwards([{ types: ["ordered"], tags: [`customer:${customer}`] }], { limit: 20, before });
+  return shop.readBackwards([{ types: ["ordered"], tags: [`customer:${customer}`] }], { limit: PAGE_ORDERS, before });
 }

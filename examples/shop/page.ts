@@ -1,16 +1,25 @@
-// The page of one order. `followOrder` needs no token, and also runs in a browser.
+// The status of one order. `followOrder` needs no token, and runs in the browser.
 
 import { EventStream } from "leat-events";
-import type { Link } from "leat-events";
-import type { Shop } from "./events.ts";
+import type { Link, Model, WatchOptions } from "leat-events";
+import type { Shop, ShopEvent } from "./events.ts";
 
 export function linkTo(shop: Shop, order: string): Promise<Link> {
   return shop.link([{ tags: [`order:${order}`] }], { expiresIn: 3_600 });
 }
 
-export async function followOrder(link: Link, display: (status: string) => void): Promise<void> {
-  for await (const { events } of new EventStream(link).follow()) {
-    for (const { type } of events) display(type);
-    if (events.some(({ type }) => type === "mailed" || type === "cancelled")) return;
+export function statusOf(order: string): Model<string, ShopEvent> {
+  return {
+    name: "status-1",
+    query: [{ types: ["ordered", "paid", "mailed", "cancelled"], tags: [`order:${order}`] }],
+    initial: "unknown",
+    apply: (_, { type }) => type,
+  };
+}
+
+export async function* followOrder(link: Link, order: string, options: WatchOptions): AsyncGenerator<string> {
+  for await (const status of new EventStream<ShopEvent>(link).watch(statusOf(order), options)) {
+    yield status;
+    if (status === "mailed" || status === "cancelled") return;
   }
 }

@@ -1,9 +1,38 @@
-// Runs the reactions as a webhook.
+// Runs Leat, the pages and the reactions on your machine.
 
-import { createServer } from "node:http";
-import { reactions } from "./reactions.ts";
-import { sendMail, shop } from "./services.ts";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { mkdir, writeFile } from "node:fs/promises";
+import type { AddressInfo } from "node:net";
+import { serve } from "@hono/node-server";
+import { startLeat } from "leat-events/testing";
+import { createApp } from "./app.ts";
+import { reactions, subscribe } from "./reactions.ts";
+import { connect, sendMail } from "./services.ts";
+import { createStream, issueToken } from "./setup.ts";
 
-const port = Number(process.env.PORT ?? 3000);
+const { PORT = "3000", SECONDS_TO_PAY = "900" } = process.env;
+const secrets = { hashKey: "a local hash key", cookieKey: "a local cookie key", staffPassword: "staff" };
 
-createServer(shop.nodeHandler(reactions(shop, sendMail))).listen(port, "127.0.0.1");
+// Leat checks tokens here, too, so you notice a missing right before you deploy.
+const rootToken = randomUUID();
+await mkdir("leat-data", { recursive: true });
+await writeFile("leat-data/root-token", rootToken, { mode: 0o600 });
+const { url } = await startLeat({
+  args: ["--store", "./leat-data/store", "--root-token-file", "leat-data/root-token"],
+});
+await createStream({ url, rootToken });
+const { token } = await issueToken({ url, rootToken }, "local");
+
+const shop = connect(url, token);
+const app = createApp(shop, { secrets, leatUrl: url });
+const react = shop.fetchHandler(reactions(shop, sendMail));
+app.post("/hook", (c) => react(c.req.raw));
+const server = serve({ fetch: app.fetch, hostname: "127.0.0.1", port: Number(PORT) });
+await once(server, "listening");
+
+const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+await subscribe(connect(url, rootToken), { url: `${address}/hook` }, Number(SECONDS_TO_PAY) * 1_000);
+console.log(`The console of Leat is at ${url}, and its token is in leat-data/root-token.`);
+console.log(`The password of the staff is "${secrets.staffPassword}".`);
+console.log(`The shop is open at ${address}`);

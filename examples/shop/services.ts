@@ -1,24 +1,29 @@
-// The services that the shop uses: Leat, and one for mail.
+// The services that the shop uses: Leat, and a stand-in for mail.
 
 import { EventStream } from "leat-events";
 import { events } from "./events.ts";
+import type { Shop } from "./events.ts";
 import type { SendMail } from "./reactions.ts";
 
-const {
-  LEAT_URL: url = "http://127.0.0.1:4437",
-  LEAT_ROOT_TOKEN,
-  LEAT_TOKEN: accessToken = LEAT_ROOT_TOKEN,
-} = process.env;
+export const BASIN = "ticket-shop";
+export const STREAM = "shop";
 
-export const shop = new EventStream({
-  url,
-  accessToken,
-  basin: "ticket-shop",
-  stream: "shop",
-  events,
-  undeclared: "error",
-  erased: "skip",
-});
+export function connect(url: string, accessToken?: string): Shop {
+  return new EventStream({
+    url,
+    accessToken,
+    basin: BASIN,
+    stream: STREAM,
+    events,
+    undeclared: "error",
+    erased: "skip",
+  });
+}
+
+const { LEAT_URL = "http://127.0.0.1:4437", LEAT_TOKEN, LEAT_ROOT_TOKEN } = process.env;
+
+/** A client for your own scripts. */
+export const shop = connect(LEAT_URL, LEAT_TOKEN ?? LEAT_ROOT_TOKEN);
 
 /** Call your mail service here. It does not print the address, because an erasure cannot reach a log. */
 export const sendMail: SendMail = ({ text, idempotencyKey }) => console.error(`${idempotencyKey}: ${text}`);

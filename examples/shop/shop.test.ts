@@ -161,14 +161,16 @@ test("a show in the first schema has a price in euros", async () => {
 
 test("the page of an order sees only that order", async () => {
   const { store, shop, handler } = await openShop(2);
-  const seen: string[] = [];
   const link = { ...(await linkTo(shop, "o1")), fetch: store.fetch };
-  const page = followOrder(link, (status) => seen.push(status));
   for (const id of ["o1", "o2"]) await order(shop, { ...TICKET, order: id });
+  await assert.rejects(followOrder(link, "o2", {}).next(), { code: "permission_denied" });
+  const page = followOrder(link, "o1", {});
+  assert.equal((await page.next()).value, "ordered");
   await pay(shop, "o1");
+  assert.equal((await page.next()).value, "paid");
   await store.deliver(handler);
-  await page;
-  assert.deepEqual(seen, ["ordered", "paid", "mailed"]);
+  assert.equal((await page.next()).value, "mailed");
+  assert.ok((await page.next()).done);
 });
 
 test("the search finds customers until they are forgotten, and their sales stay", async () => {

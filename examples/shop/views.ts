@@ -6,9 +6,9 @@ import { view } from "leat-events/sqlite";
 import type { Db } from "leat-events/sqlite";
 import type { Price, Shop, ShopEvent } from "./events.ts";
 
-type Customer = { customer: string; email: string };
-type Spending = { customer: string } & Price;
-type Revenue = { show: string; tickets: number } & Price;
+export type Customer = { customer: string; email: string };
+export type Spending = { customer: string } & Price;
+export type Revenue = { show: string; tickets: number } & Price;
 
 export const customers = view<ShopEvent>({
   name: "customers",

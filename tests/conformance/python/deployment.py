@@ -6,7 +6,6 @@ For a feature that sends new requests to AWS, add a step that uses it before "no
 step also finds denied requests that no client notices. For a new permission, add a line to NEEDED.
 """
 
-import io
 import json
 import os
 import re
@@ -14,14 +13,12 @@ import secrets
 import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
-import zipfile
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from calls import failure_of, send
 from stack import (
     EVERYTHING,
     TEMPLATE,
@@ -41,30 +38,11 @@ RELEASED = sorted((ROOT / "tests/compatibility/templates").glob("*.yaml"))
 # Large enough for an object of its own.
 LARGE = "x" * 50_000
 # Queues that subscriptions may use.
-QUEUES = {name: f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("jobs", "jobs.fifo", "deadlines", "shop")}
+QUEUES = {name: f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("jobs", "jobs.fifo", "deadlines")}
 # Longer than the time for which the delivery function waits for further events, so that it needs a reminder.
 DELAY_MS = 8_000
 
 running = ExitStack()
-opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def send(method: str, url: str, body: object, headers: dict[str, str]) -> Any:
-    data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(url, data, {"content-type": "application/json"} | headers, method=method)
-    try:
-        with opener.open(request, timeout=120) as response:
-            return json.loads(response.read().strip() or "null")
-    except urllib.error.HTTPError as error:
-        raise Failure(f"{method} {url}: {error.code} {error.read().decode()}") from None
-
-
-def failure_of(action: Callable[..., object], *arguments: object) -> str:
-    try:
-        action(*arguments)
-    except Failure as failure:
-        return str(failure)
-    raise AssertionError(f"{action.__name__} has succeeded")
 
 
 class Leat(Stack):
@@ -230,48 +208,6 @@ def timers() -> None:
     assert all(int(event["SentTimestamp"]) >= event["due_at"] for event in received), received
     # No reminder is left when no timer waits.
     wait_for("an empty queue", is_queue_empty)
-
-
-def deploy_reactions_of_shop() -> None:
-    """Deploys a function with the queue `shop` as its trigger, as the README of the shop describes."""
-    esbuild = Path(os.environ["LEAT_EXAMPLE"]) / "node_modules/.bin/esbuild"
-    libraries = {"NODE_PATH": os.environ["LEAT_SHOP_PACKAGES"]}
-    command = [esbuild, "lambda.ts", "--bundle", "--minify", "--platform=node"]
-    bundle = subprocess.check_output(command, cwd=ROOT / "examples/shop", env=os.environ | libraries)
-    package = io.BytesIO()
-    with zipfile.ZipFile(package, "w") as archive:
-        archive.writestr("index.js", bundle)
-    trust = {
-        "Statement": [{"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}]
-    }
-    role = aws.client("iam").create_role(RoleName="shop", AssumeRolePolicyDocument=json.dumps(trust))["Role"]["Arn"]
-    aws.client("sqs").create_queue(QueueName="shop")
-    aws.client("lambda").create_function(
-        FunctionName="shop",
-        Runtime="nodejs20.x",
-        Handler="index.handler",
-        Role=role,
-        Timeout=30,
-        Code={"ZipFile": package.getvalue()},
-        Environment={"Variables": {"LEAT_URL": leat.url, "LEAT_TOKEN": leat.token()}},
-    )
-    aws.client("lambda").create_event_source_mapping(
-        FunctionName="shop", EventSourceArn=QUEUES["shop"], FunctionResponseTypes=["ReportBatchItemFailures"]
-    )
-
-
-# Its first deadline leaves a reminder for 15 minutes, so no later step can wait for an empty queue.
-@step("the shop keeps its rules, and a function at a queue mails its tickets and cancels its unpaid orders")
-def shop() -> None:
-    deploy_reactions_of_shop()
-    variables = os.environ | {"LEAT_TEST_URL": leat.url, "LEAT_TEST_TOKEN": leat.token(), "LEAT_TEST_QUEUE": "shop"}
-    subprocess.run([ROOT / "integrations/test", "shop"], env=variables, check=True)
-
-
-@step("the views of the shop in Python follow its events, and forget a customer")
-def python_shop_views() -> None:
-    variables = os.environ | {"LEAT_TEST_URL": leat.url, "LEAT_TEST_TOKEN": leat.token()}
-    subprocess.run([ROOT / "integrations/test", "python-shop-views"], env=variables, check=True)
 
 
 @step("events are appended on a condition, and found through the index")

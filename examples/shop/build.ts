@@ -1,0 +1,19 @@
+// Builds the folder dist, which has the code of all functions.
+
+import { cpSync, rmSync, writeFileSync } from "node:fs";
+import { build } from "esbuild";
+
+rmSync("dist", { recursive: true, force: true });
+await build({
+  entryPoints: ["lambda.ts"],
+  outfile: "dist/lambda.mjs",
+  bundle: true,
+  minify: true,
+  platform: "node",
+  format: "esm",
+  // The SDK of AWS loads the modules of Node with `require`.
+  banner: { js: 'const require = (await import("node:module")).createRequire(import.meta.url);' },
+});
+cpSync("static", "dist/static", { recursive: true });
+// So each deployment runs Setup, and all functions read their secrets again.
+writeFileSync("dist/built-at", new Date().toISOString());

@@ -1,0 +1,51 @@
+// Prepares Leat for the shop. Only this needs the root token, and it can be repeated.
+
+import { randomUUID } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
+import { BASIN, connect, STREAM } from "./services.ts";
+
+const TIMEOUT_MS = 30_000;
+
+export const SCOPE = {
+  basins: { exact: BASIN },
+  streams: { exact: STREAM },
+  ops: ["read", "append"],
+  erase: true,
+};
+
+export type Leat = { url: string; rootToken: string };
+export type Token = { id: string; token: string; scope: object };
+
+export async function createStream(leat: Leat): Promise<void> {
+  await connect(leat.url, leat.rootToken).setUp();
+  await call(leat, "PUT", `basins/${BASIN}/protection`, { protected: true, allows_erasure: true });
+}
+
+export async function issueToken(leat: Leat, use: string, scope: object = SCOPE): Promise<Token> {
+  const id = `${BASIN}:${use}-${randomUUID()}`;
+  const answer = await call(leat, "POST", "access-tokens", { id, scope });
+  return { id, token: JSON.parse(answer).access_token, scope };
+}
+
+/** Replaces the stored token if it is missing, was revoked, or has another scope. Revokes all earlier ones. */
+export async function ensureToken(leat: Leat, stored: Partial<Token>, store: (token: Token) => unknown): Promise<void> {
+  const answer = await call(leat, "GET", `access-tokens?prefix=${BASIN}:deployed-`);
+  const issued: { id: string }[] = JSON.parse(answer).access_tokens;
+  const kept = issued.find(({ id }) => id === stored.id && isDeepStrictEqual(stored.scope, SCOPE));
+  if (!kept) await store(await issueToken(leat, "deployed"));
+  for (const { id } of issued) {
+    if (id !== kept?.id) await call(leat, "DELETE", `access-tokens/${encodeURIComponent(id)}`);
+  }
+}
+
+async function call({ url, rootToken }: Leat, method: string, path: string, body?: object): Promise<string> {
+  const response = await fetch(`${url.replace(/\/$/, "")}/v1/${path}`, {
+    method,
+    headers: { "content-type": "application/json", authorization: `Bearer ${rootToken}` },
+    body: JSON.stringify(body),
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  });
+  const text = await response.text();
+  if (!response.ok) throw new Error(`Leat has answered ${method} ${path} with ${response.status}: ${text}`);
+  return text;
+}

@@ -1,0 +1,249 @@
+# The shop on AWS Lambda, with Leat as a nested stack. README.md describes the deployment.
+AWSTemplateFormatVersion: '2010-09-09'
+Transform: AWS::Serverless-2016-10-31
+Description: A ticket shop on Leat
+
+Parameters:
+  AlarmEmail:
+    Type: String
+    Default: ''
+    Description: Email address that receives the alarms of the shop and of Leat; empty for none
+  SecondsToPay:
+    Type: Number
+    Default: 900
+    Description: Time after which an unpaid order is cancelled
+    MinValue: 1
+  BackupIntervalHours:
+    Type: Number
+    Default: 0
+    Description: Hours between two backups into a second bucket; 0 makes none
+  ExistingBucket:
+    Type: String
+    Default: ''
+    Description: Output BucketName of a deleted stack whose data this one takes over. Empty creates a bucket
+  ExistingHashKey:
+    Type: String
+    Default: ''
+    Description: Output HashKeySecret of that stack
+
+Rules:
+  # With another key, each address could be registered a second time.
+  DataKeepsItsHashKey:
+    RuleCondition: !Not [!Equals [!Ref ExistingBucket, '']]
+    Assertions:
+      - AssertDescription: ExistingBucket needs ExistingHashKey
+        Assert: !Not [!Equals [!Ref ExistingHashKey, '']]
+
+Conditions:
+  CreateHashKey: !Equals [!Ref ExistingHashKey, '']
+
+Globals:
+  Function:
+    CodeUri: dist/
+    Runtime: nodejs24.x
+    Architectures: [arm64]
+    MemorySize: 1024
+    Timeout: 60
+    LoggingConfig:
+      LogGroup: !Ref Logs
+    Environment:
+      Variables:
+        LEAT_URL: !GetAtt Leat.Outputs.Endpoint
+        TOKEN_SECRET: !Ref Token
+
+Resources:
+  Leat:
+    Type: AWS::Serverless::Application
+    Properties:
+      Location: vendor/leat-aws/template.yaml
+      Parameters:
+        Subscriptions: enabled
+        SubscriptionQueues: !GetAtt Queue.Arn
+        # A new account has only ten concurrent invocations for all functions.
+        DeliveryConcurrency: 2
+        AlarmEmail: !Ref AlarmEmail
+        BackupIntervalHours: !Ref BackupIntervalHours
+        ExistingBucket: !Ref ExistingBucket
+
+  Web:
+    Type: AWS::Serverless::Function
+    # New code appends events only when their subscriptions exist.
+    DependsOn: Deployment
+    Properties:
+      Description: Pages of the shop
+      Handler: lambda.web
+      FunctionUrlConfig:
+        AuthType: NONE
+      Environment:
+        Variables:
+          HASH_KEY_SECRET: !If [CreateHashKey, !Ref HashKey, !Ref ExistingHashKey]
+          COOKIE_KEY_SECRET: !Ref CookieKey
+          STAFF_PASSWORD_SECRET: !Ref StaffPassword
+      Policies:
+        - Statement:
+            - Effect: Allow
+              Action: secretsmanager:GetSecretValue
+              Resource:
+                - !GetAtt Token.Id
+                - !If [CreateHashKey, !GetAtt HashKey.Id, !Ref ExistingHashKey]
+                - !GetAtt CookieKey.Id
+                - !GetAtt StaffPassword.Id
+
+  Reactions:
+    Type: AWS::Serverless::Function
+    Properties:
+      Description: Mails, deadlines and reminders of the shop
+      Handler: lambda.react
+      Policies:
+        - Statement:
+            - Effect: Allow
+              Action: secretsmanager:GetSecretValue
+              Resource: !GetAtt Token.Id
+      Events:
+        Messages:
+          Type: SQS
+          Properties:
+            Queue: !GetAtt Queue.Arn
+            # Five mails that each reach their time limit fit into one invocation.
+            BatchSize: 5
+            # Without this, the trigger deletes the messages that have failed.
+            FunctionResponseTypes: [ReportBatchItemFailures]
+            ScalingConfig:
+              MaximumConcurrency: 2
+
+  # A message that has failed for an hour becomes a dead letter.
+  Queue:
+    Type: AWS::SQS::Queue
+    DeletionPolicy: Delete
+    UpdateReplacePolicy: Delete
+    Properties:
+      VisibilityTimeout: 360
+      RedrivePolicy:
+        deadLetterTargetArn: !GetAtt DeadLetters.Arn
+        maxReceiveCount: 10
+
+  DeadLetters:
+    Type: AWS::SQS::Queue
+    DeletionPolicy: Delete
+    UpdateReplacePolicy: Delete
+    Properties:
+      MessageRetentionPeriod: 1209600
+
+  DeadLettersAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: A reaction of the shop keeps failing. Correct it, and redrive the dead letters within 14 days
+      Namespace: AWS/SQS
+      MetricName: ApproximateNumberOfMessagesVisible
+      Dimensions:
+        - Name: QueueName
+          Value: !GetAtt DeadLetters.QueueName
+      Statistic: Maximum
+      Period: 300
+      EvaluationPeriods: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+      OKActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+
+  # The only function of the shop that can read the root token. It has no address.
+  Setup:
+    Type: AWS::Serverless::Function
+    Properties:
+      Description: Creates the stream of the shop, issues its token, and subscribes
+      Handler: lambda.setup
+      Timeout: 240
+      AutoPublishAlias: current
+      Environment:
+        Variables:
+          ROOT_TOKEN_SECRET: !GetAtt Leat.Outputs.RootTokenArn
+      Policies:
+        - Statement:
+            - Effect: Allow
+              Action: secretsmanager:GetSecretValue
+              Resource: !GetAtt Leat.Outputs.RootTokenArn
+            - Effect: Allow
+              Action: [secretsmanager:GetSecretValue, secretsmanager:PutSecretValue]
+              Resource: !GetAtt Token.Id
+
+  # CloudFormation calls Setup whenever a property changes, also in a rollback. If that fails, the deployment fails.
+  Deployment:
+    Type: Custom::Deployment
+    # A new subscription sends events only when its reaction exists.
+    DependsOn: Reactions
+    Properties:
+      ServiceToken: !GetAtt Setup.Arn
+      ServiceTimeout: 300
+      # Each build has its time in a file, and so is a new version.
+      Code: !Ref Setup.Version
+      Queue: !GetAtt Queue.QueueName
+      SecondsToPay: !Ref SecondsToPay
+
+  Token:
+    Type: AWS::SecretsManager::Secret
+    DeletionPolicy: Delete
+    UpdateReplacePolicy: Delete
+    Properties:
+      Description: Access token of the shop, which Setup issues
+      SecretString: '{}'
+
+  # It belongs to the data, so it outlasts the stack as the bucket does.
+  HashKey:
+    Type: AWS::SecretsManager::Secret
+    Condition: CreateHashKey
+    DeletionPolicy: RetainExceptOnCreate
+    UpdateReplacePolicy: Retain
+    Properties:
+      Description: Key for the hashes of email addresses. Never change it
+      GenerateSecretString:
+        ExcludePunctuation: true
+
+  CookieKey:
+    Type: AWS::SecretsManager::Secret
+    DeletionPolicy: Delete
+    UpdateReplacePolicy: Delete
+    Properties:
+      Description: Key that signs cookies. A new one signs everybody out
+      GenerateSecretString:
+        ExcludePunctuation: true
+
+  StaffPassword:
+    Type: AWS::SecretsManager::Secret
+    DeletionPolicy: Delete
+    UpdateReplacePolicy: Delete
+    Properties:
+      Name: !Sub '${AWS::StackName}-staff-password'
+      Description: Password of the pages under /staff
+      GenerateSecretString:
+        ExcludePunctuation: true
+
+  Logs:
+    Type: AWS::Logs::LogGroup
+    DeletionPolicy: Delete
+    UpdateReplacePolicy: Delete
+    Properties:
+      RetentionInDays: 30
+
+Outputs:
+  Endpoint:
+    Description: Address of the shop
+    Value: !GetAtt WebUrl.FunctionUrl
+  StaffPasswordCommand:
+    Description: Prints the password of the staff as SecretString
+    Value: !Sub 'aws secretsmanager get-secret-value --secret-id ${AWS::StackName}-staff-password'
+  LeatEndpoint:
+    Description: Address of Leat and its console
+    Value: !GetAtt Leat.Outputs.Endpoint
+  RootTokenCommand:
+    Description: Prints the root token of Leat as SecretString
+    Value: !GetAtt Leat.Outputs.TokenCommand
+  LogGroupName:
+    Description: Log of the shop, which also has the mails
+    Value: !Ref Logs
+  BucketName:
+    Description: Bucket with the data; deleting the stack does not delete it
+    Value: !GetAtt Leat.Outputs.BucketName
+  HashKeySecret:
+    Description: Secret with the hash key; deleting the stack does not delete it
+    Value: !If [CreateHashKey, !GetAtt HashKey.Id, !Ref ExistingHashKey]
