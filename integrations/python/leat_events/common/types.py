@@ -33,6 +33,8 @@ Query = Sequence[QueryItem]
 
 @dataclass(frozen=True)
 class Event:
+    """An event to append."""
+
     type: str
     tags: Sequence[str] = ()
     """The entities that the event concerns."""
@@ -100,6 +102,8 @@ START = Cursor(None, None)
 
 
 class Batch(NamedTuple, Generic[D]):
+    """The events of a read, and the cursor from which to continue."""
+
     events: list[StoredEvent[D]]
     cursor: Cursor
 

@@ -36,6 +36,8 @@ class Progress(NamedTuple):
 
 @dataclass(frozen=True)
 class SetAsideEvent:
+    """An event that a view has gone on without."""
+
     position: int
     type: str
 
@@ -51,6 +53,8 @@ class SetAside:
 
 @dataclass(frozen=True)
 class CopyStatus:
+    """How far the copy of temporary tables in the stream is."""
+
     position: int | None = None
     """That of the copy which this client has last loaded, found or saved. It is `None` if there is none."""
     problem: str | None = None
@@ -59,6 +63,8 @@ class CopyStatus:
 
 @dataclass(frozen=True)
 class ViewStatus:
+    """How far the tables of a view are."""
+
     position: int | None
     """The tables have all events up to here. It is `None` if they are missing, empty, or from another history."""
     head: int | None

@@ -31,6 +31,7 @@ type DataOf<Schema, Side extends "input" | "output", Otherwise> = Schema extends
 /** For each version, a function that takes its stored data, and returns that of the neighbouring version. */
 export type Casts = { readonly [version: number]: (data: Unchecked) => unknown };
 
+/** What `defineEvents` takes for one type of event. */
 export type EventDeclaration<Schema = unknown> = {
   /**
    * Checks the data of each new and stored event. Its input is stored, and your code and `tags` get its output.

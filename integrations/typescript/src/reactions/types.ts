@@ -9,6 +9,7 @@ import type { AnyEvent, Cursor, Query, ReadEvent } from "../common/types.js";
 export type Target =
   { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
 
+/** The options of `subscribe`. */
 export type SubscribeOptions<Type extends string = string> = Target & {
   /** Default: all events. */
   query?: Query<Type>;
@@ -53,7 +54,11 @@ export type WebhookRequest = {
 /** One of the `Records` of a Lambda event, a message of the AWS SDK, or the body of either. */
 export type SqsMessage = SqsRecord | { Body?: string } | string;
 
-/** What a receiver does with events that have no content. By default it fails, so that Leat sends them again. */
+/**
+ * What a receiver does with events that have no content. By default it fails, so that Leat sends them again.
+ *
+ * @inline
+ */
 type ContentOptions = {
   /** Default: the option of the client. */
   erased?: "error" | "skip";
@@ -74,6 +79,7 @@ export type HandlerOptions = ContentOptions & {
 /** `subscription` has the names that the receiver accepts. */
 export type ReceiveOptions = ContentOptions & { subscription: string | readonly string[] };
 
+/** The events of one call of a webhook, or of one message of a queue. */
 export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
   subscription: string;
   events: ReadEvent<E, OnErased>[];
@@ -112,6 +118,7 @@ export type HandlerReactions<E extends AnyEvent = AnyEvent, OnErased extends "de
   ReactionContext
 >;
 
+/** A webhook for frameworks that use `Request` and `Response`. */
 export type FetchHandler = (request: Request) => Promise<Response>;
 
 /** The part of Node's `ServerResponse` that a handler uses. */
@@ -124,13 +131,16 @@ export type NodeResponse = {
   readonly headersSent?: boolean;
 };
 
+/** A webhook for `node:http` and the frameworks that build on it. */
 export type NodeHandler = (request: WebhookRequest, response: NodeResponse) => Promise<void>;
 
 /** The event of a function URL, gateway or load balancer. */
 export type LambdaEvent = WebhookRequest & ({ requestContext: object } | { httpMethod: string } | { raw_path: string });
 
+/** The part of Lambda's context that a handler uses. */
 export type LambdaContext = object & { getRemainingTimeInMillis?: () => number };
 
+/** The response to a function URL, gateway or load balancer. */
 export type LambdaAnswer = {
   statusCode: number;
   headers: Record<string, string>;
@@ -140,6 +150,7 @@ export type LambdaAnswer = {
   isBase64Encoded?: boolean;
 };
 
+/** A webhook as a Lambda function. */
 export type LambdaHandler = (event: LambdaEvent, context?: LambdaContext) => Promise<LambdaAnswer>;
 
 /** A call takes the first signature that fits. Next.js and generic wrappers see only the last, so it must fit all. */
@@ -158,15 +169,19 @@ export type SqsRecord = {
   attributes?: { MessageGroupId?: string; ApproximateReceiveCount?: string };
 };
 
+/** The event with which a queue invokes a Lambda function. */
 export type SqsEvent = { Records: readonly SqsRecord[] };
 
+/** The messages that the queue must deliver again. */
 export type SqsAnswer = { batchItemFailures: { itemIdentifier: string }[] };
 
+/** The options of `sqsHandler`. */
 export type SqsOptions<Reports extends boolean = boolean> = ContentOptions & {
   /** Returns the failed messages instead of throwing. **A trigger without `ReportBatchItemFailures` deletes them.** */
   reportBatchItemFailures?: Reports;
 };
 
+/** A Lambda function that reacts to the messages of a queue. */
 export type SqsHandler<Reports extends boolean = false> = (
   event: SqsEvent,
   context?: LambdaContext,
