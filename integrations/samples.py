@@ -28,11 +28,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = ["README.md", "docs/*.md", "integrations/python/README.md", "integrations/typescript/README.md"]
-# These pages have excerpts of larger programs.
-TESTED_ELSEWHERE = {
-    "docs/shop.md",  # by the tests of examples/shop
-    "docs/migrate.md",  # by tests/conformance/python/migration.py
-}
+# tests/conformance/python/migration.py runs its program, with a stand-in for KurrentDB.
+TESTED_ELSEWHERE = {"docs/migrate.md"}
 SUFFIXES = {"ts": ".mts", "js": ".mjs", "python": ".py"}
 # Any other language is an error, so that no sample is missed because it says `py` or `typescript`.
 OTHER_LANGUAGES = {"", "console", "html", "http", "ini", "json", "mermaid", "rust", "sh", "sql", "text", "toml", "yaml"}
@@ -117,6 +114,8 @@ def run(program: Program, folder: Path) -> tuple[int, list[str]]:
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("LEAT_", "PG"))}
     # A program without its own cluster must not find the default one of this machine.
     variables["PGHOST"] = str(folder)
+    # Node would parse these certificates at each start.
+    variables.pop("NODE_EXTRA_CA_CERTS", None)
     settings = {}
     if re.search(r"LEAT_(ROOT_)?TOKEN", program.code):
         settings = {"LEAT_ROOT_TOKEN": ROOT_TOKEN}
