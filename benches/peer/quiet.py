@@ -2,7 +2,7 @@
 """Counts the requests of functions with little traffic. S3, Lambda, SQS and Secrets Manager are simulated.
 
 The pauses are real, because a function sends further requests after one. All loads run at the same time, and take about
-20 minutes. The stream is new, so the counts lack the PUTs of its index and its chunks.
+35 minutes. The stream is new, so the counts lack the PUTs of its index and its chunks.
 """
 
 import argparse
@@ -24,8 +24,18 @@ from table import positive, program
 from tagged import EVENTS_OF_TAG, STREAM, new_event
 
 COLUMNS = ["PUT", "LIST", "GET", "SQS", "secret", "invocations"]
-# The type of the one event of each order that the subscription delivers.
-PAID = "paid"
+# The types of the first two events of each order, which subscriptions deliver.
+DELIVERED_TYPES = ["ordered", "paid"]
+DEADLINE_MINUTES = 15
+# Those of examples/shop. Its reminders are rare, so this stream has none.
+SUBSCRIPTIONS: dict[str, dict[str, object]] = {
+    "mails": {"query": [{"types": ["paid"]}]},
+    "deadlines": {"query": [{"types": ["ordered"]}], "delay_ms": DEADLINE_MINUTES * 60_000},
+    "reminders": {"query": [{"types": ["reminder"]}], "when": "due"},
+}
+PAGE_INTERVAL_SECONDS = 5
+# Time for the deliveries of a step. With deadlines, the queue is never empty.
+DELIVERY_SECONDS = 10
 # Steps that create the streams of the shop and of the usage metrics, and are not counted.
 FIRST_STEPS = 2
 # A function writes its usage metrics when a minute has passed.
@@ -80,9 +90,20 @@ async def command(cloud: Cloud, number: int) -> None:
         page = await call(cloud, "GET", f"{STREAM}/events?tag={tag}")
         head = page["head"]
     # `Cloud` takes the body of a delivered event for the time at which it was sent.
-    event = new_event(tag) | ({"type": PAID, "data": time.monotonic()} if step == 1 else {})
+    event = new_event(tag)
+    if step < len(DELIVERED_TYPES):
+        event |= {"type": DELIVERED_TYPES[step], "data": time.monotonic()}
     condition = {"fail_if_events_match": [{"tags": [tag]}], "after": head}
     await call(cloud, "POST", f"{STREAM}/events", {"events": [event], "condition": condition})
+
+
+async def keep_page_open(cloud: Cloud) -> None:
+    """Sends the requests of `watch` with an interval."""
+    cursor = ""
+    while True:
+        page = await call(cloud, "GET", f"{STREAM}/events?tag=order:0{cursor}")
+        cursor = f"&after={page['head']}&history={page['history']}&since={page['mark']}"
+        await asyncio.sleep(PAGE_INTERVAL_SECONDS)
 
 
 async def sweep(cloud: Cloud, _: int) -> None:
@@ -96,17 +117,28 @@ class Load:
     pause_seconds: int
     # The counts are the mean for this many steps.
     unit_steps: int = 1
-    has_subscription: bool = False
-    # Events that the subscription must deliver for these steps.
+    subscriptions: tuple[str, ...] = ()
+    # Events that the subscriptions must deliver for these steps.
     unit_deliveries: int = 0
+    has_page: bool = False
 
 
 LOADS = [
     Load("an append every five minutes", append, 300),
     Load("an order, with a command every minute", command, 60, EVENTS_OF_TAG),
-    Load("the same with a reaction", command, 60, EVENTS_OF_TAG, has_subscription=True, unit_deliveries=1),
-    Load("a sweep of a store with a subscription", sweep, 300, has_subscription=True),
+    Load("the same with a reaction", command, 60, EVENTS_OF_TAG, ("mails",), unit_deliveries=1),
+    Load("the same with a deadline", command, 60, EVENTS_OF_TAG, tuple(SUBSCRIPTIONS), unit_deliveries=2),
+    Load("the same with a page", command, 60, EVENTS_OF_TAG, tuple(SUBSCRIPTIONS), unit_deliveries=2, has_page=True),
+    Load("a sweep of a store with a subscription", sweep, 300, subscriptions=("mails",)),
+    Load("a sweep with all subscriptions", sweep, 300, subscriptions=tuple(SUBSCRIPTIONS)),
 ]
+
+
+async def run_steps(cloud: Cloud, load: Load, numbers: range, pause_seconds: int) -> None:
+    for number in numbers:
+        await asyncio.sleep(pause_seconds - DELIVERY_SECONDS)
+        await load.step(cloud, number)
+        await asyncio.sleep(DELIVERY_SECONDS)
 
 
 async def measure(leat: Path, load: Load, units: int) -> list[str]:
@@ -115,20 +147,23 @@ async def measure(leat: Path, load: Load, units: int) -> list[str]:
         await cloud.start(leat)
         await call(cloud, "PUT", f"/v1/basins/{BASIN}", {})
         await call(cloud, "PUT", STREAM, {"retention_policy": {"infinite": {}}})
-        if load.has_subscription:
-            subscription = {"stream": STREAM.rpartition("/")[2], "query": [{"types": [PAID]}], "queue": "receiver"}
-            await call(cloud, "PUT", f"/v1/basins/{BASIN}/subscriptions/bench", subscription)
-        for number in range(FIRST_STEPS):
-            await asyncio.sleep(USAGE_SECONDS)
-            await load.step(cloud, number)
-            await cloud.settle()
+        for name in load.subscriptions:
+            subscription = {"stream": STREAM.rpartition("/")[2], "queue": "receiver", **SUBSCRIPTIONS[name]}
+            await call(cloud, "PUT", f"/v1/basins/{BASIN}/subscriptions/{name}", subscription)
+        # The count begins when deadlines pass as often as they are set.
+        first_steps = FIRST_STEPS + (DEADLINE_MINUTES if "deadlines" in load.subscriptions else 0)
+        await run_steps(cloud, load, range(first_steps), USAGE_SECONDS)
         cloud.requests, cloud.delays = Counter(), {}
-        for number in range(FIRST_STEPS, FIRST_STEPS + units * load.unit_steps):
-            await asyncio.sleep(load.pause_seconds)
-            await load.step(cloud, number)
-            await cloud.settle()
+        async with asyncio.TaskGroup() as group:
+            page = group.create_task(keep_page_open(cloud)) if load.has_page else None
+            await run_steps(cloud, load, range(first_steps, first_steps + units * load.unit_steps), load.pause_seconds)
+            if page:
+                page.cancel()
+        for message in cloud.messages:
+            if not message.cancel():
+                message.result()
     if len(cloud.delays) != units * load.unit_deliveries:
-        raise LoadError(f"{len(cloud.delays)} of {units} payments have arrived")
+        raise LoadError(f"{len(cloud.delays)} of {units * load.unit_deliveries} events have arrived")
     return [load.name, *(f"{cloud.requests[name] / units:.1f}" for name in COLUMNS)]
 
 
