@@ -82,7 +82,8 @@ class EventStream(Handlers):
 
         Clients share the states of models only if they have the same `code_version`, such as the id of a deployment.
 
-        A long read fetches several ranges at once, while the process has fewer than `extra_reads` such requests.
+        A long read fetches several ranges at once, while the process has fewer than `extra_reads` such requests. That
+        includes folds and builds of views. For a minute after a 429, it uses none.
 
         `http` is a client of httpx2 with your own signatures, certificates or tracing, which you close. It can also be
         a function that creates one, which is called for each process and event loop, and after a failed connection.
@@ -182,6 +183,8 @@ class EventStream(Handlers):
 
     def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> Iterator[Batch[D]]:
         """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+
+        It requests the next batch while you handle the present one.
 
         Raises what `read` does, during the iteration.
         """

@@ -2,6 +2,7 @@
 
 import type { CommandClient } from "./commands/command.js";
 import { decide } from "./commands/decide.js";
+import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
 import type { Erasure, FollowOptions, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
@@ -150,7 +151,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * @example
    * for await (const cents of bank.watch(wallet("ann"), { intervalMs: 5_000, signal })) show(cents);
-   * @throws {LeatError} that no retry cures: `authn` if the link has expired, `no_index`, and the codes of {@link read}.
+   * @throws {LeatError} `authn` if the link has expired, `no_index`, and the codes of {@link read}.
    * @throws {TypeError} as {@link state} does, or at an unknown option. An error of `apply` passes through.
    */
   watch<State>(model: Model<State, E, OnErased>, options: WatchOptions = {}): AsyncGenerator<State, void> {
@@ -244,7 +245,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+   * Yields the events that match in batches of up to 1,000, and ends at the end of the stream. It requests the next
+   * batch while you handle the present one.
    *
    * @throws {LeatError} with the codes of {@link read}.
    */
@@ -498,3 +500,5 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     warnAboutUnknown(this.#client.warnings, method, options);
   }
 }
+
+shareClass("EventStream", EventStream);

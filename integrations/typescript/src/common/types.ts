@@ -20,6 +20,16 @@ export type NewEvent<E extends AnyEvent = AnyEvent> = E &
     dueAt?: DueTime;
   };
 
+/**
+ * An event that was read from a stream.
+ *
+ * If it comes from a command with an id, its last tag is `command:{commandId}`, also after an erasure. An event of a
+ * declared type has the field `commandId` instead. If you copy that tag into a new event, a condition or the query of a
+ * decision, the client leaves it out, unless an item of a query has no other tag. A read leaves it out only if you pass
+ * `event.tags` itself. An erasure keeps it in its query, and logs a warning.
+ *
+ * If another writer has stored an unpaired surrogate, such as half of an emoji, the data has U+FFFD in its place.
+ */
 export type StoredEvent<E extends AnyEvent = AnyEvent> = E &
   EventFields & {
     tags: readonly string[];
@@ -215,8 +225,8 @@ export type Options<OnErased extends "deliver" = never> = {
   /** Stands for the code that models call, such as the id of a deployment. States of another version are not used. */
   codeVersion?: string;
   /**
-   * A long read fetches several ranges at once, while the process has fewer than this number of such requests. The
-   * default is 3.
+   * A long read fetches several ranges at once, while the process has fewer than this number of such requests. That
+   * includes folds and builds of views. For a minute after a 429, it uses none. The default is 3.
    */
   extraReads?: number;
   /**

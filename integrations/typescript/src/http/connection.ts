@@ -1,5 +1,6 @@
 // Sends requests to Leat, with time limits and retries.
 
+import { isBuiltIn } from "../common/built-ins.js";
 import type { Options } from "../common/types.js";
 import { LeatError, messageOf, withAdvice } from "../errors.js";
 import { CurrentLink } from "./link.js";
@@ -184,7 +185,7 @@ export class Connection {
     } catch (cause) {
       signal?.throwIfAborted();
       if (isFrameworkSignal(cause)) throw cause;
-      const reason = (cause instanceof Error && cause.cause) || cause;
+      const reason = (isBuiltIn(cause, "Error") && cause.cause) || cause;
       throw new LeatError("no_answer", `Leat at ${this.#url} has not answered: ${reason}`, { cause });
     } finally {
       clearTimeout(timer);
