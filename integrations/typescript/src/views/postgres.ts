@@ -11,6 +11,7 @@ import type { View, ViewDefinition } from "./view.js";
 
 export type { Db, Pool };
 
+/** What `view` needs for tables in PostgreSQL. */
 export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> = ViewDefinition<E, Handle> & {
   /** Its role must be allowed to create schemas. */
   pool: Pool;

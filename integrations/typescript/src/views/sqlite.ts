@@ -14,6 +14,7 @@ import type { View, ViewDefinition } from "./view.js";
 /** The handle that `apply`, `erase` and `select` get. Its `prepare` compiles each text once for many events. */
 export type Db = DatabaseSync;
 
+/** What `view` needs for tables in SQLite. */
 export type SqliteViewDefinition<E extends AnyEvent = AnyEvent> = ViewDefinition<E, Db> & {
   /** A folder on a local disk. Without it, the tables are temporary, and the stream keeps a copy of them. */
   folder?: string;
