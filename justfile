@@ -216,6 +216,10 @@ deny:
 doc:
     RUSTDOCFLAGS='--cfg clippy' cargo doc --no-deps --document-private-items --open
 
+# Build the site into target/site/html; needs Python and Node
+site *url:
+    site/build {{url}}
+
 # Run the checks that every change must pass
 ci:
     .ci/run
