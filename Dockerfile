@@ -9,7 +9,7 @@ WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile dist && install -D target/dist/leat "/$TARGETARCH/leat"
 
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian13:nonroot
 ARG TARGETARCH
 COPY --from=build /$TARGETARCH/leat /usr/local/bin/leat
 # BuildKit creates the folder for the user of the image. Mount a volume here, or set LEAT_STORE.

@@ -12,6 +12,18 @@ permissions:
   contents: read
 
 jobs:
+  checks:
+    uses: ./.github/workflows/checks.yml
+
+  secrets:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v6
+      - run: .github/publish secrets
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+
   # The job for Linux also builds the packages for AWS Lambda.
   build:
     strategy:
@@ -46,15 +58,32 @@ jobs:
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: infra/package build arm64
 
-  dependencies:
+  site:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
+    permissions:
+      contents: read
+      pages: read
     steps:
       - uses: actions/checkout@v6
-      - uses: EmbarkStudios/cargo-deny-action@v2
+      - uses: actions/setup-python@v6
+        with:
+          python-version: '3.13'
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 22
+      - id: pages
+        uses: actions/configure-pages@v5
+      - run: site/build "$URL"
+        env:
+          URL: ${{ steps.pages.outputs.base_url }}
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: target/site/html/
+          retention-days: 30
 
   pack:
-    needs: [build, dependencies]
+    needs: build
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
@@ -100,10 +129,12 @@ jobs:
           name: release
           path: target/
       - run: .github/release try
+      - if: runner.os == 'Linux'
+        run: .github/release try-image
 
-  # No job from here on waits for another one, and each can be repeated.
+  # The jobs from here on publish. None waits for another one of them, and each can be repeated.
   image:
-    needs: try
+    needs: [checks, secrets, site, try]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -120,7 +151,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   github:
-    needs: try
+    needs: [checks, secrets, site, try]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -137,25 +168,27 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   crate:
-    needs: try
+    needs: [checks, secrets, site, try]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - if: github.event_name != 'push'
-        run: cargo package --locked
-      - if: github.event_name == 'push'
-        run: .github/publish crate
+      - run: .github/publish crate
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
 
   npm:
-    needs: try
+    needs: [checks, secrets, site, try]
     if: github.event_name == 'push'
     strategy:
       fail-fast: false
       matrix:
         package: [leat-server, leat-events, leat-emmett]
+    environment: npm
+    permissions:
+      contents: read
+      id-token: write
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
@@ -168,16 +201,19 @@ jobs:
           name: release
           path: target/
       - run: .github/publish npm ${{ matrix.package }}
-        env:
-          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
 
   pypi:
-    needs: try
+    needs: [checks, secrets, site, try]
     if: github.event_name == 'push'
     strategy:
       fail-fast: false
       matrix:
         package: [leat-server, leat-events, leat-eventsourcing]
+    # PyPI lets a workflow create only one project from each environment.
+    environment: pypi-${{ matrix.package }}
+    permissions:
+      contents: read
+      id-token: write
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
@@ -187,5 +223,18 @@ jobs:
           name: release
           path: target/
       - run: .github/publish pypi ${{ matrix.package }}
-        env:
-          PYPI_TOKEN: ${{ secrets.PYPI_TOKEN }}
+
+  pages:
+    needs: [checks, secrets, site, try]
+    if: github.event_name == 'push'
+    environment:
+      name: github-pages
+      url: ${{ steps.deployment.outputs.page_url }}
+    permissions:
+      pages: write
+      id-token: write
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - id: deployment
+        uses: actions/deploy-pages@v4
