@@ -19,7 +19,10 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 /** `passed` has the positions that will not come again. */
 type Outcome = { passed: number[]; parked?: number; hasFailed: boolean };
 
-/** Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens. */
+/**
+ * Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens.
+ * It allows any address for a receiver, and parks an event only after a `BadEventError`.
+ */
 export class MemoryStore {
   readonly #clock = new Clock();
   readonly #routes = new Routes(this.#clock);

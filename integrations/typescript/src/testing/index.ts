@@ -30,6 +30,7 @@ export interface TestServer extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
+/** The options of `startLeat`. */
 export interface TestServerOptions {
   /** Further flags of `leat serve`. */
   args?: readonly string[];

@@ -26,11 +26,19 @@ export type ViewDefinition<E extends AnyEvent, Db> = {
   /**
    * With `set-aside`, the view goes on without an event at which `apply` fails, and `viewStatus` lists it. A
    * `BadEventError` sets its event aside in any view. Default: `stop`, which fails all reads.
+   *
+   * If such an event is erased, it leaves that list, and `erase` is not called. A commit in `apply`, or a write outside
+   * the schema, stops any view. A deferred constraint must hold after each event.
    */
   badEvents?: "stop" | "set-aside";
   /** With `false`, other code of `apply`, `erase` or upcasters builds no new tables, unless `version` changes, too. */
   hashCode?: boolean;
-  /** Limits each wait for the database. Default: 30,000, or `timeoutMs` of the client if that is longer. */
+  /**
+   * Limits each wait for the database. Default: 30,000, or `timeoutMs` of the client if that is longer.
+   *
+   * It covers a connection, a statement, `apply` and `erase`. In PostgreSQL, a wait for a lock gets half of it, unless
+   * the pool sets `lock_timeout`, and a statement in `select` gets ten times as much.
+   */
   timeoutMs?: number;
   /** Is called after each page that advances the tables. `head` is the last position of the stream. */
   onProgress?(progress: { position: number; head: number }): void;
@@ -45,12 +53,14 @@ export type View<E extends AnyEvent, Db> = {
   readonly open: (client: Client) => OpenView<Db>;
 };
 
+/** The options of `select`. */
 export type SelectOptions = {
   /** The tables may miss the appends and erasures of this time, also your own. That spares the request to Leat. */
   maxAgeMs?: number;
   signal?: AbortSignal;
 };
 
+/** The options of `erase`. */
 export type EraseWithViewsOptions<E extends AnyEvent> = EraseOptions & {
   /** These views take the erasure before the call returns, so that new processes still find their copies. */
   views?: readonly View<E, unknown>[];
@@ -66,6 +76,10 @@ export type ViewStatus = {
   isBuilding: boolean;
   /** The events that the view has gone on without: their number, and the first 100. */
   setAside: { count: number; events: { position: number; type: string }[] };
+  /**
+   * Where the tables are. It changes with each version. A reporting tool that reads there sees only what the last
+   * catch-up has brought.
+   */
   place: { file: string } | { schema: string };
   /**
    * Only temporary tables have it. `position` is that of the copy which this client has last loaded, found or saved.
