@@ -165,14 +165,26 @@ def rollback() -> None:
     assert "1 free" in front_page(shop_url)
 
 
+def copy_bucket() -> str:
+    """MiniStack ignores DeletionPolicy in a nested stack, so a copy stands in for the bucket that AWS retains."""
+    assert load()["Resources"]["Bucket"]["DeletionPolicy"] == "Retain"
+    s3 = aws.client("s3")
+    source = shop.outputs["BucketName"]
+    s3.create_bucket(Bucket="retained")
+    for key in s3.get_paginator("list_objects_v2").paginate(Bucket=source).search("Contents[].Key"):
+        s3.copy_object(Bucket="retained", Key=key, CopySource={"Bucket": source, "Key": key})
+    return "retained"
+
+
 @slow_step("a new stack takes over the data and the hash key of a deleted one")
 def take_over() -> None:
-    bucket = f"ExistingBucket={shop.outputs['BucketName']}"
+    bucket = f"ExistingBucket={copy_bucket()}"
     key = f"ExistingHashKey={shop.outputs['HashKeySecret']}"
     # `sam delete` cannot parse the address that the nested template has in the emulator.
     cloudformation = aws.client("cloudformation")
     cloudformation.delete_stack(StackName=shop.name)
     cloudformation.get_waiter("stack_delete_complete").wait(StackName=shop.name, WaiterConfig={"Delay": 1})
+    shop.outputs = {}
     shop.name = "refused"
     assert "needs ExistingHashKey" in failure_of(deploy, bucket)
     shop.name = "successor"
