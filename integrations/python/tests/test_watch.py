@@ -103,7 +103,9 @@ class Watching(ClientCase):
         expected = json.loads((Path(__file__).parents[2] / "scenarios/vectors/start-of-link.json").read_text())
         start = json.loads(self.stream.link(SUM).start)
         expected["folded"] |= {"cursor": self.stream.read().cursor._asdict(), "edition": start["folded"]["edition"]}
-        self.assertEqual(start, expected)
+        deployed = json.loads(self.new_stream(code_version="2").link(SUM).start)
+        self.assertNotEqual(start["savedName"], deployed["savedName"])
+        self.assertEqual(start | {"savedName": "…"}, expected)
 
         self.stream.append(added({"$name": "</script>"}))
         text = self.stream.link(LATEST).start
@@ -205,6 +207,15 @@ class InSimulatedTime(TestCase):
             simulated(story, AsyncEventStream)
         [warning] = logs.output
         self.assertIn("'sum' is offline, and keeps trying", warning)
+
+    def test_a_brief_failure_does_not_take_a_whole_interval(self):
+        async def story(world):
+            world.fault = lose
+            world.collect(world.client.watch(SUM, interval=60, on_offline=lambda _: setattr(world, "fault", None)))
+            await asyncio.sleep(1)
+            self.assertEqual(world.seen, [1])
+
+        simulated(story, AsyncEventStream)
 
     def test_an_erasure_is_shown_at_once_and_an_equal_state_is_not(self):
         async def story(world):

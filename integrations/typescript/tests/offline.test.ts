@@ -147,8 +147,7 @@ simulated("a watch fails if its expired link cannot be renewed", async (world) =
   const cases: [Options["renewLink"], RegExp][] = [
     [undefined, /has expired$/],
     [async () => old, /renewLink has just returned this link/],
-    [() => Promise.reject(new Error("logged out")), /renewLink has failed: logged out/],
-    [async () => JSON.parse("{}"), /renewLink has failed: it must return/],
+    [async () => null, /has expired$/],
   ];
   world.store.advance(120 * MINUTE_MS);
   for (const [renewLink, message] of cases) {
@@ -157,13 +156,50 @@ simulated("a watch fails if its expired link cannot be renewed", async (world) =
   }
 });
 
-simulated("an erasure reaches a page whose backend is down", async (world) => {
-  void world.watch(await world.page({ renewLink: lose }), {});
+const BACKENDS = {
+  "is down": lose,
+  hangs: () => new Promise<never>(() => {}),
+  "is throttled": async () => JSON.parse('{"Message":"Rate Exceeded."}'),
+};
+for (const [name, failing] of Object.entries(BACKENDS)) {
+  simulated(`an erasure reaches a page whose backend ${name}`, async (world) => {
+    void world.watch(await world.page({ renewLink: failing }), {});
+    await world.sleep(100);
+    await world.backend.erase(MINE);
+    await world.sleep(6_600);
+    assert.deepEqual(world.seen, [1, 0]);
+    assert.match(world.warnings.join(), /reads all its events. renewLink has failed/);
+  });
+
+  simulated(`a page with an expired link is offline while its backend ${name}`, async (world) => {
+    const page = await world.page({
+      renewLink: () => (world.nowMs < 5 * MINUTE_MS ? failing() : world.backend.link(sum)),
+    });
+    world.store.advance(120 * MINUTE_MS);
+    void world.watch(page, {});
+    await world.sleep(16_000);
+    assert.match(world.warnings.join(), /is offline.*renewLink has failed/);
+    await world.sleep(6 * MINUTE_MS);
+    assert.deepEqual(world.seen, [1]);
+  });
+}
+
+simulated("an open page takes no state from the code of a later deployment", async (world) => {
+  const capped: typeof sum = { ...sum, apply: (total, { data }) => total + Math.min(data, 100) };
+  await world.backend.append(added(...Array(59).fill(1), 500));
+  void world.watch(await world.page({ renewLink: () => world.backend.link(capped) }), {});
   await world.sleep(100);
-  await world.backend.erase(MINE);
-  await world.sleep(4_000);
-  assert.deepEqual(world.seen, [1, 0]);
-  assert.match(world.warnings.join(), /reads all its events, because renewLink has failed/);
+  await world.backend.dropStates();
+  await world.sleep(100);
+  assert.deepEqual(world.seen, [560]);
+  assert.match(world.warnings.join(), /backend has other code/);
+});
+
+simulated("a brief failure does not take a whole interval", async (world) => {
+  world.fault = lose;
+  void world.watch(await world.page(), { intervalMs: MINUTE_MS, onOffline: () => (world.fault = undefined) });
+  await world.sleep(1_000);
+  assert.deepEqual(world.seen, [1]);
 });
 
 simulated("a page begins with the state from a backend in Python", async (world) => {

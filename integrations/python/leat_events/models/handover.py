@@ -15,6 +15,7 @@ def start_of(folded: Folded, *, lost: str, code_version: str) -> str:
     model, snapshot = folded.identity.model, folded.snapshot
     start: Json = {
         "name": model.name,
+        "savedName": folded.identity.saved_name,
         "query": model.query,
         "initial": for_page(model, model.initial_json),
         "erased": folded.identity.erased,

@@ -16,6 +16,8 @@ S = TypeVar("S")
 # The pauses in an outage are longer than those of a request, because many watchers share it.
 FIRST_PAUSE_SECONDS = 0.25
 PAUSE_SECONDS_MAX = 10
+# Up to this pause, a repeat does not wait for the interval, because most failures are brief.
+QUICK_PAUSE_SECONDS_MAX = 1
 # All watchers of a model get the same events, so each saves its state more rarely than a command.
 SAVE_AFTER_EVENTS = 1_000
 
@@ -68,7 +70,8 @@ class Watch(Generic[S]):
                 return state
 
     async def _note_failure(self, error: LeatError) -> None:
-        self._pace.begin_pause(max(self._pause_seconds, self._pace.interval) * random.uniform(0.5, 1.5))
+        seconds_min = 0 if self._pause_seconds <= QUICK_PAUSE_SECONDS_MAX else self._pace.interval
+        self._pace.begin_pause(max(self._pause_seconds, seconds_min) * random.uniform(0.5, 1.5))
         self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS_MAX)
         if not self._is_offline:
             self._is_offline = True

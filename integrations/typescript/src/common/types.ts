@@ -6,6 +6,7 @@ export type AnyEvent = { type: string; data?: unknown; data_base64?: string };
 /** A `Date`, milliseconds since 1970, or a text with its zone, such as `2030-01-31T12:00:00Z`. */
 export type DueTime = Date | number | string;
 
+/** @inline */
 type EventFields = {
   /** The entities that the event concerns. */
   tags?: readonly string[];
@@ -14,6 +15,7 @@ type EventFields = {
   metadata?: Record<string, string>;
 };
 
+/** An event to append. */
 export type NewEvent<E extends AnyEvent = AnyEvent> = E &
   EventFields & {
     /** Makes the event a timer, which a subscription with `when: "due"` sends at this time. */
@@ -38,11 +40,16 @@ export type StoredEvent<E extends AnyEvent = AnyEvent> = E &
     timestamp: number;
     /** The time of a timer in milliseconds since 1970, rounded up to a second. */
     dueAt?: number;
+    /** In a feed, the stream from which the event comes. */
+    stream?: string;
   };
 
 /** What an erasure leaves of an event. */
 export type ErasedEvent<E extends AnyEvent = AnyEvent> = E extends AnyEvent
-  ? Pick<StoredEvent<E>, "type" | "tags" | "id" | "position" | "timestamp" | "dueAt" | (keyof E & "commandId")> & {
+  ? Pick<
+      StoredEvent<E>,
+      "type" | "tags" | "id" | "position" | "timestamp" | "dueAt" | "stream" | (keyof E & "commandId")
+    > & {
       erased: true;
       data?: undefined;
     }
@@ -56,6 +63,7 @@ export type ReadEvent<E extends AnyEvent = AnyEvent, OnErased extends "deliver" 
 /** An event matches if it has one of the `types` and all `tags` of any item. An empty list does not restrict. */
 export type Query<Type extends string = string> = readonly QueryItem<Type>[];
 
+/** Matches the events that have one of the `types` and all `tags`. */
 export type QueryItem<Type extends string = string> = { types?: readonly Type[]; tags?: readonly string[] };
 
 /** Folds the events of the type `E` that match a query into a `State`. */
@@ -110,6 +118,7 @@ export type Decision<Input, E extends AnyEvent = AnyEvent> = (
 /** How far a read has got. It can be stored as JSON. In an empty stream, `position` is `null`. */
 export type Cursor = { position: number | null; history: string | null };
 
+/** The events of a read, and the cursor from which to continue. */
 export type Batch<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = {
   events: ReadEvent<E, OnErased>[];
   cursor: Cursor;
@@ -133,8 +142,10 @@ export type Appended = {
   readonly isRepeat?: boolean;
 };
 
+/** A read begins behind the cursor in `after`, or else at the start of the stream. */
 export type ReadOptions = { after?: Cursor; signal?: AbortSignal };
 
+/** The options of `follow`. */
 export type FollowOptions = ReadOptions & {
   /**
    * The pause between two requests at the end of the stream. Without it, a request always waits at Leat, which holds an
@@ -143,6 +154,7 @@ export type FollowOptions = ReadOptions & {
   intervalMs?: number;
 };
 
+/** The options of `watch`. */
 export type WatchOptions = Omit<FollowOptions, "after"> & {
   /** Is called when an outage begins. The last state may then be outdated. Default: a warning in the console. */
   onOffline?: (error: Error & { code: string; status: number | undefined }) => void;
@@ -163,8 +175,10 @@ export type RangeOptions = ReadOptions & {
   asOf?: AsOf;
 };
 
+/** The options of `readBackwards`. */
 export type BackwardsOptions = RangeOptions;
 
+/** The options of `state`. */
 export type StateOptions = {
   /** Gives the state at this moment, which is folded from the first event. Default: now. */
   asOf?: AsOf;
@@ -174,6 +188,7 @@ export type StateOptions = {
 /** A field that is `undefined` is left out. */
 export type Metadata = Record<string, string | undefined>;
 
+/** The options of `decide`. */
 export type DecideOptions = {
   /**
    * Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. A repeat
@@ -196,6 +211,7 @@ export type DecideOptions = {
   signal?: AbortSignal;
 };
 
+/** The options of `new EventStream(…)`. */
 export type Options<OnErased extends "deliver" = never> = {
   /** Address of a server or function, without `/v1`. */
   url: string;
@@ -209,9 +225,10 @@ export type Options<OnErased extends "deliver" = never> = {
   start?: string | null;
   /**
    * Gets the link again from your backend. It is called when Leat refuses the link, as after its expiry, and when the
-   * state in `start` is of no use any more, as after an erasure. If it fails, it is repeated.
+   * state in `start` is of no use any more, as after an erasure. If it throws, that counts as an outage. If it
+   * returns `null`, as for a user who has signed out, the refusal of Leat is final.
    */
-  renewLink?: () => Promise<{ link: string; start?: string | null }>;
+  renewLink?: () => Promise<{ link: string; start?: string | null } | null>;
   /**
    * A failing request is repeated for this long, and one attempt may take half of it. The time for which a command has
    * waited for others counts. Default: 30,000.
@@ -248,6 +265,7 @@ export type Options<OnErased extends "deliver" = never> = {
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 };
 
+/** The options of `erase` that do not concern views. */
 export type EraseOptions = {
   /** Only counts what would be erased. */
   dryRun?: boolean;
@@ -256,6 +274,7 @@ export type EraseOptions = {
   signal?: AbortSignal;
 };
 
+/** What `erase` has erased, or would erase. */
 export type Erasure = {
   /** Events that were erased, or that would be. Those that were erased before do not count. */
   events: number;
@@ -271,6 +290,7 @@ export type Erasure = {
   otherTags?: Record<string, number>;
 };
 
+/** The options of `link`. */
 export type LinkOptions = {
   /** Seconds, up to 30 days. Default: 3,600. */
   expiresIn?: number;

@@ -66,7 +66,7 @@ export class Connection {
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
     }
-    this.link = new CurrentLink(options, timeoutMs);
+    this.link = new CurrentLink(options);
     this.#outages = new OutageWarning(timeoutMs, (error) => (isTemporary(error) ? messageOf(error) : undefined));
     this.#url = url.replace(/\/+$/, "");
     this.#headers = new Headers(accessToken ? { authorization: `Bearer ${accessToken}` } : {});
@@ -131,14 +131,10 @@ export class Connection {
       return await attempt();
     } catch (error) {
       if (!isUnauthenticated(error)) throw error;
+      if (!(await this.link.renew(attemptMs(this.timeoutMs, 0), signal))) throw error;
     }
-    const advice = await this.link.renew(signal).then(
-      () => "renewLink has just returned this link.",
-      (failure: unknown) => `renewLink has failed: ${messageOf(failure)}`,
-    );
-    // After a failed renewal, this attempt shows whether the client has gone offline meanwhile.
     return attempt().catch((error: unknown) => {
-      throw isUnauthenticated(error) ? withAdvice(error, advice) : error;
+      throw isUnauthenticated(error) ? withAdvice(error, "renewLink has just returned this link.") : error;
     });
   }
 

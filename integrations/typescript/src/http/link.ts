@@ -2,16 +2,15 @@
 
 import { untilAborted } from "../common/signals.js";
 import type { Options } from "../common/types.js";
-import { attemptMs, retry } from "./retries.js";
+import { LeatError, messageOf } from "../errors.js";
 
 type Issued = Pick<Options, "link" | "start">;
 
 export class CurrentLink {
   #issued: Issued;
   readonly #renewLink: Options["renewLink"];
-  readonly #timeoutMs: number;
 
-  constructor({ link, start, renewLink, accessToken }: Options<"deliver">, timeoutMs: number) {
+  constructor({ link, start, renewLink, accessToken }: Options<"deliver">) {
     if (link !== undefined && !isLink(link)) {
       throw new TypeError("link must be the field link of what the method link returns.");
     }
@@ -23,7 +22,6 @@ export class CurrentLink {
     }
     this.#issued = { link, start };
     this.#renewLink = renewLink;
-    this.#timeoutMs = timeoutMs;
   }
 
   get text(): string | undefined {
@@ -39,23 +37,20 @@ export class CurrentLink {
     return this.#renewLink !== undefined;
   }
 
-  /** The errors of the user's function do not tell whether they will pass, so it is repeated after each. */
-  async renew(signal: AbortSignal | undefined, repeatMs = this.#timeoutMs): Promise<void> {
-    const options = { timeoutMs: repeatMs, mayRepeat: () => true, stop: signal, wake: signal };
-    this.#issued = await retry(() => this.#request(signal), options);
-  }
-
-  async #request(signal: AbortSignal | undefined): Promise<Issued> {
+  /** Returns whether the backend has given a link. Any of its errors counts as temporary. */
+  async renew(limitMs: number, signal: AbortSignal | undefined): Promise<boolean> {
     signal?.throwIfAborted();
     const limit = new AbortController();
-    const timer = setTimeout(
-      () => limit.abort(new Error("it has not returned in time")),
-      attemptMs(this.#timeoutMs, 0),
-    );
+    const timer = setTimeout(() => limit.abort(new Error("it has not returned in time")), limitMs);
     try {
       const issued = await untilAborted(untilAborted(this.#renewLink?.(), limit.signal), signal);
-      if (!issued || !isLink(issued.link)) throw new TypeError("it must return the result of the method link");
-      return issued;
+      if (!issued) return false;
+      if (!isLink(issued.link)) throw new TypeError("it must return the result of the method link");
+      this.#issued = issued;
+      return true;
+    } catch (cause) {
+      signal?.throwIfAborted();
+      throw new LeatError("no_answer", `renewLink has failed: ${messageOf(cause)}`, { cause });
     } finally {
       clearTimeout(timer);
     }

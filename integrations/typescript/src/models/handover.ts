@@ -2,6 +2,7 @@
 //
 // Leat gives no saved state to a link, and a bundler changes the code that is part of a saved name.
 
+import { isObject } from "../common/json-values.js";
 import type { Cursor, Options, Query } from "../common/types.js";
 import { messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
@@ -11,18 +12,23 @@ import { NO_SAMPLE } from "./identity.js";
 import type { Identity, Sample } from "./identity.js";
 
 /** A page may show erased data meanwhile, and can do without its backend. */
-const REPEAT_RENEWAL_MS = 2_000;
+const RENEWAL_MS_MAX = 5_000;
 
 /** What the models of both sides must have in common. */
 type Traits = { query: Query; initial: unknown; erased: string; lost: string; from: string; codeVersion: string };
 
 /** The content of the field `start` of a link. The client for Python writes it, too, but without a sample. */
-type Start = Traits & { name: string; folded?: { state: unknown; sample?: Sample; cursor: Cursor; edition: string } };
+type Start = Traits & {
+  name: string;
+  /** Stands for the code of the backend. */
+  savedName: string;
+  folded?: { state: unknown; sample?: Sample; cursor: Cursor; edition: string };
+};
 
 /** Returns the field `start` for a link. If no fold may begin with this state, it only describes the model. */
 export function startOf(folded: Folded, options: Options<"deliver">): string {
   const { identity, json, sample, cursor, edition, flaw } = folded;
-  const start: Start = { name: identity.model.name, ...traitsOf(identity, options) };
+  const start: Start = { name: identity.model.name, savedName: identity.savedName, ...traitsOf(identity, options) };
   if (!flaw && edition !== undefined) start.folded = { state: JSON.parse(json), sample, cursor, edition };
   // A backend may put the link into a script element, which the text of a user must not end.
   return JSON.stringify(start).replaceAll("<", "\\u003c");
@@ -44,12 +50,14 @@ export async function renewedState(
 ): Promise<Snapshot | undefined> {
   const { link } = client.connection;
   if (!link.isRenewable || !startFor(client, identity)) return undefined;
+  const endMs = performance.now() + RENEWAL_MS_MAX;
+  const renew = () => link.renew(Math.max(endMs - performance.now(), 1), signal);
   try {
-    await link.renew(signal, REPEAT_RENEWAL_MS);
+    await client.connection.retry(renew, () => performance.now() < endMs, signal);
   } catch (error) {
     signal?.throwIfAborted();
-    const fact = `The model ${JSON.stringify(identity.model.name)} reads all its events, because renewLink has failed`;
-    client.warnings.once("renewal", `${fact}: ${messageOf(error)}`);
+    const fact = `The model ${JSON.stringify(identity.model.name)} reads all its events`;
+    client.warnings.once("renewal", `${fact}. ${messageOf(error)}`);
     return undefined;
   }
   return handedState(client, identity);
@@ -60,6 +68,12 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
   if (connection.link.start === undefined) return undefined;
   const start = parseStart(connection.link.start);
   if (start.name !== name) return undefined;
+  // After a deployment, an open page still has the code that belongs to its first link.
+  if (start.savedName !== parseStart(options.start ?? "{}").savedName) {
+    const fact = `The backend has other code for the model ${JSON.stringify(name)} than when it made the first link`;
+    warnings.once("other code of link", `${fact}, so this page reads all its events until it is loaded again.`);
+    return undefined;
+  }
   const trait = differingTrait(traitsOf(identity, options), start);
   if (trait) {
     const fact = `The model ${JSON.stringify(name)} differs in ${trait} from the one for which its link was made`;
@@ -80,7 +94,12 @@ function differingTrait(own: Traits, other: Traits): keyof Traits | undefined {
   // A page need not know the version of its backend.
   if (own.codeVersion !== "" && own.codeVersion !== other.codeVersion) return "codeVersion";
   const traits = ["initial", "erased", "lost", "from"] as const;
-  return traits.find((trait) => JSON.stringify(own[trait]) !== JSON.stringify(other[trait]));
+  return traits.find((trait) => JSON.stringify(own[trait], sortKeys) !== JSON.stringify(other[trait], sortKeys));
+}
+
+function sortKeys(_: string, value: unknown): unknown {
+  if (!isObject(value) || Array.isArray(value)) return value;
+  return Object.fromEntries(Object.entries(value).sort(([one], [other]) => (one < other ? -1 : 1)));
 }
 
 function parseStart(text: string): Start {

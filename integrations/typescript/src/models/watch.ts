@@ -16,6 +16,8 @@ import type { States } from "./states.js";
 /** The pauses in an outage are longer than those of a request, because many pages share it. */
 const FIRST_PAUSE_MS = 250;
 const PAUSE_MS_MAX = 10_000;
+/** Repeats that do not wait for the interval, because most failures are brief. */
+const QUICK_REPEATS = 3;
 /** All watchers of a model get the same events, so each saves its state more rarely than a command. */
 const SAVE_AFTER_EVENTS = 1_000;
 
@@ -62,13 +64,14 @@ export class Watch {
         folded = await this.#update(intervalMs || failures > 0 ? undefined : WAIT_SECS);
       } catch (error) {
         if (signal?.aborted || !isOutage(error)) throw error;
-        if (failures === 0) onOffline(error);
-        const pauseMs = Math.max(Math.min(FIRST_PAUSE_MS * 2 ** failures, PAUSE_MS_MAX), intervalMs);
+        if (failures === 0) await onOffline(error);
+        const pauseMsMin = failures < QUICK_REPEATS ? 0 : intervalMs;
+        const pauseMs = Math.max(Math.min(FIRST_PAUSE_MS * 2 ** failures, PAUSE_MS_MAX), pauseMsMin);
         failures++;
         await pause(pauseMs * (0.5 + Math.random()), signal);
       }
     }
-    if (failures > 0) onOnline?.();
+    if (failures > 0) await onOnline?.();
     return folded;
   }
 
