@@ -39,7 +39,8 @@ export async function subscribe(endpoint: string, accessToken: string, url: stri
   if (!response.ok) throw new Error(`Leat did not accept the subscription: ${response.status} ${await response.text()}`);
 }
 
-export function createApp(endpoint: string, accessToken: string): App {
+/** With `intervalMs`, the page asks Leat at that interval instead of waiting there. */
+export function createApp(endpoint: string, accessToken: string, intervalMs?: number): App {
   const s2 = new S2({ accessToken, endpoints: { account: endpoint, basin: endpoint } });
   const basin = s2.basin(BASIN);
   const orders = new Orders(basin);
@@ -65,7 +66,7 @@ export function createApp(endpoint: string, accessToken: string): App {
     if (resource !== "orders" || rest.length > 0) return Response.json({ message: "Not found." }, { status: 404 });
     if (request.method === "GET" && id === undefined) return Response.json(await overview.list());
     if (!/^[A-Za-z0-9-]{1,64}$/.test(id ?? "")) throw new Rejected(400, "An order id has 1 to 64 letters, digits and -.");
-    if (request.method === "GET" && action === "link") return Response.json({ url: await linkTo(id!) });
+    if (request.method === "GET" && action === "link") return Response.json({ url: await linkTo(id!), intervalMs });
     if (request.method === "GET" && action === "receipt") {
       const receipt = await receiver.receiptOf(id!);
       return receipt ? Response.json(receipt) : Response.json({ message: "This order has no receipt yet." }, { status: 404 });

@@ -11,9 +11,12 @@ type FunctionUrlEvent = {
   requestContext: { domainName: string; http: { method: string } };
 };
 
+/** A page that waits at Leat would hold one of its invocations. */
+const PAGE_INTERVAL_MS = 2_000;
+
 const { LEAT_URL, LEAT_TOKEN_SECRET } = process.env;
 const secret = await new SecretsManagerClient().send(new GetSecretValueCommand({ SecretId: LEAT_TOKEN_SECRET }));
-const app = createApp(LEAT_URL!, secret.SecretString!);
+const app = createApp(LEAT_URL!, secret.SecretString!, PAGE_INTERVAL_MS);
 
 export async function handler({ rawPath, headers, body, isBase64Encoded, requestContext }: FunctionUrlEvent) {
   const { domainName, http } = requestContext;

@@ -158,6 +158,8 @@ export async function appendEvents(stream, body) {
 const WAIT_SECS = 20
 /** Time between two such reads, so that a busy stream does not cause a request for each append. */
 const COLLECT_MS = 200
+/** Time between two checks of whether a hidden tab is shown again. */
+const HIDDEN_MS = 250
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 
@@ -202,6 +204,8 @@ async function* reconnecting(connect, signal, onstate) {
         isEmpty = false
         wait = 250
         yield batch
+        // On Lambda, each tab that follows holds an invocation.
+        if (document.hidden) break
       }
     } catch (error) {
       if (signal.aborted) return
@@ -212,6 +216,7 @@ async function* reconnecting(connect, signal, onstate) {
     if (isEmpty) onstate("reconnecting", why)
     await pause(isEmpty ? wait : 100)
     if (isEmpty) wait = Math.min(2 * wait, 8_000)
+    while (document.hidden && !signal.aborted) await pause(HIDDEN_MS)
   }
 }
 

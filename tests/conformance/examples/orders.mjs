@@ -354,6 +354,26 @@ await step("the page continues when its link has expired", async () => {
   assert.equal((await history()).length, 6)
 })
 
+await step("the page asks at intervals if the service says so, as it does on Lambda", async () => {
+  await page.route("**/link", async (route) => {
+    const link = await (await route.fetch()).json()
+    await route.fulfill({ json: { ...link, intervalMs: 50 } })
+  })
+  await page.goto("about:blank")
+  const kinds = new Set()
+  page.on("request", (request) => request.url().startsWith(leat.url) && kinds.add(request.resourceType()))
+  await page.goto(`${service.url}/?order=A1`)
+  await click("New order")
+  await click("Pay")
+  await page.locator("#events").getByText("Paid").waitFor()
+  await leat.kill()
+  await page.getByText("Connecting…", { exact: true }).waitFor()
+  await leat.start()
+  await click("Cancel")
+  await page.locator("#events").getByText("Cancelled").waitFor()
+  assert.deepEqual([(await history()).length, [...kinds]], [3, ["fetch"]])
+})
+
 await step("the link of the page permits to read this order only", async () => {
   const { url } = await (await fetch(`${service.url}/orders/A1/link`)).json()
   assert.equal((await fetch(`${url}&seq_num=0`)).status, 200)
