@@ -21,9 +21,11 @@ from rendering import page
 logger = logging.getLogger(__name__)
 
 
-def create_app(shop: AsyncEventStream, settings: Settings) -> FastAPI:
+def create_app(shop: AsyncEventStream, settings: Settings, staff_shop: AsyncEventStream | None = None) -> FastAPI:
+    """With `staff_shop`, the pages of the staff have a client of their own."""
     app = FastAPI(openapi_url=None, dependencies=[Depends(refuse_other_sites)])
     app.state.shop = shop
+    app.state.staff_shop = staff_shop or shop
     app.state.settings = settings
     app.mount("/static", Assets(directory=Path(__file__).with_name("static")))
     app.include_router(visitors.routes)

@@ -1,4 +1,4 @@
-"""What FastAPI passes to the routes: the client and the settings."""
+"""What FastAPI passes to the routes: the clients and the settings."""
 
 from dataclasses import dataclass, field
 from typing import Annotated, cast
@@ -25,4 +25,9 @@ async def shop_of(request: Request) -> AsyncEventStream:
     return cast(AsyncEventStream, request.app.state.shop)
 
 
+async def staff_shop_of(request: Request) -> AsyncEventStream:
+    return cast(AsyncEventStream, request.app.state.staff_shop)
+
+
 Shop = Annotated[AsyncEventStream, Depends(shop_of)]
+StaffShop = Annotated[AsyncEventStream, Depends(staff_shop_of)]

@@ -8,6 +8,7 @@ from urllib.parse import quote
 from uuid import uuid4
 
 import httpx2
+from leat_events import LeatError
 
 from reactions import subscribe
 from services import BASIN, STREAM, connect
@@ -59,7 +60,11 @@ class Leat:
         headers = {"authorization": f"Bearer {self.root_token}"}
         # A proxy that the environment names could not reach a Leat on this machine.
         async with httpx2.AsyncClient(base_url=self.url, timeout=TIMEOUT_SECONDS, trust_env=False) as http:
-            response = await http.request(method, f"v1/{path}", headers=headers, json=body)
+            try:
+                response = await http.request(method, f"v1/{path}", headers=headers, json=body)
+            except httpx2.TransportError as error:
+                raise LeatError(f"Leat has not answered {method} {path}: {error!r}") from error
         if not response.is_success:
-            raise RuntimeError(f"Leat has answered {method} {path} with {response.status_code}: {response.text}")
+            status = response.status_code
+            raise LeatError(f"Leat has answered {method} {path} with {status}: {response.text}", status)
         return response

@@ -12,8 +12,10 @@ BASIN = "python-ticket-shop"
 STREAM = "shop"
 
 
-def connect(url: str, token: str | None = None) -> AsyncEventStream:
-    return AsyncEventStream(url, BASIN, STREAM, token=token, events=SHOP, undeclared="error", erased="skip")
+def connect(url: str, token: str | None = None, timeout: float = 30) -> AsyncEventStream:
+    return AsyncEventStream(
+        url, BASIN, STREAM, token=token, timeout=timeout, events=SHOP, undeclared="error", erased="skip"
+    )
 
 
 url = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")

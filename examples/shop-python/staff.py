@@ -3,7 +3,7 @@
 from fastapi import APIRouter, Depends, Request, Response
 
 import commands
-from dependencies import Shop
+from dependencies import StaffShop
 from events import Price
 from forms import Count, Id, Line, Name, UtcTime
 from pages import PROGRAMME
@@ -29,7 +29,7 @@ async def sign_in(request: Request, password: Line) -> Response:
 
 
 @routes.get("")
-async def staff_page(request: Request, shop: Shop) -> Response:
+async def staff_page(request: Request, shop: StaffShop) -> Response:
     shows = await shop.state(PROGRAMME)
     revenue = await revenue_of_shows(shop)
     best = await best_customers(shop)
@@ -37,25 +37,25 @@ async def staff_page(request: Request, shop: Shop) -> Response:
 
 
 @routes.post("/shows")
-async def schedule(shop: Shop, show: Name, seats: Count, cents: Count) -> Response:
+async def schedule(shop: StaffShop, show: Name, seats: Count, cents: Count) -> Response:
     await commands.schedule(shop, show, seats, Price(cents, "EUR"))
     return redirect("/staff")
 
 
 @routes.post("/starts")
-async def set_start(shop: Shop, show: Name, start: UtcTime) -> Response:
+async def set_start(shop: StaffShop, show: Name, start: UtcTime) -> Response:
     await announce(shop, show, start)
     return redirect("/staff")
 
 
 @routes.post("/search")
-async def search(request: Request, shop: Shop, text: Line) -> Response:
+async def search(request: Request, shop: StaffShop, text: Line) -> Response:
     """With GET, the address would be in a URL, and so in logs that no erasure reaches."""
     return page(request, "customers.html", found=await search_customers(shop, text))
 
 
 @routes.post("/forget")
-async def forget(shop: Shop, customer: Id) -> Response:
+async def forget(shop: StaffShop, customer: Id) -> Response:
     await commands.forget(shop, customer)
     return redirect("/staff")
 

@@ -1,15 +1,21 @@
-"""Prepares Leat in each deployment, as a custom resource of CloudFormation."""
+"""Prepares Leat in each deployment, as a custom resource of CloudFormation.
+
+It imports the shop and its packages late, so that CloudFormation also gets an answer if they are broken.
+"""
 
 import asyncio
 import json
 import logging
 import os
+import time
 from typing import Any
 from urllib.request import Request, urlopen
 
 from functions.secrets_manager import forget_secrets, read_secret, write_token
 
 ANSWER_SECONDS = 20
+REPEAT_SECONDS = 120
+PAUSE_SECONDS = 1
 
 logger = logging.getLogger(__name__)
 
@@ -21,7 +27,7 @@ def handler(request: dict[str, Any], context: Any) -> None:
     try:
         if request["RequestType"] != "Delete":
             seconds = context.get_remaining_time_in_millis() / 1_000 - ANSWER_SECONDS
-            asyncio.run(asyncio.wait_for(prepare_leat(request["ResourceProperties"]), seconds))
+            asyncio.run(asyncio.wait_for(prepare_with_repeats(request["ResourceProperties"]), seconds))
     except Exception as error:
         logger.exception("Leat could not be prepared")
         answer |= {"Status": "FAILED", "Reason": ascii(error)[:1_000]}
@@ -30,8 +36,22 @@ def handler(request: dict[str, Any], context: Any) -> None:
     urlopen(put, timeout=ANSWER_SECONDS).close()
 
 
+async def prepare_with_repeats(properties: dict[str, str]) -> None:
+    """One throttled request must not fail a deployment, and then its rollback."""
+    from leat_events import LeatError
+
+    end = time.monotonic() + REPEAT_SECONDS
+    while True:
+        try:
+            return await prepare_leat(properties)
+        except LeatError as error:
+            if not error.is_temporary() or time.monotonic() >= end:
+                raise
+        await asyncio.sleep(PAUSE_SECONDS)
+
+
 async def prepare_leat(properties: dict[str, str]) -> None:
-    # If the bundle lacks a package, the deployment fails here with the reason, before the pages get that bundle.
+    # If the bundle lacks a package, the deployment fails here, before the pages get that bundle.
     import functions.web  # noqa: F401
     from prepare import Leat
 

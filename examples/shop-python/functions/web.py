@@ -13,6 +13,8 @@ from services import connect
 
 # A page that waited at Leat would hold an invocation for as long as it is open.
 PAGE_INTERVAL_MS = 5_000
+# While a page repeats a throttled request, it holds an invocation that Leat needs. An erasure gets more time.
+VISITOR_TIMEOUT_SECONDS = 10
 
 
 def handler(event: dict[str, Any], context: Any) -> dict[str, Any]:
@@ -31,7 +33,8 @@ def handler(event: dict[str, Any], context: Any) -> dict[str, Any]:
 
 @lru_cache(maxsize=1)
 def adapter_for(token: str, settings: Settings) -> Mangum:
-    """All invocations share one event loop and one client, with its connections, states and views."""
-    app = create_app(connect(settings.leat_url, token), settings)
+    """All invocations share one event loop and these clients, with their connections, states and views."""
+    shop = connect(settings.leat_url, token, VISITOR_TIMEOUT_SECONDS)
+    app = create_app(shop, settings, staff_shop=connect(settings.leat_url, token))
     # Mangum would begin and end a lifespan in each invocation.
     return Mangum(app, lifespan="off")

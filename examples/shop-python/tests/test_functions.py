@@ -12,6 +12,7 @@ from unittest import TestCase
 from unittest.mock import patch
 from urllib.parse import urlencode
 
+import httpx2
 from leat_events.testing import start_leat
 
 from functions import setup, web
@@ -58,8 +59,8 @@ class Functions(TestCase):
         self.assertEqual(self.deploy("Create")["Status"], "SUCCESS")
         web.forget_secrets()
 
-    def connect(self, url, token):
-        shop = connect(url, token)
+    def connect(self, *options):
+        shop = connect(*options)
         self.clients += 1
         self.addCleanup(self.loop.run_until_complete, shop.close())
         return shop
@@ -117,7 +118,7 @@ class Functions(TestCase):
         self.assertIn("Nobody was found", self.request(200, "POST", "/staff/search", text="ann"))
         self.assertIn("1 paid", self.request(200, "GET", "/staff"))
         self.assertIn("Register to order", self.request(200, "GET", "/"))
-        self.assertEqual(self.clients, 1)
+        self.assertEqual(self.clients, 2)
 
     def test_a_deployment_replaces_the_token_only_if_it_was_revoked_or_needs_another_scope(self):
         [first] = self.token_ids()
@@ -131,6 +132,25 @@ class Functions(TestCase):
         [third] = self.token_ids()
         self.assertEqual(len({first, second, third}), 3)
         self.assertEqual(json.loads(self.secrets["TOKEN_SECRET"])["id"], third)
+
+    def test_a_deployment_outlasts_throttling_and_revokes_a_token_whose_answer_was_lost(self):
+        send = httpx2.AsyncClient.request
+        failing = {"PUT", "GET", "POST", "DELETE"}
+
+        async def fail_once(http, method, *arguments, **options):
+            if method not in failing:
+                return await send(http, method, *arguments, **options)
+            failing.remove(method)
+            if method in ("PUT", "GET"):
+                return httpx2.Response(429)
+            await send(http, method, *arguments, **options)
+            raise httpx2.ReadError("the answer was lost")
+
+        self.secrets["TOKEN_SECRET"] = "{}"
+        with patch("httpx2.AsyncClient.request", fail_once), patch("functions.setup.PAUSE_SECONDS", 0):
+            self.assertEqual(self.deploy()["Status"], "SUCCESS")
+        self.assertEqual(failing, set())
+        self.assertEqual(self.token_ids(), [json.loads(self.secrets["TOKEN_SECRET"])["id"]])
 
     def test_the_pages_read_the_token_again_when_leat_has_refused_it(self):
         with patch.dict(self.secrets, TOKEN_SECRET='{"token": "an-earlier-one"}'), self.assertLogs("app"):
