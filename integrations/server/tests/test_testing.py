@@ -151,6 +151,12 @@ def test_a_missing_program_fails_with_the_remedy(program, tmp_path):
     assert "Leat was not found. Install the package leat-server, or put leat on the path." in missing.stderr
 
 
+@pytest.mark.parametrize("program", ["node"], indirect=True)
+def test_a_broken_package_fails_with_its_error(program, tmp_path):
+    write_program(tmp_path / "node_modules/leat-server/index.js", 'throw new Error("half" + " installed");')
+    assert "half installed" in run(*program, **without_package(tmp_path)).stderr
+
+
 def test_the_package_takes_precedence_over_the_path(program, tmp_path):
     write_program(tmp_path / "bin/leat", "#!/bin/sh\nexit 1\n")
     variables = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}

@@ -22,8 +22,9 @@ export function packed(name) {
 export function newProject(context, files = {}, parent = tmpdir()) {
   const folder = mkdtempSync(join(parent, "project-"));
   context.after(() => rmSync(folder, { recursive: true }));
-  for (const [name, text] of Object.entries({ "package.json": "{}", ...files }))
+  for (const [name, text] of Object.entries({ "package.json": "{}", ...files })) {
     writeFileSync(join(folder, name), text);
+  }
   return folder;
 }
 

@@ -6,6 +6,7 @@ import { spawn } from "node:child_process";
 import { createRequire } from "node:module";
 import type { Socket } from "node:net";
 import { join } from "node:path";
+import { messageOf } from "../errors.js";
 
 const SERVER_PACKAGE = "leat-server";
 const START_TIMEOUT_MS = 60_000;
@@ -95,7 +96,9 @@ export async function startLeat({ args = [] }: TestServerOptions = {}): Promise<
   const failure = timeout.aborted ? `was not ready after ${START_TIMEOUT_MS / 1_000} seconds` : "did not start";
   await stop();
   if (program.absence && (await ended) === 127) {
-    throw new Error(`Leat was not found. Install the package leat-server, or put leat on the path. ${program.absence}`);
+    throw new Error(
+      `Leat was not found. Install the package leat-server, or put leat on the path.\n${program.absence}`,
+    );
   }
   throw new Error(`Leat (${program.path}) ${failure}. Its output:\n${output}`);
 }
@@ -107,14 +110,15 @@ async function findProgram(): Promise<{ path: string; absence?: string }> {
     async () => createRequire(join(process.cwd(), "test.js"))(SERVER_PACKAGE),
     async () => import(SERVER_PACKAGE),
   ];
+  const reasons = new Set<string>();
   for (const load of loaders) {
-    // Each runtime and test runner has its own error for a missing package.
-    const server = await load().catch(() => undefined);
     try {
-      if (server) return { path: server.binaryPath() };
+      const server = await load();
+      return { path: server.binaryPath() };
     } catch (error) {
-      return { path: "leat", absence: Object(error).message };
+      // The further lines list the modules that have led here.
+      reasons.add(messageOf(error).replace(/\n.*/s, ""));
     }
   }
-  return { path: "leat", absence: "The package is not installed." };
+  return { path: "leat", absence: [...reasons].join("\n") };
 }
