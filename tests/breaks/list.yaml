@@ -824,7 +824,7 @@
   description: An erasure takes a basin without its record for one without a feed.
   test: erasure::beside_repairs::an_erasure_waits_for_the_repair_of_a_basin_whose_record_is_lost_meanwhile
   edits:
-    - file: src/service/events/erasure/stages.rs
+    - file: src/service/feed/owner.rs
       old: 'streams.items.is_empty()'
       new: 'true'
 

@@ -35,6 +35,7 @@ mod markers;
 mod members;
 mod merge;
 mod obstacles;
+mod owner;
 mod reading;
 mod rebuild;
 mod refill;
@@ -50,6 +51,7 @@ use quick_cache::sync::Cache;
 
 pub(crate) use continuation::Uncollected;
 pub(crate) use filter::{Notice, Scanned, Selection};
+pub(crate) use owner::Owner;
 pub(crate) use reading::FeedReading;
 pub(crate) use rebuild::Predecessor;
 pub(crate) use refill::FormerFeed;
@@ -350,6 +352,8 @@ impl Feeds {
                 }
             };
             let Some(feed) = feed else {
+                // The stream stays in its feed if only the record of its container is lost.
+                Owner::load(self, &member.feed.container, &stream.identity).await?;
                 return self.members().leave(stream, &member.feed).await;
             };
 

@@ -214,7 +214,7 @@ pub(super) async fn header_with_feed(
         };
         if feed.container != record.name() {
             work.loses(
-                "its feed, which needs the former name: `leat export` still reads the events, and new erasures do not reach them",
+                "its feed, which needs the former name: `leat export` still reads the events",
             );
             break;
         }

@@ -451,10 +451,12 @@ async fn sweeps_remove_the_chunks_of_a_deleted_stream_whose_tombstone_was_lost()
 
 #[apply(simulated_test!)]
 async fn an_erasure_waits_for_the_repair_of_a_basin_whose_record_is_lost_meanwhile() {
-    for is_name_taken in [false, true] {
+    for (is_saved, is_name_taken) in [(false, false), (false, true), (true, false), (true, true)] {
         let (cluster, process) = with_feed().await;
-        // The stream has then saved its position, and needs no collection.
-        clean_up(&cluster).await;
+        if is_saved {
+            // The stream has then saved its position, and needs no collection.
+            clean_up(&cluster).await;
+        }
         let eraser = cluster.process();
         eraser.faults.hold(Operation::Put, "data/");
         let lose_record = async {
@@ -477,6 +479,10 @@ async fn an_erasure_waits_for_the_repair_of_a_basin_whose_record_is_lost_meanwhi
         clean_up(&cluster).await;
         assert_eq!(secrets(&process).await, [0, 2], "{is_name_taken}");
         assert!(!has_pending_erasure(&process).await);
+        if !is_name_taken {
+            let tail = cluster.process().tail("$all").await.expect("collected");
+            assert_eq!(tail, 5, "the feed shows nothing a second time");
+        }
     }
 }
 
@@ -488,4 +494,23 @@ async fn a_basin_that_is_deleted_and_created_again_does_not_count_as_lost() {
     clean_up(&cluster).await;
     assert!(secrets(&process).await.is_empty());
     assert!(!has_pending_erasure(&process).await);
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_in_a_basin_that_a_repair_has_renamed_reaches_the_feed_of_its_former_name() {
+    let (cluster, process) = with_feed().await;
+    let record = key::basin(&basin());
+    cluster.store.delete(&record).await.expect("deleted");
+    keeping(&cluster).await;
+    repair(&cluster).await;
+    let records = process.service_list("basins/lost-").await;
+    let renamed = records[0].key.strip_prefix("basins/").expect("listed");
+    let renamed = renamed.try_into().expect("a valid name");
+
+    let eraser = cluster.process();
+    let erasures = eraser.service.erasures();
+    let erased = erasures.erase(&renamed, &name("s"), &odd()).boxed().await;
+    assert!(erased.expect("erased").is_complete);
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2]);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::engine::{self, Eraser, ManifestVersion, Task};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::feed::Feeds;
+use crate::service::feed::{Feeds, Owner};
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::storage::cas::header::State;
 use crate::storage::erasures::StoredErasure;
@@ -16,9 +16,7 @@ use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
 use crate::storage::format::{
     erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest,
 };
-use crate::storage::lost_container::LostContainer;
 use crate::storage::lost_stream::{LostStream, catalog_entries};
-use crate::types::name::StreamName;
 use crate::types::{id::ObjectId, record::FencingToken, stream::ListRequest, time::Deadline};
 
 /// Whether records are changed.
@@ -46,7 +44,7 @@ impl Stages<'_> {
         if erasure.origin.has_copies {
             return Ok(());
         }
-        let Some(name) = self.feed_name(erasure).await? else {
+        let Some(name) = self.load_owner(erasure).await?.linked_feed else {
             return Ok(());
         };
         let identity = Identity {
@@ -70,27 +68,9 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// The feed in the basin or bucket of the origin. Fails while their record is lost, because only it names the feed.
-    async fn feed_name(self, erasure: &Erasure) -> Result<Option<StreamName>> {
+    async fn load_owner(self, erasure: &Erasure) -> Result<Owner> {
         let origin = erasure.own().identity();
-        let lost = LostContainer(origin.container);
-        for name in [erasure.container(), lost.new_name(origin.kind)] {
-            if let Some(header) = self.feeds.load_header(&name).await?
-                && header.incarnation == origin.container
-            {
-                return Ok(header.feed_link().map(|link| link.config.name.clone()));
-            }
-        }
-        // A deletion frees the name only after the catalog is empty (I-10).
-        let request = ListRequest::after(None);
-        let streams = list_catalog(self.context, origin.container, &request).await?;
-        if streams.items.is_empty() {
-            return Ok(None);
-        }
-        Err(Error::Storage {
-            message: format!("the record of {} was lost", erasure.container()),
-            source: Arc::new(lost),
-        })
+        Owner::load(self.feeds, &erasure.container(), &origin).await
     }
 
     /// Advances an erasure and saves its progress, also after an error.
@@ -227,13 +207,8 @@ impl Stages<'_> {
                 .await
                 .map_err(|error| stream_error(&origin.name, error))?;
             self.feeds.settle_in_feed(&stream).await?;
-            let linked = self.feed_name(erasure).await?.map(feed_named);
-            // The record that a repair writes may no longer name the feed that the request has noted.
-            let noted = erasure.parts.get(1).map(Part::identity);
-            let unlinked =
-                noted.filter(|noted| Some(noted) != linked.as_ref() && noted.name != parked_name());
-            for feed in linked.iter().chain(&unlinked) {
-                self.add_copies(erasure, feed).await?;
+            for name in self.load_owner(erasure).await?.feeds(self.context).await? {
+                self.add_copies(erasure, &feed_named(name)).await?;
             }
         }
         // A repair lists a lost feed as a former one before it frees its name. In this order, the erasure meets one of the two.
