@@ -9,8 +9,9 @@ use crate::support::tools;
 /// The scripts, with the package that controls the browser.
 const FOLDER: &str = "tests/conformance/examples";
 /// Number of steps in the scripts, so that a missing step is noticed.
-const ORDERS_STEPS: usize = 17;
+const ORDERS_STEPS: usize = 18;
 const CHAT_STEPS: usize = 6;
+const LIVE_STEPS: usize = 7;
 
 /// A script that runs this example.
 fn script(name: &str, example: &str) -> Command {
@@ -49,4 +50,14 @@ fn the_chat_continues_its_answers_when_processes_are_killed() {
     let mut script = script("chat.mjs", "examples/chat");
     script.env("LEAT_CHROMIUM", tools::chromium());
     run(script, CHAT_STEPS);
+}
+
+#[test]
+fn a_live_page_reads_only_new_events_and_outlasts_outages() {
+    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/integrations/typescript");
+    let mut script = script("live.mjs", "integrations/typescript");
+    script
+        .env("LEAT_CLIENT", client)
+        .env("LEAT_CHROMIUM", tools::chromium());
+    run(script, LIVE_STEPS);
 }
