@@ -199,7 +199,7 @@ test("a page whose model differs warns, and folds the events itself", async (con
     [{ apply: (numbers, { data }) => [data, ...numbers] }, {}, [777, 1], /another state from the same events/],
     [{ query: [{ tags: [TAG, "secret"] }] }, {}, [777], /differs in query/],
     [{ initial: [0] }, {}, [0, 1, 777], /differs in initial/],
-    [{ erased: "deliver" }, {}, [1, 777], /differs in erased/],
+    [{ erased: "deliver" }, {}, [1, 777], /differs in erased.*"deliver" here, and "skip" in the backend/],
     [{}, { codeVersion: "2" }, [1, 777], /differs in codeVersion/],
   ];
   for (const [change, options, state, warning] of cases) {

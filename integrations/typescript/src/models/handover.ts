@@ -74,10 +74,14 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
     warnings.once("other code of link", `${fact}, so this page reads all its events until it is loaded again.`);
     return undefined;
   }
-  const trait = differingTrait(traitsOf(identity, options), start);
+  const own = traitsOf(identity, options);
+  const trait = differingTrait(own, start);
   if (trait) {
     const fact = `The model ${JSON.stringify(name)} differs in ${trait} from the one for which its link was made`;
-    warnings.once("other model of link", `${fact}, so it reads all its events. Use the same on both sides.`);
+    const values = `It has ${JSON.stringify(own[trait])} here, and ${JSON.stringify(start[trait])} in the backend`;
+    const remedy = "Give both clients the same model, and the same options events, erased and lost.";
+    const effect = "so it reads all its events, and may fail or get another state";
+    warnings.once("other model of link", `${fact}. ${values}, ${effect}. ${remedy}`);
     return undefined;
   }
   return start;
