@@ -14,10 +14,16 @@ import type { Secrets } from "./sessions.ts";
 import { staffRoutes } from "./staff.ts";
 import { visitorRoutes } from "./visitors.ts";
 
-/** The page of an order asks Leat at `leatUrl` every `intervalMs`. Without an interval, it waits there. */
-type Settings = { secrets: Secrets; leatUrl: string; intervalMs?: number };
+type Settings = {
+  secrets: Secrets;
+  leatUrl: string;
+  /** How often the page of an order asks Leat. Without an interval, it waits there. */
+  intervalMs?: number;
+  /** Another client for the public pages. */
+  visitorShop?: Shop;
+};
 
-export function createApp(shop: Shop, { secrets, leatUrl, intervalMs }: Settings): Hono {
+export function createApp(shop: Shop, { secrets, leatUrl, intervalMs, visitorShop = shop }: Settings): Hono {
   const app = new Hono();
   const contentSecurityPolicy = {
     defaultSrc: ["'self'"],
@@ -33,7 +39,7 @@ export function createApp(shop: Shop, { secrets, leatUrl, intervalMs }: Settings
     c.header("cache-control", "no-store");
     return next();
   });
-  app.route("/", visitorRoutes(shop, secrets, intervalMs));
+  app.route("/", visitorRoutes(visitorShop, secrets, intervalMs));
   app.route("/staff", staffRoutes(shop, secrets));
   app.notFound((c) => c.html(errorPage("there is no such page"), 404));
   app.onError(answerError);

@@ -8,7 +8,8 @@ await build({
   entryPoints: ["lambda.ts"],
   outfile: "dist/lambda.mjs",
   bundle: true,
-  minify: true,
+  // A minifier would hide some changes of a model or view from the client.
+  minify: false,
   platform: "node",
   format: "esm",
   // The SDK of AWS loads the modules of Node with `require`.

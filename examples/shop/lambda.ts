@@ -13,6 +13,8 @@ import { createStream, ensureToken } from "./setup.ts";
 
 /** A page that waited at Leat would hold an invocation for as long as it is open. */
 const PAGE_INTERVAL_MS = 5_000;
+/** While a page repeats a throttled request, it holds an invocation that Leat needs. An erasure gets more time. */
+const VISITOR_TIMEOUT_MS = 10_000;
 
 type Properties = { Queue: string; SecondsToPay: string };
 type StackRequest = {
@@ -76,8 +78,8 @@ function firstToken(secret: string): string {
   return /^\s*([^#\s]\S*)/m.exec(secret)?.[1] ?? secret.trim();
 }
 
-async function openShop(): Promise<Shop> {
-  return connect(url, JSON.parse(await readSecret("TOKEN_SECRET")).token);
+async function openShop(timeoutMs?: number): Promise<Shop> {
+  return connect(url, JSON.parse(await readSecret("TOKEN_SECRET")).token, timeoutMs);
 }
 
 async function openApp(shop: Shop): Promise<Hono> {
@@ -87,6 +89,7 @@ async function openApp(shop: Shop): Promise<Hono> {
     secrets: { hashKey, cookieKey, staffPassword },
     leatUrl: url,
     intervalMs: PAGE_INTERVAL_MS,
+    visitorShop: await openShop(VISITOR_TIMEOUT_MS),
   });
 }
 

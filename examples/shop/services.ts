@@ -8,10 +8,11 @@ import type { SendMail } from "./reactions.ts";
 export const BASIN = "ticket-shop";
 export const STREAM = "shop";
 
-export function connect(url: string, accessToken?: string): Shop {
+export function connect(url: string, accessToken?: string, timeoutMs?: number): Shop {
   return new EventStream({
     url,
     accessToken,
+    timeoutMs,
     basin: BASIN,
     stream: STREAM,
     events,

@@ -72,3 +72,20 @@ test("a deployment keeps the token, unless it has another scope or was revoked",
   await assert.rejects(useShop(outdated), { status: 401 });
   await useShop(await deploy({ ...outdated, scope: SCOPE }));
 });
+
+test("a deployment outlasts throttling and lost answers, and stops at a refusal", async (context) => {
+  await deploy({});
+  const send = fetch;
+  let requests = 0;
+  const { mock } = context.mock.method(globalThis, "fetch", async (...request: Parameters<typeof fetch>) => {
+    requests += 1;
+    if (requests % 3 === 1) return new Response("Rate Exceeded.", { status: 429 });
+    const response = await send(...request);
+    if (requests % 3 === 2) throw new TypeError("fetch failed");
+    return response;
+  });
+  const token = await deploy({});
+  mock.restore();
+  await useShop(token);
+  await assert.rejects(issueToken({ url, rootToken: "wrong" }, "test"), /has failed: 401/);
+});

@@ -1,10 +1,12 @@
 // Prepares Leat for the shop. Only this needs the root token, and it can be repeated.
 
 import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { BASIN, connect, STREAM } from "./services.ts";
 
 const TIMEOUT_MS = 30_000;
+const PAUSE_MS = 250;
 
 export const SCOPE = {
   basins: { exact: BASIN },
@@ -18,12 +20,16 @@ export type Token = { id: string; token: string; scope: object };
 
 export async function createStream(leat: Leat): Promise<void> {
   await connect(leat.url, leat.rootToken).setUp();
-  await call(leat, "PUT", `basins/${BASIN}/protection`, { protected: true, allows_erasure: true });
+  await call(leat, "PUT", `basins/${BASIN}/protection`, () => ({ protected: true, allows_erasure: true }));
 }
 
 export async function issueToken(leat: Leat, use: string, scope: object = SCOPE): Promise<Token> {
-  const id = `${BASIN}:${use}-${randomUUID()}`;
-  const answer = await call(leat, "POST", "access-tokens", { id, scope });
+  let id = "";
+  const answer = await call(leat, "POST", "access-tokens", () => {
+    // An attempt whose answer was lost may have used up its id.
+    id = `${BASIN}:${use}-${randomUUID()}`;
+    return { id, scope };
+  });
   return { id, token: JSON.parse(answer).access_token, scope };
 }
 
@@ -38,14 +44,23 @@ export async function ensureToken(leat: Leat, stored: Partial<Token>, store: (to
   }
 }
 
-async function call({ url, rootToken }: Leat, method: string, path: string, body?: object): Promise<string> {
-  const response = await fetch(`${url.replace(/\/$/, "")}/v1/${path}`, {
-    method,
-    headers: { "content-type": "application/json", authorization: `Bearer ${rootToken}` },
-    body: JSON.stringify(body),
-    signal: AbortSignal.timeout(TIMEOUT_MS),
-  });
-  const text = await response.text();
-  if (!response.ok) throw new Error(`Leat has answered ${method} ${path} with ${response.status}: ${text}`);
-  return text;
+/** Repeats a request that is throttled or fails. `body` is called for each attempt. */
+async function call({ url, rootToken }: Leat, method: string, path: string, body?: () => object): Promise<string> {
+  const address = `${url.replace(/\/$/, "")}/v1/${path}`;
+  const headers = { "content-type": "application/json", authorization: `Bearer ${rootToken}` };
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  let failure = "";
+  while (!signal.aborted) {
+    try {
+      const response = await fetch(address, { method, headers, body: JSON.stringify(body?.()), signal });
+      const text = await response.text();
+      if (response.ok || (method === "DELETE" && response.status === 404)) return text;
+      failure = `${response.status} ${text}`;
+      if (response.status !== 429 && response.status < 500) break;
+    } catch (error) {
+      failure ||= String(error);
+    }
+    await sleep(PAUSE_MS);
+  }
+  throw new Error(`${method} ${address} has failed: ${failure}`);
 }

@@ -25,6 +25,10 @@ Parameters:
     Type: String
     Default: ''
     Description: Output HashKeySecret of that stack
+  ExistingBackupBucket:
+    Type: String
+    Default: ''
+    Description: Output BackupBucketName of that stack. Without it, no later erasure reaches the old backup
 
 Rules:
   # With another key, each address could be registered a second time.
@@ -36,6 +40,7 @@ Rules:
 
 Conditions:
   CreateHashKey: !Equals [!Ref ExistingHashKey, '']
+  HasBackup: !Not [!Equals [!Ref BackupIntervalHours, 0]]
 
 Globals:
   Function:
@@ -64,6 +69,7 @@ Resources:
         AlarmEmail: !Ref AlarmEmail
         BackupIntervalHours: !Ref BackupIntervalHours
         ExistingBucket: !Ref ExistingBucket
+        ExistingBackupBucket: !Ref ExistingBackupBucket
 
   Web:
     Type: AWS::Serverless::Function
@@ -118,9 +124,29 @@ Resources:
     UpdateReplacePolicy: Delete
     Properties:
       VisibilityTimeout: 360
+      MessageRetentionPeriod: 1209600
       RedrivePolicy:
         deadLetterTargetArn: !GetAtt DeadLetters.Arn
         maxReceiveCount: 10
+
+  # Leat counts an event in the queue as delivered, so its alarms do not notice a trigger that has stopped.
+  QueueAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: An event has waited 15 minutes for its reaction. The queue deletes it after 14 days
+      Namespace: AWS/SQS
+      MetricName: ApproximateAgeOfOldestMessage
+      Dimensions:
+        - Name: QueueName
+          Value: !GetAtt Queue.QueueName
+      Statistic: Maximum
+      Period: 300
+      EvaluationPeriods: 1
+      Threshold: 900
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+      OKActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
 
   DeadLetters:
     Type: AWS::SQS::Queue
@@ -244,6 +270,10 @@ Outputs:
   BucketName:
     Description: Bucket with the data; deleting the stack does not delete it
     Value: !GetAtt Leat.Outputs.BucketName
+  BackupBucketName:
+    Condition: HasBackup
+    Description: Bucket with the backup; deleting the stack does not delete it
+    Value: !GetAtt Leat.Outputs.BackupBucketName
   HashKeySecret:
     Description: Secret with the hash key; deleting the stack does not delete it
     Value: !If [CreateHashKey, !GetAtt HashKey.Id, !Ref ExistingHashKey]

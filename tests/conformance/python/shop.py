@@ -78,10 +78,10 @@ def use_in_browser(url: str, password: str, reading: str) -> None:
 @step("the copy installs, and passes its tests")
 def install() -> None:
     readme = (copy.folder / "README.md").read_text()
-    for command in [*copy.kind.install, copy.kind.test, copy.kind.start, copy.kind.deploy]:
+    for command in [*copy.kind.prepare, copy.kind.test, copy.kind.start, copy.kind.deploy]:
         assert command in readme, f"the README lacks `{command}`"
     copy.run(shlex.join([str(ROOT / "examples/vendor"), "client", "server"]))
-    for command in [*copy.kind.install, copy.kind.test]:
+    for command in [*copy.kind.prepare, copy.kind.test]:
         copy.run(command)
 
 
@@ -189,7 +189,8 @@ def take_over() -> None:
     assert "needs ExistingHashKey" in failure_of(deploy, bucket)
     shop.name = "successor"
     leat.outputs = {}
-    deploy(bucket, key)
+    deploy(bucket, key, "BackupIntervalHours=24", "ExistingBackupBucket=retained")
+    assert shop.outputs["BackupBucketName"] == "retained"
     assert "1 free" in front_page(shop_url)
     assert token_ids() == [json.loads(secret("Token"))["id"]]
     assert "/successor-" in call_leat("GET", subscription("mails"))["queue"]

@@ -26,14 +26,14 @@ class Kind:
     """The basin of a shop, and the commands of its README."""
 
     basin: str
-    install: list[str]
+    prepare: list[str]
     test: str
     start: str
     deploy: str
 
 
 KINDS = {
-    "shop": Kind("ticket-shop", [], "npm test", "npm start", "npm run deploy --"),
+    "shop": Kind("ticket-shop", ["npm run check"], "npm test", "npm start", "npm run deploy --"),
     "shop-python": Kind(
         "python-ticket-shop",
         ["python3 -m venv .venv", "pip install -r requirements-local.txt vendor/*.whl"],
@@ -125,9 +125,12 @@ class Copy:
         nested.parent.mkdir(exist_ok=True)
         nested.write_text(json.dumps(Translator({}, Parser()).translate(template, {})))
         # Its functions run on this machine.
-        self.edit_template(r"Runtime: python3\.\d+", f"Runtime: python3.{sys.version_info.minor}")
+        if self.kind is KINDS["shop-python"]:
+            self.edit_template(r"Runtime: python3\.\d+", f"Runtime: python3.{sys.version_info.minor}")
         self.edit_template(r"\[arm64\]", f"[{platform.machine().replace('aarch64', 'arm64')}]")
 
     def edit_template(self, pattern: str, replacement: str) -> None:
         path = self.folder / "template.yaml"
-        path.write_text(re.sub(pattern, replacement, path.read_text()))
+        edited, count = re.subn(pattern, replacement, path.read_text())
+        assert count > 0, f"the template lacks {pattern}"
+        path.write_text(edited)

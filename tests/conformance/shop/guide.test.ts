@@ -43,7 +43,7 @@ for (const [language, sources] of Object.entries(SOURCES)) {
 }
 
 test("the shops have the same stack and style", () => {
-  const shared = (path: string) => read(path).replace(/^ +(Runtime|Handler): .*/gm, "")
+  const shared = (path: string) => read(path).replace(/^ *(Runtime:|Handler:|stack_name) .*/gm, "")
   for (const name of ["template.yaml", "samconfig.toml", "static/style.css"]) {
     assert.equal(shared(`examples/shop-python/${name}`), shared(`examples/shop/${name}`))
   }
