@@ -27,7 +27,7 @@ export function createApp(shop: Shop, { secrets, leatUrl, intervalMs, visitorSho
   const app = new Hono();
   const contentSecurityPolicy = {
     defaultSrc: ["'self'"],
-    connectSrc: [new URL(leatUrl).origin],
+    connectSrc: ["'self'", new URL(leatUrl).origin],
     formAction: ["'self'"],
     frameAncestors: ["'none'"],
   };

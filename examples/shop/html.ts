@@ -86,6 +86,7 @@ export function staffPage(shows: { show: string }[], revenue: Revenue[], best: S
         <label>Price in cents <input name="cents" type="number" min="0" required /></label>
         <button>Schedule</button>
       </form>
+      <p>Newest show: ${shows.at(-1)?.show ?? "none"}</p>
       <h2>Announce its start</h2>
       <p>Guests who have paid by the day before get a reminder.</p>
       <form method="post" action="/staff/starts">

@@ -8,6 +8,7 @@ export function linkTo(shop: Shop, order: string): Promise<Link> {
   return shop.link([{ tags: [`order:${order}`] }], { expiresIn: 3_600 });
 }
 
+/** The browser lacks the options of services.ts. So a model of events that you erase needs its own `erased: "skip"`. */
 export function statusOf(order: string): Model<string, ShopEvent> {
   return {
     name: "status-1",

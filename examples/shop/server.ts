@@ -2,7 +2,8 @@
 
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { mkdir, writeFile } from "node:fs/promises";
+import { existsSync } from "node:fs";
+import { mkdir, readFile, writeFile } from "node:fs/promises";
 import type { AddressInfo } from "node:net";
 import { serve } from "@hono/node-server";
 import { startLeat } from "leat-events/testing";
@@ -11,16 +12,25 @@ import { reactions, subscribe } from "./reactions.ts";
 import { connect, sendMail } from "./services.ts";
 import { createStream, issueToken } from "./setup.ts";
 
+const TOKEN_FILE = "leat-data/root-token";
 const { PORT = "3000", SECONDS_TO_PAY = "900" } = process.env;
 const secrets = { hashKey: "a local hash key", cookieKey: "a local cookie key", staffPassword: "staff" };
 
+function fail({ message }: Error): never {
+  console.error(message.trim());
+  if (message.includes("in use")) console.error("The shop needs the port PORT and the next one. Set PORT to another.");
+  process.exit(1);
+}
+
 // Leat checks tokens here, too, so you notice a missing right before you deploy.
-const rootToken = randomUUID();
 await mkdir("leat-data", { recursive: true });
-await writeFile("leat-data/root-token", rootToken, { mode: 0o600 });
+if (!existsSync(TOKEN_FILE)) await writeFile(TOKEN_FILE, randomUUID(), { mode: 0o600 });
+const rootToken = (await readFile(TOKEN_FILE, "utf8")).trim();
+// With the same port at each start, open pages find Leat again.
+const leatPort = PORT === "0" ? 0 : Number(PORT) + 1;
 const { url } = await startLeat({
-  args: ["--store", "./leat-data/store", "--root-token-file", "leat-data/root-token"],
-});
+  args: ["--store", "./leat-data/store", "--root-token-file", TOKEN_FILE, "--listen", `127.0.0.1:${leatPort}`],
+}).catch(fail);
 await createStream({ url, rootToken });
 const { token } = await issueToken({ url, rootToken }, "local");
 
@@ -29,10 +39,10 @@ const app = createApp(shop, { secrets, leatUrl: url });
 const react = shop.fetchHandler(reactions(shop, sendMail));
 app.post("/hook", (c) => react(c.req.raw));
 const server = serve({ fetch: app.fetch, hostname: "127.0.0.1", port: Number(PORT) });
-await once(server, "listening");
+await once(server, "listening").catch(fail);
 
 const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 await subscribe(connect(url, rootToken), { url: `${address}/hook` }, Number(SECONDS_TO_PAY) * 1_000);
-console.log(`The console of Leat is at ${url}, and its token is in leat-data/root-token.`);
+console.log(`The console of Leat is at ${url}, and its token is in ${TOKEN_FILE}.`);
 console.log(`The password of the staff is "${secrets.staffPassword}".`);
 console.log(`The shop is open at ${address}`);
