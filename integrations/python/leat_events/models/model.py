@@ -137,6 +137,7 @@ class Model(Generic[S]):
         return self.apply is take_unit
 
     def fold(self, state: S, events: Iterable[StoredEvent]) -> S:
+        """Applies the events in their order, and returns the resulting state. It may change `state`."""
         for event in events:
             state = self.apply(state, self._events.decode(event))
             if state is None and not self._may_be_none:
@@ -144,6 +145,7 @@ class Model(Generic[S]):
         return state
 
     def units_left(self, state: S) -> float:
+        """Returns the result of `left` for a state, or 0 if the model counts nothing."""
         left = 0 if self._left is None else self._left(state)
         if not isinstance(left, int | float) or math.isnan(left):
             raise TypeError(f"left of the model {self.name!r} must return a number, but has returned {left!r}")
@@ -158,6 +160,7 @@ class Model(Generic[S]):
         return self._codec.decode(json.loads(text))
 
     def from_json(self, text: str) -> S:
+        """Returns the state from which `to_json` has made this text."""
         decoded = self.encoded_value(text)
         state: S = decoded if self._decode is None else self._decode(decoded)
         return state
