@@ -7,6 +7,7 @@ import { parse } from "yaml";
 const source = readFileSync(`${import.meta.dirname}/../docs/openapi.yaml`, "utf8");
 const api = parse(source);
 const renderer = await createOpenApiMarkdownRenderer(source);
+/** @type {{ mode: "linked", resolveUrl: (schema: { name: string }) => string }} */
 const schemaReferences = { mode: "linked", resolveUrl: ({ name }) => `../schemas/${name}.md` };
 
 function write(page, ...lines) {

@@ -71,6 +71,8 @@ class Pages:
         for block in blocks:
             # The generator loses items of a list in which only some have blank lines around them.
             block.hidden = False
+            if block.info == "mermaid":
+                block.content += '%%{init: {"flowchart": {"wrappingWidth": 320}}}%%\n'
             for token in [block, *(block.children or [])]:
                 if token.type == "code_inline" and "|" in token.content:
                     # In a table, the generator would show the backslash that escapes the bar.

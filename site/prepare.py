@@ -1,8 +1,10 @@
 """Writes the pages and the configuration for the generator, with docs/README.md as the menu."""
 
 import json
+import os
 import re
 import sys
+import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -66,6 +68,10 @@ def title(page: Path) -> str:
     return heading[1].replace("\\", "") if heading else page.stem
 
 
+def shops_first(page: Path) -> tuple[bool, Path]:
+    return not page.parent.name.startswith("shop"), page
+
+
 def names(entry: Entry) -> list[str]:
     [content] = entry.values()
     return [content] if isinstance(content, str) else [name for inner in content for name in names(inner)]
@@ -75,16 +81,20 @@ def main(work: Path, url: str) -> None:
     pages = Pages(work)
     menu = Menu(pages)
     design: Entry = {"Design": menu.entries([ROOT / "ARCHITECTURE.md", *sorted(ROOT.glob("docs/design/*.md"))])}
+    examples: Entry = {"Examples": menu.entries(sorted(ROOT.glob("examples/*/README.md"), key=shops_first))}
     manual = menu.manual()
     unlisted = sorted(set(ROOT.glob("docs/*.md")) - menu.listed)
     references = [menu.reference(work / index) for index in REFERENCES.values()]
-    examples: Entry = {"Examples": menu.entries(sorted(ROOT.glob("examples/*/README.md")))}
     others = [*sorted(ROOT.glob("*.md")), *sorted(page for page in pages.added if page.suffix == ".md")]
     project: Entry = {"Project": menu.entries(others)}
 
     config = yaml.safe_load((ROOT / "site/zensical.yml").read_text())
     config["site_url"] = url
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["version"]
+    config["site_name"] = f"Leat {version}"
     config["nav"] = [{"Manual": manual}, examples, {"Reference": references}, design, project]
+    if repository := os.environ.get("GITHUB_REPOSITORY"):
+        config["nav"].append({"GitHub": f"https://github.com/{repository}"})
     sections = {label: names(entry) for entry in [*manual, examples, *references] for label in entry}
     config["plugins"]["llmstxt"]["sections"] = sections | {"Optional": names(design) + names(project)}
     (work / "mkdocs.yml").write_text(json.dumps(config, indent=2))

@@ -9,13 +9,8 @@ from typing import Any
 import griffe
 
 CLIENT = Path(__file__).resolve().parent.parent / "integrations/python"
-MODULES = [
-    "leat_events",
-    "leat_events.sqlite",
-    "leat_events.postgres",
-    "leat_events.testing",
-    "leat_events_pytest",
-]
+# Programs import the items of these modules from `leat_events` itself, or not at all.
+INNER = {"async_stream", "connections", "deliveries", "errors", "event_types", "handlers", "stream", "transport"}
 
 
 class ExamplesAsCode(griffe.Extension):  # type: ignore[misc, unused-ignore]
@@ -50,7 +45,9 @@ def summary(item: Any) -> str:
 
 def main(folder: Path) -> None:
     index = ["# Python reference", "| Module | Description |", "|-|-|"]
-    for name in MODULES:
+    files = sorted(CLIENT.glob("leat_events/[!_]*.py"))
+    submodules = [f"leat_events.{file.stem}" for file in files if file.stem not in INNER]
+    for name in ["leat_events", *submodules, "leat_events_pytest"]:
         module = griffe.load(name, search_paths=[CLIENT])
         write_module(module, folder / name)
         index.append(f"| [`{name}`]({name}/README.md) | {summary(module)} |")

@@ -1,7 +1,7 @@
 // Configures the reference of the TypeScript client, with each entry point that its package exports.
 import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { Converter } from "typedoc";
+import { Comment, Converter } from "typedoc";
 
 const client = resolve(import.meta.dirname, "../integrations/typescript");
 const { name, exports } = JSON.parse(readFileSync(`${client}/package.json`, "utf8"));
@@ -13,16 +13,22 @@ const entryPoints = Object.entries(exports)
     source: resolve(client, files.default.replace("dist/", "src/").replace(/\.js$/, ".ts")),
   }));
 
-function nameModulesAsImported(application) {
+// Names each module as programs import it, and describes it with the first line of its file.
+function describeModules(application) {
   application.converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
-    project.children.forEach((module, index) => (module.name = entryPoints[index].importedAs));
+    project.children.forEach((module, index) => {
+      const { importedAs, source } = entryPoints[index];
+      const [firstLine] = readFileSync(source, "utf8").split("\n");
+      module.name = importedAs;
+      module.comment = new Comment([{ kind: "text", text: firstLine.replace("// ", "") }]);
+    });
   });
 }
 
 export default {
   name: "TypeScript reference",
   entryPoints: entryPoints.map(({ source }) => source),
-  plugin: ["typedoc-plugin-markdown", nameModulesAsImported],
+  plugin: ["typedoc-plugin-markdown", describeModules],
   readme: "none",
   disableSources: true,
   excludeExternals: true,

@@ -1,6 +1,5 @@
-# The configuration of Zensical. prepare.py adds the address, the menu and the sections of llms.txt.
+# The configuration of Zensical. prepare.py adds the name, the address, the menu and the sections of llms.txt.
 # Paths are relative to target/site. With `repo_url`, each visitor's browser would ask GitHub for statistics.
-site_name: Leat
 site_description: A serverless event store and stream store on an object-store bucket
 docs_dir: pages
 site_dir: html

@@ -6,14 +6,16 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { chromium } from "playwright-core";
 
-const folder = join(import.meta.dirname, "../target/site/html");
+const folder = join(import.meta.dirname, "../../target/site/html");
 const base = "http://127.0.0.1:8000/below/a/path/";
 const read = (name) => readFileSync(join(folder, name), "utf8");
 const files = readdirSync(folder, { recursive: true });
 const pagesWith = (text) => files.filter((name) => name.endsWith(".html") && read(name).includes(text));
 
+const programs = ['"${LEAT_TEST_CHROMIUM:-chromium}"', "chromium-browser", "google-chrome"];
+const findBrowser = programs.map((program) => `command -v ${program}`).join(" || ");
 const browser = await chromium.launch({
-  executablePath: process.env.LEAT_CHROMIUM ?? execSync("command -v chromium", { encoding: "utf8" }).trim(),
+  executablePath: execSync(findBrowser, { encoding: "utf8" }).trim(),
 });
 after(() => browser.close());
 
