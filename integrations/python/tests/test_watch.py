@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from contextlib import suppress
+from dataclasses import make_dataclass
 from pathlib import Path
 from random import Random
 from unittest import TestCase
@@ -12,7 +13,7 @@ from unittest.mock import patch
 from simulation import in_lockstep, simulate, wait_for
 from support import ClientCase, call, everywhere, needs_leat, recorded_requests
 
-from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model
+from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, event_type
 from leat_events.http.connections import Response
 from leat_events.memory import MemorySender
 
@@ -113,6 +114,12 @@ class Watching(ClientCase):
         self.assertEqual(json.loads(text)["folded"]["state"], [[42, {"$name": "</script>"}], []])
         for apply in (lambda *_: {1}, lambda *_: {1: 2}, lambda *_: [[]] * 2):
             self.assertRaisesRegex(TypeError, "not plain JSON", self.stream.link, Model("odd", LIST, [], apply))
+
+    def test_the_link_for_a_model_names_the_types_that_a_page_must_declare(self):
+        late = event_type("late", make_dataclass("Late", []), tags=lambda _: ["list"], stored_as=["overdue", "late"])
+        typed = Model("typed", late.query(), [], keep_three)
+        for link in (self.new_stream(events=late).link(SUM), self.stream.link(typed)):
+            self.assertEqual(json.loads(link.start)["declared"], [["late", 1, ["late", "overdue"]]])
 
 
 async def lose():

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { EventStream } from "leat-events";
+import { defineEvents, EventStream } from "leat-events";
 import type { Link, Model, Options } from "leat-events";
 import { added, gate, MINE, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
 import type { Added, Fault } from "./support.js";
@@ -207,5 +207,18 @@ test("a page whose model differs warns, and folds the events itself", async (con
     assert.deepEqual(await page.state({ ...latest, ...change }), state);
     assert.notEqual(traffic.events, 0);
     assert.match(String(warn.mock.calls.at(-1)?.arguments[0]), warning);
+  }
+});
+
+test("a page fails unless it declares the events as its backend does", async () => {
+  const { stream, options } = await setUp();
+  await stream.append(added(1));
+  const events = defineEvents({ added: { version: 2, upcast: { 1: (euros: number) => 100 * euros } } });
+  const model = { ...latest, apply: (_: number[], { data }: { data?: unknown }) => [Number(data)] };
+  const link = await new EventStream({ ...options, events }).link(model);
+  assert.deepEqual(await next(new EventStream({ ...link, events }).watch(model)), [100]);
+  for (const others of [undefined, defineEvents({ added: {} })]) {
+    const states = new EventStream({ ...link, events: others }).watch(model);
+    await assert.rejects(next(states), /declares the event "added" with version 2.*the option events/);
   }
 });

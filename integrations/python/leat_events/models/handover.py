@@ -16,6 +16,7 @@ def start_of(folded: Folded, *, lost: str, code_version: str) -> str:
     start: Json = {
         "name": model.name,
         "savedName": folded.identity.saved_name,
+        "declared": model.declared_types,
         "query": model.query,
         "initial": for_page(model, model.initial_json),
         "erased": folded.identity.erased,

@@ -66,16 +66,25 @@ export class Declarations {
 
   /** Stands for the types that a query can match: `types` for names and versions, `code` for schemas and casts. */
   identityOf(query: Query): { types: string; code: string } {
-    const canMatch = (type: EventType, { types }: QueryItem) =>
-      !types?.length || types.some((name) => this.#byName.get(name) === type);
-    const matched = this.#types.filter((type) => itemsOf(query).some((item) => canMatch(type, item)));
-    const types = matched.map(({ name, version, storedAs }) => JSON.stringify([name, version, storedAs.toSorted()]));
+    const matched = this.#matching(query);
+    const types = matched.map((type) => JSON.stringify(signatureOf(type)));
     const casts = matched.flatMap(({ upcast, downcast }) => Object.values({ ...upcast, ...downcast }));
     const schemas = matched.map(({ schema }) => `schema ${hashSchema(schema)}`);
     // The result of a client that delivers undeclared events can contain some.
     const isOpen = itemsOf(query).some((item) => !item.types?.length || !item.types.every((name) => this.has(name)));
     if (isOpen && this.#undeclared === "error") types.push("no others");
     return { types: types.join(), code: [...schemas, ...casts.map(hashCode)].join() };
+  }
+
+  /** Describes the types that a query can match. */
+  signaturesOf(query: Query): Signature[] {
+    return this.#matching(query).map(signatureOf);
+  }
+
+  #matching(query: Query): EventType[] {
+    const canMatch = (type: EventType, { types }: QueryItem) =>
+      !types?.length || types.some((name) => this.#byName.get(name) === type);
+    return this.#types.filter((type) => itemsOf(query).some((item) => canMatch(type, item)));
   }
 
   /** Checks a new event, and returns its stored form. */
@@ -285,4 +294,11 @@ function withIssues(error: Error, issues: readonly SchemaIssue[] | undefined): E
 
 function without<Fields extends object>(object: Fields | undefined, ...names: string[]): Fields {
   return Object.fromEntries(Object.entries(object ?? {}).filter(([name]) => !names.includes(name))) as Fields;
+}
+
+/** The part of a declaration that is the same in each bundle and language. */
+export type Signature = [name: string, version: number, storedAs: string[]];
+
+function signatureOf({ name, version, storedAs }: EventType): Signature {
+  return [name, version, storedAs.toSorted()];
 }

@@ -44,8 +44,8 @@ export class CurrentLink {
     const timer = setTimeout(() => limit.abort(new Error("it has not returned in time")), limitMs);
     try {
       const issued = await untilAborted(untilAborted(this.#renewLink?.(), limit.signal), signal);
-      if (!issued) return false;
-      if (!isLink(issued.link)) throw new TypeError("it must return the result of the method link");
+      if (issued === null) return false;
+      if (!issued || !isLink(issued.link)) throw new TypeError("it must return the result of the method link");
       this.#issued = issued;
       return true;
     } catch (cause) {

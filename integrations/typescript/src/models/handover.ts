@@ -7,6 +7,7 @@ import type { Cursor, Options, Query } from "../common/types.js";
 import { messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { canonicalQuery } from "../events/queries.js";
+import type { Signature } from "../events/stored-form.js";
 import type { Folded, Snapshot } from "./fold.js";
 import { NO_SAMPLE } from "./identity.js";
 import type { Identity, Sample } from "./identity.js";
@@ -22,13 +23,20 @@ type Start = Traits & {
   name: string;
   /** Stands for the code of the backend. */
   savedName: string;
+  declared: Signature[];
   folded?: { state: unknown; sample?: Sample; cursor: Cursor; edition: string };
 };
 
 /** Returns the field `start` for a link. If no fold may begin with this state, it only describes the model. */
 export function startOf(folded: Folded, options: Options<"deliver">): string {
   const { identity, json, sample, cursor, edition, flaw } = folded;
-  const start: Start = { name: identity.model.name, savedName: identity.savedName, ...traitsOf(identity, options) };
+  const declared = identity.declarations.signaturesOf(identity.model.query);
+  const start: Start = {
+    name: identity.model.name,
+    savedName: identity.savedName,
+    declared,
+    ...traitsOf(identity, options),
+  };
   if (!flaw && edition !== undefined) start.folded = { state: JSON.parse(json), sample, cursor, edition };
   // A backend may put the link into a script element, which the text of a user must not end.
   return JSON.stringify(start).replaceAll("<", "\\u003c");
@@ -74,6 +82,7 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
     warnings.once("other code of link", `${fact}, so this page reads all its events until it is loaded again.`);
     return undefined;
   }
+  checkDeclarations(identity, start);
   const own = traitsOf(identity, options);
   const trait = differingTrait(own, start);
   if (trait) {
@@ -85,6 +94,16 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
     return undefined;
   }
   return start;
+}
+
+/** Without the declarations, the page would misread events, also if it folded all of them itself. */
+function checkDeclarations(identity: Identity, start: Start): void {
+  const own = identity.declarations.signaturesOf([]).map((type) => JSON.stringify(type));
+  const missing = start.declared.find((type) => !own.includes(JSON.stringify(type)));
+  if (!missing) return;
+  const [name, version, storedAs] = missing.map((part) => JSON.stringify(part));
+  const fact = `The backend of this link declares the event ${name} with version ${version} and storedAs ${storedAs}`;
+  throw new TypeError(`${fact}, and this client does not. Give it the same declarations in the option events.`);
 }
 
 function traitsOf({ model, initialJson, erased }: Identity, options: Options<"deliver">): Traits {
