@@ -129,6 +129,11 @@ class Model(Generic[S]):
         return *self._own_code, self._events.types(), *self._events.code()
 
     @property
+    def declared_types(self) -> list[tuple[str, int, list[str]]]:
+        """The name, version and stored names of each declared type that the query can match."""
+        return [declared.signature for declared in self._events.declarations.matching(self.query)]
+
+    @property
     def has_own_encoding(self) -> bool:
         return self._encode is not None
 
