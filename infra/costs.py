@@ -76,7 +76,10 @@ QUEUE_MS = 15
 RARE_APPEND = (2, 0, 0, 1, 1)
 QUIET_ORDER = (14.7, 16.7, 0, 9, 9)
 QUIET_ORDER_WITH_REACTION = (21.3, 50, 16, 14, 9)
+QUIET_ORDER_WITH_DEADLINE = (22.7, 73, 20, 15, 9)
+QUIET_ORDER_WITH_PAGE = (23.6, 139.3, 21, 75.3, 9)
 SWEEP_WITH_SUBSCRIPTION = (5, 4, 0, 1, 0)
+PAGE_INTERVAL_SECONDS = 5
 # A command every minute, and five for each order.
 QUIET_ORDERS_MONTH = HOURS * 60 // 5
 SWEEPS_MONTH = HOURS * 6
@@ -198,7 +201,8 @@ IDLE_SUBSCRIPTIONS = (
 METRICS_LOG_MONTH = HOURS * 60 * LOG_METRICS * LOG_GB / 1e9
 
 SHOP = {
-    "orders with their reactions": QUIET_ORDERS_MONTH / MILLION * quiet(QUIET_ORDER_WITH_REACTION),
+    "orders with their reactions and deadlines": QUIET_ORDERS_MONTH / MILLION * quiet(QUIET_ORDER_WITH_DEADLINE),
+    "their pages": QUIET_ORDERS_MONTH / MILLION * (quiet(QUIET_ORDER_WITH_PAGE) - quiet(QUIET_ORDER_WITH_DEADLINE)),
     "[fixed costs](#without-traffic), with subscriptions": sum(IDLE.values()) + IDLE_SUBSCRIPTIONS,
     # The metrics of the functions and of the cost alarm, and the logs of one environment for requests and one for deliveries.
     "[metrics for CloudWatch](#metrics)": (FUNCTION_METRICS + 1) * CUSTOM_METRIC + 2 * METRICS_LOG_MONTH,
@@ -274,6 +278,8 @@ def tables():
     loads = {
         "an order": QUIET_ORDER,
         "an order with its reaction": QUIET_ORDER_WITH_REACTION,
+        "the same with its deadline": QUIET_ORDER_WITH_DEADLINE,
+        "the same with its page": QUIET_ORDER_WITH_PAGE,
         "a single append every five minutes": RARE_APPEND,
     }
     yield "quiet", table(
@@ -379,9 +385,14 @@ def sentences():
     yield "infra/COSTS.md", f"the log costs ${money(LOG_LEAT * MILLION * LOG_GB / 1e9)} per million requests"
     yield "infra/COSTS.md", f"Subscriptions add ${money(IDLE_SUBSCRIPTIONS)} for two metrics"
     yield "infra/COSTS.md", f"that makes {QUIET_ORDERS_MONTH:,} orders a month"
+    yield "infra/COSTS.md", f"they would cost at least ${HOURS * follow_hour(FOLLOW_IDLE):.0f} a month"
+    asking = 86400 / PAGE_INTERVAL_SECONDS / MILLION * function(READ)
+    yield "infra/COSTS.md", f"Every {PAGE_INTERVAL_SECONDS} seconds, that is ${asking:.3f} a day"
+    yield "infra/COSTS.md", f"about {PAGE_INTERVAL_SECONDS * 1000 / (GET_MS + OTHER_MS) // 10 * 10:.0f} such clients"
+    yield "infra/COSTS.md", f"adds ${money(4 * SECRET + 2 * ALARM + QUEUE_POLLS_MONTH / MILLION * QUEUE_REQUESTS)} for four secrets"
     yield "docs/performance.md", f"| $ per million | {BUSY_SERVER} |"
 
-    yield "README.md", f"about ${sum(SHOP.values()):.0f} a month, plus storage"
+    yield "README.md", f"about ${sum(SHOP.values()):.0f} a month, plus storage and your application"
     yield "README.md", f"about ${function(LONE):.0f} in a series, or ${quiet(RARE_APPEND):.0f} if they are five minutes apart"
     yield "README.md", f"${BUSY_SERVER}, plus ${SERVER_MONTH:.0f} a month for the server"
     yield "README.md", f"${money(sum(IDLE.values()))}, plus storage"

@@ -130,7 +130,6 @@ LOADS = [
     Load("the same with a deadline", command, 60, EVENTS_OF_TAG, tuple(SUBSCRIPTIONS), unit_deliveries=2),
     Load("the same with a page", command, 60, EVENTS_OF_TAG, tuple(SUBSCRIPTIONS), unit_deliveries=2, has_page=True),
     Load("a sweep of a store with a subscription", sweep, 300, subscriptions=("mails",)),
-    Load("a sweep with all subscriptions", sweep, 300, subscriptions=tuple(SUBSCRIPTIONS)),
 ]
 
 
