@@ -17,7 +17,7 @@ templates.globals["new_id"] = uuid4
 
 def page(request: Request, template: str, **values: object) -> Response:
     leat = urljoin(settings_of(request).leat_url, "/")
-    policy = f"default-src 'self'; connect-src {leat}; form-action 'self'; frame-ancestors 'none'"
+    policy = f"default-src 'self'; connect-src 'self' {leat}; form-action 'self'; frame-ancestors 'none'"
     headers = {
         "cache-control": "no-store",
         "content-security-policy": policy,

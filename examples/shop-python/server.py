@@ -33,7 +33,16 @@ def main() -> None:
     if not token_file.exists():
         token_file.write_text(secrets.token_hex(24))
     os.environ["PATH"] = os.pathsep.join([str(FOLDER / "vendor/bin"), *os.get_exec_path()])
-    with start_leat("--store", str(DATA / "store"), "--root-token-file", str(token_file)) as server:
+    # With the same port at each start, open pages find Leat again.
+    leat_port = 0 if port == "0" else int(port) + 1
+    flags = [f"--store={DATA / 'store'}", f"--root-token-file={token_file}", f"--listen=127.0.0.1:{leat_port}"]
+    try:
+        server = start_leat(*flags)
+    except FileNotFoundError:
+        raise SystemExit('Leat is missing. Run "path/to/leat/examples/vendor server" in this folder.') from None
+    except RuntimeError as error:
+        raise SystemExit(f"{error}The shop gives Leat the port after PORT, and the folder leat-data.") from None
+    with server:
         asyncio.run(serve(Leat(server.url, token_file.read_text().strip()), listener))
 
 

@@ -6,6 +6,7 @@ const output = /** @type {HTMLElement} */ (document.querySelector("[role=status]
 const warning = document.getElementById("stale");
 const { link, order, intervalMs } = output.dataset;
 
+// The browser lacks the options of services.py. So a model of events that you erase needs its own `erased: "skip"`.
 /** @type {import("./leat-events.js").Model<string>} */
 const statusOfOrder = {
   name: "status-1",

@@ -71,6 +71,7 @@ class Pages(IsolatedAsyncioTestCase):
     async def test_the_first_page_has_the_ten_newest_shows(self):
         for number in range(10):
             await self.submit(self.clerk, "/staff/shows", show=f"folk {number}", seats=1, cents=1)
+        self.expect(await self.clerk.get("/staff"), 200, "Newest show: folk 9")
         newest = await self.ann.get("/")
         self.assertEqual(re.findall(r"<td>folk (\d)", newest.text), list("9876543210"))
         self.assertNotIn("jazz", newest.text)
