@@ -74,6 +74,7 @@ jobs:
           node-version: 22
       - id: pages
         uses: actions/configure-pages@v5
+      - run: .github/registry_pages.py .
       - run: site/build "$URL"
         env:
           URL: ${{ steps.pages.outputs.base_url }}

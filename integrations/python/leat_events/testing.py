@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from typing import Self
 
 __all__ = ["LeatServer", "start_leat"]
@@ -68,6 +69,7 @@ def start_leat(*args: str) -> LeatServer:
             bufsize=0,
             start_new_session=True,
         )
+        deadline = time.monotonic() + START_TIMEOUT_SECONDS
         timeout = threading.Timer(START_TIMEOUT_SECONDS, _ask_to_stop, [supervisor])
         timeout.start()
         try:
@@ -81,13 +83,12 @@ def start_leat(*args: str) -> LeatServer:
             raise
         finally:
             timeout.cancel()
+        is_late = time.monotonic() >= deadline
         _stop(supervisor)
         log.seek(0)
         output += log.read().decode(errors="replace")
-    raise RuntimeError(
-        f"Leat ({program}) did not start: it has ended, or was not ready after {START_TIMEOUT_SECONDS} seconds. "
-        f"Its output:\n{output}"
-    )
+    failure = f"was not ready after {START_TIMEOUT_SECONDS} seconds" if is_late else "did not start"
+    raise RuntimeError(f"Leat ({program}) {failure}. Its output:\n{output}")
 
 
 def _find_program() -> str:
@@ -101,7 +102,10 @@ def _find_program() -> str:
         absence = str(error)
     if found := shutil.which("leat"):
         return found
-    raise FileNotFoundError(f"Leat was not found. Install the package leat-server, or put leat on the path. {absence}")
+    raise FileNotFoundError(
+        "Leat was not found. Install the package leat-server, or put leat on the path. "
+        f"In Leat's repository, integrations/server/README.md shows how to make that package.\n{absence}"
+    )
 
 
 def _ask_to_stop(supervisor: "subprocess.Popen[bytes]") -> None:

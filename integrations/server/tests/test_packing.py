@@ -96,6 +96,14 @@ def test_links_become_absolute_and_code_stays(tmp_path):
     assert page.read_text() == code + links
 
 
+def test_without_a_url_only_the_install_changes(tmp_path):
+    page = tmp_path / "integrations/python/README.md"
+    page.parent.mkdir(parents=True)
+    page.write_text("<!-- in a registry: pip install a -->\nClone it:\n```sh\ngit clone\n```\n[b](../b.md)")
+    output_of(sys.executable, CHECKOUT / ".github/registry_pages.py", tmp_path)
+    assert page.read_text() == "```sh\npip install a\n```\n[b](../b.md)"
+
+
 def test_the_pages_of_the_clients_show_the_install_from_their_registry(tmp_path):
     commands = {
         "typescript": "npm install leat-events",

@@ -97,7 +97,8 @@ export async function startLeat({ args = [] }: TestServerOptions = {}): Promise<
   await stop();
   if (program.absence && (await ended) === 127) {
     throw new Error(
-      `Leat was not found. Install the package leat-server, or put leat on the path.\n${program.absence}`,
+      "Leat was not found. Install the package leat-server, or put leat on the path. " +
+        `In Leat's repository, integrations/server/README.md shows how to make that package.\n${program.absence}`,
     );
   }
   throw new Error(`Leat (${program.path}) ${failure}. Its output:\n${output}`);
