@@ -1,7 +1,12 @@
 // Builds the folder dist, which has the code of all functions.
 
-import { cpSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, existsSync, rmSync, writeFileSync } from "node:fs";
 import { build } from "esbuild";
+
+if (!existsSync("vendor/leat-aws/template.yaml")) {
+  console.error("The template of Leat is missing. Run: /path/to/leat/examples/vendor aws");
+  process.exit(1);
+}
 
 rmSync("dist", { recursive: true, force: true });
 await build({

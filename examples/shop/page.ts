@@ -8,7 +8,6 @@ export function linkTo(shop: Shop, order: string): Promise<Link> {
   return shop.link([{ tags: [`order:${order}`] }], { expiresIn: 3_600 });
 }
 
-/** The browser lacks the options of services.ts. So a model of events that you erase needs its own `erased: "skip"`. */
 export function statusOf(order: string): Model<string, ShopEvent> {
   return {
     name: "status-1",
@@ -18,6 +17,7 @@ export function statusOf(order: string): Model<string, ShopEvent> {
   };
 }
 
+/** This client lacks the options of services.ts. Pass `events` and `erased` if your model depends on them. */
 export async function* followOrder(link: Link, order: string, options: WatchOptions): AsyncGenerator<string> {
   for await (const status of new EventStream<ShopEvent>(link).watch(statusOf(order), options)) {
     yield status;

@@ -17,7 +17,8 @@ const { PORT = "3000", SECONDS_TO_PAY = "900" } = process.env;
 const secrets = { hashKey: "a local hash key", cookieKey: "a local cookie key", staffPassword: "staff" };
 
 function fail({ message }: Error): never {
-  console.error(message.trim());
+  const isMissing = message.startsWith("Leat was not found");
+  console.error(isMissing ? "Leat is missing. Run: /path/to/leat/examples/vendor server" : message.trim());
   if (message.includes("in use")) console.error("The shop needs the port PORT and the next one. Set PORT to another.");
   process.exit(1);
 }
