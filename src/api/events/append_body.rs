@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::events::input::parse_append;
@@ -13,13 +15,18 @@ use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, OutOfMemory};
+use crate::types::capped::Capped;
 use crate::types::event::{Condition, NewEvent};
+use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::record::Header;
+use crate::types::text::without_bom;
 
 /// Memory of one header: its place in the event, in the record, and in the copy that is queued.
 const HEADER_BYTES: usize = 3 * size_of::<Header>();
 /// Headers that an append may have without further memory.
 const UNCOUNTED_HEADERS_MAX: usize = 4_096;
+/// Values up to which a body is parsed before it has room. Each processor may parse one, and counting first takes a second pass.
+const UNCOUNTED_VALUES_MAX: usize = 32_768;
 /// Longest wait for a turn. Each append before it may take the whole write timeout.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,7 +47,16 @@ pub(super) struct Room {
 
 impl AppendBody {
     pub(super) async fn parse(json: Bytes, api: &Api) -> Result<Self> {
-        let parsed = Self::parse_uncounted(json.clone()).await?;
+        if values_max(&json) > UNCOUNTED_VALUES_MAX {
+            let copy = json.clone();
+            let headers = cpu::run(json.len(), move || headers_max(&copy)).await;
+            let room = match Room::try_take(headers, api) {
+                Some(room) => room,
+                None => Room::wait_for_turn(api).await?,
+            };
+            return Self::parse_in(room, json).await;
+        }
+        let parsed = Self::parse_in(Room::default(), json.clone()).await?;
         let headers = parsed
             .events
             .iter()
@@ -51,32 +67,31 @@ impl AppendBody {
         }
         // A waiting append holds only its body.
         drop(parsed);
-        let Ok(Ok(turn)) =
-            tokio::time::timeout(TURN_TIMEOUT, api.beyond_budget.clone().acquire_owned()).await
-        else {
-            return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
-        };
-        let room = Room {
-            _held: None,
-            _turn: Some(turn),
-        };
-        Ok(Self {
-            room,
-            ..Self::parse_uncounted(json).await?
-        })
+        Self::parse_in(Room::wait_for_turn(api).await?, json).await
     }
 
-    async fn parse_uncounted(json: Bytes) -> Result<Self> {
+    async fn parse_in(room: Room, json: Bytes) -> Result<Self> {
         let (events, condition) = cpu::run(json.len(), move || parse_append(&json)).await?;
         Ok(Self {
             events,
             condition,
-            room: Room::default(),
+            room,
         })
     }
 }
 
 impl Room {
+    async fn wait_for_turn(api: &Api) -> Result<Self> {
+        let turn = api.beyond_budget.clone().acquire_owned();
+        let Ok(Ok(turn)) = tokio::time::timeout(TURN_TIMEOUT, turn).await else {
+            return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
+        };
+        Ok(Self {
+            _held: None,
+            _turn: Some(turn),
+        })
+    }
+
     /// `None` if an append with so many headers must wait.
     fn try_take(headers: usize, api: &Api) -> Option<Self> {
         if headers <= UNCOUNTED_HEADERS_MAX {
@@ -97,5 +112,56 @@ impl Room {
             _held: None,
             _turn: Some(turn),
         })
+    }
+}
+
+/// A bound for the elements of all lists and objects in some JSON, apart from the first of each inner one.
+fn values_max(json: &[u8]) -> usize {
+    1 + memchr::memchr_iter(b',', json).count()
+}
+
+/// A bound for the tags and names of metadata in the body of an append. Finding it needs no memory for them.
+fn headers_max(json: &[u8]) -> usize {
+    #[derive(Deserialize)]
+    struct Append<'a> {
+        #[serde(borrow)]
+        events: Capped<Event<'a>, BATCH_RECORDS_MAX>,
+    }
+
+    #[derive(Deserialize)]
+    struct Event<'a> {
+        #[serde(borrow)]
+        tags: Option<&'a RawValue>,
+        metadata: Option<&'a RawValue>,
+    }
+
+    let append = without_bom(json).map(serde_json::from_slice);
+    let Ok(Ok(Append { events })) = append else {
+        // The parser may build all headers before it finds the mistake.
+        return values_max(json);
+    };
+    let lists = events.kept.iter().flat_map(|it| [it.tags, it.metadata]);
+    lists
+        .flatten()
+        .map(|list| values_max(list.get().as_bytes()))
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_and_metadata_count_as_headers_but_data_does_not() {
+        let json = r#"{"events":[
+            {"type":"a","tags":["x","y"],"metadata":{"k":"v"},"data":{"tags":[1,2,3,4]}},
+            {"type":"b","tags":null}]}"#;
+        assert_eq!(headers_max(json.as_bytes()), 3);
+        assert_eq!(headers_max(format!("\u{feff}{json}").as_bytes()), 3);
+    }
+
+    #[test]
+    fn headers_before_a_mistake_count() {
+        assert_eq!(headers_max(br#"{"events":[{"tags":["x","y","z"]}"#), 3);
     }
 }
