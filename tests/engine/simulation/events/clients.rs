@@ -297,7 +297,11 @@ async fn compare_with_records(client: &Client, target: &StreamRef) {
             .copied()
             .filter(|position| *position >= oldest)
             .collect();
-        let matching = records.iter().filter(|record| matches(&query, record));
+        // What a feed shows a second time, as after a restore, is a record but no event.
+        let matching = records.iter().filter(|record| {
+            let mut names = record.headers.iter().map(|header| &header.name);
+            matches(&query, record) && names.all(|name| name != "leat-shown-again")
+        });
         let expected: Vec<_> = matching.map(|record| record.seq_num).collect();
         assert_eq!(
             positions, expected,
