@@ -32,6 +32,8 @@ struct Running {
     /// The records whose erasures were cleaned up before its start.
     cleaned: Marks,
     began_ms: u64,
+    /// It is a verification, and a harmed object was in no stream's way at its start. A commit may still name that object.
+    has_dormant_harm: bool,
 }
 
 pub(in crate::simulation) struct Operations {
@@ -162,6 +164,7 @@ impl Operations {
         } else {
             Marks::new()
         };
+        let has_dormant_harm = matches!(command, Command::Verify) && self.has_dormant_harm(site);
         let client = site.client(process);
         let process = &site.world.processes[process];
         site.trace(format_args!("{} > {command:?}", process.host.name));
@@ -183,7 +186,21 @@ impl Operations {
             saved,
             cleaned: erasure::cleaned(site),
             began_ms: site.world.now_ms,
+            has_dormant_harm,
         });
+    }
+
+    /// Whether all streams can be read although a chunk or page is harmed, as one that a writer has uploaded ahead.
+    fn has_dormant_harm(&self, site: &Site) -> bool {
+        let is_upload = |key: &String| key.starts_with("data/") || key.starts_with("index/");
+        if !self.harmed.iter().any(is_upload) {
+            return false;
+        }
+        // This look must not change the course of the seed.
+        let seed = fastrand::get_seed();
+        let streams = self.audit.streams(site.world.now_ms);
+        fastrand::seed(seed);
+        streams.iter().all(Option::is_some)
     }
 
     pub(in crate::simulation) fn complete(&mut self, site: &mut Site, command: Command) {
@@ -450,6 +467,11 @@ impl Operations {
             }
             (Command::Verify | Command::Repair, _) if report.is_success => {
                 let is_readable = self.check_store(site).iter().all(Option::is_some);
+                if !is_readable && running.has_dormant_harm {
+                    let problems = self.audit.problems();
+                    assert!(!problems.is_empty(), "the next verification misses damage");
+                    return;
+                }
                 assert!(is_readable, "a stream is damaged after {report:?}");
                 let rebuilt = rebuilt_streams(&report.text);
                 for stream in 0..site.plan.streams.len() {
