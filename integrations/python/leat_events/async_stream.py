@@ -583,7 +583,8 @@ class AsyncEventStream(Handlers):
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
 
         The link for a model is for its query, and brings its state, which must be plain JSON. A page begins with that
-        state if its model has the same name, query and initial state. Its `apply` must give the same results.
+        state if both clients have the same `code_version`, and its model has the same name, query and initial state.
+        Its `apply` must give the same results.
 
         Raises `ValueError` for a query for all events, `LeatError` with `permission_denied`, and what `state` does.
         """

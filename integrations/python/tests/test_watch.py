@@ -102,7 +102,7 @@ class Watching(ClientCase):
     def test_the_link_for_a_model_has_its_state_as_a_page_reads_it(self):
         self.stream.append(added(42))
         expected = json.loads((Path(__file__).parents[2] / "scenarios/vectors/start-of-link.json").read_text())
-        start = json.loads(self.stream.link(SUM).start)
+        start = json.loads(self.new_stream(code_version="1").link(SUM).start)
         expected["folded"] |= {"cursor": self.stream.read().cursor._asdict(), "edition": start["folded"]["edition"]}
         deployed = json.loads(self.new_stream(code_version="2").link(SUM).start)
         self.assertNotEqual(start["savedName"], deployed["savedName"])

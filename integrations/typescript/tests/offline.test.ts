@@ -187,12 +187,24 @@ for (const [name, failing] of Object.entries(BACKENDS)) {
 simulated("an open page takes no state from the code of a later deployment", async (world) => {
   const capped: typeof sum = { ...sum, apply: (total, { data }) => total + Math.min(data, 100) };
   await world.backend.append(added(...Array(59).fill(1), 500));
-  void world.watch(await world.page({ renewLink: () => world.backend.link(capped) }), {});
+  // That deployment has forgotten to change the version.
+  const build = { codeVersion: "1" };
+  const backend = world.store.open<Added>(build);
+  const renewLink = () => backend.link(capped);
+  void world.watch(await world.page({ ...(await backend.link(sum)), renewLink, ...build }), {});
   await world.sleep(100);
   await world.backend.dropStates();
   await world.sleep(100);
   assert.deepEqual(world.seen, [560]);
   assert.match(world.warnings.join(), /backend has other code/);
+});
+
+simulated("a cached page without a version takes no state from other code", async (world) => {
+  const capped: typeof sum = { ...sum, apply: (total, { data }) => total + Math.min(data, 100) };
+  await world.backend.append(added(...Array(59).fill(1), 500));
+  const page = await world.page(await world.backend.link(capped));
+  assert.equal(await page.state(sum), 560);
+  assert.match(world.warnings.join(), /Give both clients the same codeVersion/);
 });
 
 simulated("a brief failure does not take a whole interval", async (world) => {
@@ -208,7 +220,7 @@ simulated("a page begins with the state from a backend in Python", async (world)
   const { cursor, edition } = JSON.parse(link.start!).folded;
   const start = JSON.stringify({ ...vector, folded: { ...vector.folded, cursor, edition } });
   const fields = { link: link.link, start, expires_at: "", events_url: "" };
-  const page = await world.page(fields);
+  const page = await world.page({ ...fields, codeVersion: "1" });
   assert.deepEqual([await page.state({ ...sum, query: vector.query }), world.warnings], [42, []]);
 });
 

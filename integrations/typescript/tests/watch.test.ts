@@ -24,6 +24,7 @@ const bundled: typeof latest = { ...latest, apply: (numbers, event) => latest.ap
 const SECRET = [{ tags: ["secret"] }];
 const secret = { type: "added" as const, tags: [TAG, "secret"], data: 777 };
 const OFTEN = { intervalMs: 5 };
+const BUILD = { codeVersion: "1" };
 
 async function next<State>(states: AsyncGenerator<State, void>): Promise<State | void> {
   return (await states.next()).value;
@@ -160,10 +161,10 @@ test("a watch shows a change in the part of a state that its codec loses", async
 });
 
 test("a page with other text for its model reads only new events, also after an erasure", async () => {
-  const { stream } = await setUp();
+  const stream = (await setUp()).open(BUILD);
   await stream.append([...added(...range(50)), secret]);
   const renewLink = () => stream.link(latest);
-  const { page, traffic } = pageWith(await renewLink(), { renewLink });
+  const { page, traffic } = pageWith(await renewLink(), { renewLink, ...BUILD });
   const states = page.watch(bundled, OFTEN);
   assert.deepEqual(await next(states), [48, 49, 777]);
   await stream.append(added(50));
@@ -192,7 +193,7 @@ test("a page never shows what was erased after its link was made", async () => {
 
 test("a page whose model differs warns, and folds the events itself", async (context) => {
   const warn = context.mock.method(console, "warn", () => {});
-  const { stream } = await setUp();
+  const stream = (await setUp()).open(BUILD);
   await stream.append([...added(1), secret]);
   const link = await stream.link(latest);
   const cases: [Partial<typeof latest>, Partial<Options>, number[], RegExp][] = [
@@ -203,7 +204,7 @@ test("a page whose model differs warns, and folds the events itself", async (con
     [{}, { codeVersion: "2" }, [1, 777], /differs in codeVersion/],
   ];
   for (const [change, options, state, warning] of cases) {
-    const { page, traffic } = pageWith(link, options);
+    const { page, traffic } = pageWith(link, { ...BUILD, ...options });
     assert.deepEqual(await page.state({ ...latest, ...change }), state);
     assert.notEqual(traffic.events, 0);
     assert.match(String(warn.mock.calls.at(-1)?.arguments[0]), warning);

@@ -4,7 +4,7 @@ import { EventStream, newestGuests } from "./live-model.mjs"
 
 const [list, connection] = document.querySelectorAll("p")
 const renewLink = async () => (await fetch("/link")).json()
-const party = new EventStream({ ...(await renewLink()), renewLink })
+const party = new EventStream({ ...(await renewLink()), renewLink, codeVersion: "1" })
 const states = party.watch(newestGuests, {
   intervalMs: 5_000,
   onOffline: () => (connection.textContent = "offline"),

@@ -34,7 +34,13 @@ async function serve(handler) {
 const leat = await startLeat()
 const shared = await bundle("live-model.mjs")
 const { EventStream, newestGuests } = await import(`data:text/javascript,${encodeURIComponent(shared)}`)
-const party = new EventStream({ url: leat.url, basin: "live-pages", stream: "party", accessToken: TOKEN })
+const party = new EventStream({
+  url: leat.url,
+  basin: "live-pages",
+  stream: "party",
+  accessToken: TOKEN,
+  codeVersion: "1",
+})
 const joined = (name) => ({ type: "joined", tags: [`guest:${name}`], data: { name } })
 await party.setUp()
 for (let first = 0; first < EVENTS; first += 1_000) {

@@ -88,9 +88,15 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
   if (trait) {
     const fact = `The model ${JSON.stringify(name)} differs in ${trait} from the one for which its link was made`;
     const values = `It has ${JSON.stringify(own[trait])} here, and ${JSON.stringify(start[trait])} in the backend`;
-    const remedy = "Give both clients the same model, and the same options events, erased and lost.";
+    const remedy = "Give both clients the same model, and the same options events, erased, lost and codeVersion.";
     const effect = "so it reads all its events, and may fail or get another state";
     warnings.once("other model of link", `${fact}. ${values}, ${effect}. ${remedy}`);
+    return undefined;
+  }
+  // Other text may come from a bundler, but also from the deployment before. Only a version tells those apart.
+  if (start.savedName !== identity.savedName && own.codeVersion === "") {
+    const fact = `This page cannot tell whether its backend has the same code for the model ${JSON.stringify(name)}`;
+    warnings.once("no version of link", `${fact}, so it reads all its events. Give both clients the same codeVersion.`);
     return undefined;
   }
   return start;
@@ -114,9 +120,7 @@ function traitsOf({ model, initialJson, erased }: Identity, options: Options<"de
 
 function differingTrait(own: Traits, other: Traits): keyof Traits | undefined {
   if (canonicalQuery(own.query) !== canonicalQuery(other.query)) return "query";
-  // A page need not know the version of its backend.
-  if (own.codeVersion !== "" && own.codeVersion !== other.codeVersion) return "codeVersion";
-  const traits = ["initial", "erased", "lost", "from"] as const;
+  const traits = ["initial", "erased", "lost", "from", "codeVersion"] as const;
   return traits.find((trait) => JSON.stringify(own[trait], sortKeys) !== JSON.stringify(other[trait], sortKeys));
 }
 
