@@ -407,3 +407,80 @@ impl FeedRole {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    fn feed() -> FeedRef {
+        FeedRef {
+            id: Incarnation::from_bytes([1; 16]),
+            container: ContainerName::Basin("test-basin".try_into().unwrap()),
+            since_version: 2,
+        }
+    }
+
+    fn container() -> FeedRole {
+        FeedRole::Container(FeedLink {
+            feed: feed(),
+            config: FeedConfig {
+                name: "$all".try_into().unwrap(),
+                bodies: true,
+                history: false,
+                retention_policy: Some(RetentionPolicy::Infinite),
+            },
+            state: FeedState::Active,
+            done_to: None,
+            first_seq_num: 3,
+            has_saved_events: true,
+        })
+    }
+
+    fn events(completeness: Completeness) -> FeedRole {
+        FeedRole::Events {
+            feed: feed(),
+            kept_from: 4,
+            first_seq_num: 3,
+            completeness,
+        }
+    }
+
+    fn member(shown: Shown) -> FeedRole {
+        FeedRole::Member(Membership {
+            feed: feed(),
+            shown_as: Incarnation::from_bytes([5; 16]),
+            saved: 6,
+            marker: None,
+            first_seq_num: 7,
+            created_ms: 8,
+            deleted_ms: None,
+            repeats: Some(Repeats {
+                end: 9,
+                last_timestamp: 10,
+                shown,
+            }),
+        })
+    }
+
+    #[test]
+    fn the_roles_in_a_restored_feed_keep_their_format() {
+        let mut frozen = include_bytes!("../../tests/fixtures/feed-roles-restored.bin").as_slice();
+        for role in [
+            container(),
+            events(Completeness::Unstated),
+            events(Completeness::Complete),
+            events(Completeness::Incomplete),
+            member(Shown::Unknown),
+            member(Shown::IfCollected),
+            member(Shown::Certainly),
+        ] {
+            let written = role.to_proto().encode_length_delimited_to_vec();
+            assert!(frozen.starts_with(&written), "{role:?}");
+            let read = FeedRoleProto::decode_length_delimited(&mut frozen).unwrap();
+            assert_eq!(FeedRole::from_proto(&read), Some(role));
+        }
+        assert!(frozen.is_empty());
+    }
+}

@@ -498,6 +498,15 @@
       old: '!may_be_lost'
       new: 'true'
 
+- name: restored-events-delivered-twice
+  invariant: none
+  description: A subscription in the format of events gets the records that a feed shows again after a restore.
+  test: repair::feed_folds::a_subscription_gets_a_restored_stream_again_as_records_but_not_as_events
+  edits:
+    - file: src/storage/format/subscription/settings.rs
+      old: is_shown_again(record)
+      new: 'false'
+
 - name: restore-over-lost-record
   invariant: I-30
   description: A restore creates a basin or bucket anew that has lost only its record.

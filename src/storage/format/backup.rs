@@ -543,4 +543,16 @@ mod tests {
             assert_eq!(Subject::parse(key).unwrap().key(), key);
         }
     }
+
+    #[test]
+    fn the_backlog_of_a_feed_keeps_its_format() {
+        let frozen = include_bytes!("../../../tests/fixtures/backup-row-backlog.bin").as_slice();
+        let row = Row::decode(frozen).unwrap();
+        assert_eq!(row.encode_to_vec(), frozen);
+        let backlog = row.feed_backlog.unwrap();
+        let stream = backlog.streams.get("order").unwrap();
+        assert_eq!(stream.member().unwrap().saved, 6);
+        assert_eq!((stream.tail, stream.created_at_ms), (11, 12));
+        assert_eq!(backlog.omitted_from_ms, Some(13));
+    }
 }

@@ -200,12 +200,15 @@ def timers() -> None:
     stream, path = leat.append("first"), "/basins/test-basin/subscriptions/timers"
     leat.call("PATCH", f"/streams/{stream}", {"retention_policy": {"infinite": {}}})
     leat.call("PUT", path, {"stream": stream, "queue": "deadlines", "when": "due"})
+    fifo = aws.client("sqs").create_queue(QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})["QueueUrl"]
+    leat.call("PUT", f"{path}-fifo", {"stream": stream, "queue": "jobs.fifo", "when": "due"})
     now_ms = int(time.time() * 1000)
     events = [{"type": "reminder", "due_at": now_ms + after_ms} for after_ms in (DELAY_MS, -DELAY_MS)]
     leat.call("POST", f"/streams/{stream}/events", {"events": events})
-    received = receive(queue, 2)
-    assert sorted(event["position"] for event in received) == [1, 2], received
-    assert all(int(event["SentTimestamp"]) >= event["due_at"] for event in received), received
+    for url in (queue, fifo):
+        received = receive(url, 2)
+        assert sorted(event["position"] for event in received) == [1, 2], received
+        assert all(int(event["SentTimestamp"]) >= event["due_at"] for event in received), received
     # No reminder is left when no timer waits.
     wait_for("an empty queue", is_queue_empty)
 

@@ -1,8 +1,12 @@
 //! After a restore or repair, a fold of a feed has its former result and times, or fails and names the remedy.
 
+use bytes::Bytes;
 use leat::backup::{Expired, Restored, Selection};
+use leat::service::subscriptions::Webhooks;
 use leat::storage::key;
+use leat::types::{secret::SigningKey, time::Deadline};
 use leat::{Erase, FeedConfig, Leat, Model, QueryItem, Record, RetentionPolicy};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::feeds::manifest_of;
@@ -261,6 +265,56 @@ async fn a_stream_that_is_restored_into_its_feed_counts_once_and_can_be_erased_t
     assert!(!copy.bodies("$all").await.contains(&"2".to_owned()));
     let (_, page) = call_path(&copy, "GET", "$all/events?type=paid", &Value::Null).await;
     assert_eq!(page["events"].as_array().map(Vec::len), Some(5), "{page}");
+}
+
+/// Keeps the events of all calls.
+#[derive(Debug, Default)]
+struct Receiver(Mutex<Vec<Value>>);
+
+#[async_trait::async_trait]
+impl Webhooks for Receiver {
+    async fn root_keys(&self) -> Vec<SigningKey> {
+        Vec::new()
+    }
+
+    async fn check(&self, _url: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn post(&self, _url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+        let batch: Value = serde_json::from_slice(&body).expect("JSON");
+        let events = batch["events"].as_array().expect("a list");
+        self.0.lock().extend_from_slice(events);
+        Ok(Bytes::new())
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_gets_a_restored_stream_again_as_records_but_not_as_events() {
+    for (format, field, expected) in [
+        ("events", "data", json!([1, 2, 3])),
+        ("records", "body", json!(["1", "2", "2", "3"])),
+    ] {
+        let process = shop(&small()).await;
+        process.save().await;
+        delete(&process, "open").await;
+        restore_basin(&process).await;
+        pay(&process, "open", 3).await;
+
+        let receiver = Arc::new(Receiver::default());
+        process.service.set_webhooks(receiver.clone());
+        let mailer = "/v1/basins/test-basin/subscriptions/mailer";
+        let query = json!([{"types": ["paid"]}]);
+        let settings = json!({"url": "receiver", "position": 0, "format": format, "query": query});
+        call(&process, "PUT", mailer, &settings.to_string()).await;
+        let deadline = Deadline::after(Duration::from_secs(60));
+        let delivery = process.service.deliver(&container(), deadline).await;
+        delivery.expect("delivered");
+
+        let events = receiver.0.lock();
+        let received: Value = events.iter().map(|event| event[field].clone()).collect();
+        assert_eq!(received, expected);
+    }
 }
 
 #[apply(simulated_test!)]
