@@ -12,6 +12,7 @@ import { added, lose, MINE, refuse } from "./support.js";
 import type { Added, Fault } from "./support.js";
 
 const MINUTE_MS = 60_000;
+const BUILD = { codeVersion: "1" };
 const sum: Model<number, Added> = {
   name: "sum",
   query: MINE,
@@ -32,7 +33,7 @@ const OUTAGES: Record<string, Fault> = {
 /** A backend, and a page whose network can fail. */
 class World extends Simulation {
   readonly store = new MemoryStore();
-  readonly backend = this.store.open<Added>();
+  readonly backend = this.store.open<Added>(BUILD);
   readonly stop = new AbortController();
   readonly seen: unknown[] = [];
   readonly warnings: string[] = [];
@@ -50,7 +51,7 @@ class World extends Simulation {
       const forward = () => this.store.fetch(url, init);
       return this.fault?.(forward, init.signal!) ?? forward();
     };
-    return new EventStream<Added>({ ...(await this.backend.link(sum)), fetch, ...options });
+    return new EventStream<Added>({ ...(await this.backend.link(sum)), fetch, ...BUILD, ...options });
   }
 
   /** Notes the states, and the error that ends them. */
@@ -188,10 +189,7 @@ simulated("an open page takes no state from the code of a later deployment", asy
   const capped: typeof sum = { ...sum, apply: (total, { data }) => total + Math.min(data, 100) };
   await world.backend.append(added(...Array(59).fill(1), 500));
   // That deployment has forgotten to change the version.
-  const build = { codeVersion: "1" };
-  const backend = world.store.open<Added>(build);
-  const renewLink = () => backend.link(capped);
-  void world.watch(await world.page({ ...(await backend.link(sum)), renewLink, ...build }), {});
+  void world.watch(await world.page({ renewLink: () => world.backend.link(capped) }), {});
   await world.sleep(100);
   await world.backend.dropStates();
   await world.sleep(100);
@@ -199,11 +197,12 @@ simulated("an open page takes no state from the code of a later deployment", asy
   assert.match(world.warnings.join(), /backend has other code/);
 });
 
-simulated("a cached page without a version takes no state from other code", async (world) => {
-  const capped: typeof sum = { ...sum, apply: (total, { data }) => total + Math.min(data, 100) };
+simulated("a cached page without a version takes no state, also from code with the same text", async (world) => {
+  const capped = (cap: number): typeof sum => ({ ...sum, apply: (total, { data }) => total + Math.min(data, cap) });
   await world.backend.append(added(...Array(59).fill(1), 500));
-  const page = await world.page(await world.backend.link(capped));
-  assert.equal(await page.state(sum), 560);
+  const link = await world.store.open<Added>().link(capped(100));
+  const page = await world.page({ ...link, codeVersion: undefined });
+  assert.equal(await page.state(capped(1_000)), 560);
   assert.match(world.warnings.join(), /Give both clients the same codeVersion/);
 });
 
@@ -220,7 +219,7 @@ simulated("a page begins with the state from a backend in Python", async (world)
   const { cursor, edition } = JSON.parse(link.start!).folded;
   const start = JSON.stringify({ ...vector, folded: { ...vector.folded, cursor, edition } });
   const fields = { link: link.link, start, expires_at: "", events_url: "" };
-  const page = await world.page({ ...fields, codeVersion: "1" });
+  const page = await world.page(fields);
   assert.deepEqual([await page.state({ ...sum, query: vector.query }), world.warnings], [42, []]);
 });
 

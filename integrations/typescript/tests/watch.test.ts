@@ -53,7 +53,7 @@ class Traffic {
 
 function pageWith(link: Link, more: Partial<Options> = {}) {
   const traffic = new Traffic();
-  const options: Options = { ...JSON.parse(JSON.stringify(link)), fetch: traffic.fetch, ...more };
+  const options: Options = { ...JSON.parse(JSON.stringify(link)), fetch: traffic.fetch, ...BUILD, ...more };
   return { page: new EventStream<Added>(options), traffic };
 }
 
@@ -164,7 +164,7 @@ test("a page with other text for its model reads only new events, also after an 
   const stream = (await setUp()).open(BUILD);
   await stream.append([...added(...range(50)), secret]);
   const renewLink = () => stream.link(latest);
-  const { page, traffic } = pageWith(await renewLink(), { renewLink, ...BUILD });
+  const { page, traffic } = pageWith(await renewLink(), { renewLink });
   const states = page.watch(bundled, OFTEN);
   assert.deepEqual(await next(states), [48, 49, 777]);
   await stream.append(added(50));
@@ -181,7 +181,7 @@ test("a page with other text for its model reads only new events, also after an 
 });
 
 test("a page never shows what was erased after its link was made", async () => {
-  const { stream } = await setUp();
+  const stream = (await setUp()).open(BUILD);
   await stream.append([...added(1), { ...secret, metadata: { note: "</script>" } }]);
   const link = await stream.link(latest);
   assert.doesNotMatch(JSON.stringify(link), /</);
@@ -204,7 +204,7 @@ test("a page whose model differs warns, and folds the events itself", async (con
     [{}, { codeVersion: "2" }, [1, 777], /differs in codeVersion/],
   ];
   for (const [change, options, state, warning] of cases) {
-    const { page, traffic } = pageWith(link, { ...BUILD, ...options });
+    const { page, traffic } = pageWith(link, options);
     assert.deepEqual(await page.state({ ...latest, ...change }), state);
     assert.notEqual(traffic.events, 0);
     assert.match(String(warn.mock.calls.at(-1)?.arguments[0]), warning);
@@ -216,8 +216,8 @@ test("a page fails unless it declares the events as its backend does", async () 
   await stream.append(added(1));
   const events = defineEvents({ added: { version: 2, upcast: { 1: (euros: number) => 100 * euros } } });
   const model = { ...latest, apply: (_: number[], { data }: { data?: unknown }) => [Number(data)] };
-  const link = await new EventStream({ ...options, events }).link(model);
-  assert.deepEqual(await next(new EventStream({ ...link, events }).watch(model)), [100]);
+  const link = await new EventStream({ ...options, ...BUILD, events }).link(model);
+  assert.deepEqual(await next(new EventStream({ ...link, ...BUILD, events }).watch(model)), [100]);
   for (const others of [undefined, defineEvents({ added: {} })]) {
     const states = new EventStream({ ...link, events: others }).watch(model);
     await assert.rejects(next(states), /declares the event "added" with version 2.*the option events/);

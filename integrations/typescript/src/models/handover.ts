@@ -93,8 +93,8 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
     warnings.once("other model of link", `${fact}. ${values}, ${effect}. ${remedy}`);
     return undefined;
   }
-  // Other text may come from a bundler, but also from the deployment before. Only a version tells those apart.
-  if (start.savedName !== identity.savedName && own.codeVersion === "") {
+  // A bundler changes the text of equal code, and equal text can use the constants of the deployment before.
+  if (own.codeVersion === "") {
     const fact = `This page cannot tell whether its backend has the same code for the model ${JSON.stringify(name)}`;
     warnings.once("no version of link", `${fact}, so it reads all its events. Give both clients the same codeVersion.`);
     return undefined;
