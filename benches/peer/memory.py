@@ -93,6 +93,18 @@ def metadata(port: int, batches: int) -> str:
     return ""
 
 
+def headers(port: int, batches: int) -> str:
+    """Appends and reads records with 200,000 headers, in JSON and in Protobuf."""
+    names, count = 200_000, max(1, batches // 20)
+    as_json = json.dumps({"records": [{"headers": [["a", ""]] * names}]}, separators=(",", ":")).encode()
+    as_proto = field(1, field(2, field(1, b"a")) * names)
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        list(clients.map(lambda _: request(port, "", {}, as_json), range(count)))
+        list(clients.map(lambda _: request(port, "", {"content-type": "application/protobuf"}, as_proto), range(count)))
+        list(clients.map(lambda at: request(port, f"?seq_num={at}", {}), range(count)))
+    return ""
+
+
 def tags(port: int, batches: int) -> str:
     """Appends events with 100 tags that no other event has, until their segments are merged into shards."""
     for batch in range(batches // 4):
@@ -114,6 +126,7 @@ LOADS: dict[str, Callable[[int, int], str]] = {
     "compressed": compressed,
     "followed": followed,
     "metadata": metadata,
+    "headers": headers,
     "tags": tags,
     "everything": everything,
 }

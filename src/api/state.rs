@@ -79,7 +79,7 @@ pub(crate) struct Api {
     pub(crate) service: Protected,
     pub(crate) options: Arc<ApiOptions>,
     pub(crate) events: Arc<SharedEvents>,
-    /// Lets one append of events at a time exceed the memory budget. Waiting for the budget could last for ever, because the
+    /// Lets one append at a time exceed the memory budget. Waiting for the budget could last for ever, because the
     /// bodies of the waiting appends may hold all of it.
     pub(crate) beyond_budget: Arc<Semaphore>,
 }

@@ -389,7 +389,11 @@ async fn a_panic_is_answered_with_an_error_and_the_common_headers() {
 async fn append_session(app: &Router, inputs: usize) -> Body {
     let mut frame = vec![0, 0, 55, 0, 0x0a, 52, 0x1a, 50];
     frame.extend([b'x'; 50]);
-    let frames = stream::iter(vec![frame; inputs].into_iter().map(Ok::<_, std::io::Error>));
+    send_frames(app, vec![frame; inputs]).await
+}
+
+async fn send_frames(app: &Router, frames: Vec<Vec<u8>>) -> Body {
+    let frames = stream::iter(frames.into_iter().map(Ok::<_, std::io::Error>));
     let request = Request::post(RECORDS)
         .version(::http::Version::HTTP_2)
         .header("s2-basin", "orders-eu");
@@ -453,6 +457,20 @@ async fn an_input_larger_than_the_budget_waits_for_all_of_it() {
     let app = app_with_memory(100).await;
     let (one, two) = tokio::join!(append_session(&app, 5), append_session(&app, 5));
     assert_eq!(tokio::join!(acks(one), acks(two)), (5, 5));
+}
+
+#[tokio::test]
+async fn a_malformed_input_that_has_waited_for_memory_ends_its_session() {
+    let app = app_with_memory(100).await;
+    let valid = vec![0, 0, 3, 0, 0x0a, 0];
+    // Its fencing token is not UTF-8.
+    let malformed = vec![0, 0, 6, 0, 0x0a, 0, 0x1a, 1, 0xff];
+    let body = send_frames(&app, vec![valid.clone(), malformed, valid]).await;
+    let mut frames = body.collect().await.unwrap().to_bytes();
+    let last = frames.split_off(3 + usize::from(frames[2]));
+    assert_eq!(acks(frames.into()).await, 1);
+    assert_eq!(last[3], 0x80, "the next frame is terminal");
+    assert!(String::from_utf8_lossy(&last).contains("bad_proto"));
 }
 
 #[tokio::test]

@@ -21,13 +21,13 @@ use crate::api::http::{
     streamed::StreamedBody,
 };
 use crate::api::s2::respond::SESSION;
-use crate::api::s2::wire::{frame, proto};
+use crate::api::s2::wire::{frame, proto, proto::EncodedAppend};
 use crate::api::state::{Api, drained};
 use crate::api::v1::error::{Code, Error, Result};
 use crate::runtime::memory::{Held, Share};
 use crate::service;
 use crate::service::s2::{AppendSession, PreparedBatch};
-use crate::types::record::{AppendAck, AppendInput, Header, Record};
+use crate::types::record::AppendAck;
 
 /// Largest size of the unacknowledged inputs of one session.
 const SESSION_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -49,7 +49,7 @@ struct Answered {
 }
 
 /// An input that waits for memory, or is being checked or encrypted.
-type Waiting = BoxFuture<'static, Prepared>;
+type Waiting = BoxFuture<'static, Result<Prepared>>;
 
 /// An input that can be submitted.
 struct Prepared {
@@ -149,7 +149,7 @@ impl Exchange {
                 Some(first) = self.acks.next(), if !self.acks.is_empty() => return Some(self.acks_from(first)),
                 prepared = ready(&mut self.waiting), if self.waiting.is_some() => {
                     self.waiting = None;
-                    self.submit(prepared);
+                    self.submit_or_end(prepared);
                 }
                 piece = self.body.frame(), if reads => self.take_piece(piece),
             }
@@ -212,7 +212,7 @@ impl Exchange {
     fn take_inputs(&mut self) {
         while self.ending.is_none() && self.may_take() {
             let message = self.decoder.next();
-            match message.and_then(|message| message.map(|bytes| self.decode(bytes)).transpose()) {
+            match message.and_then(|message| message.map(EncodedAppend::new).transpose()) {
                 Ok(Some(input)) => self.admit(input),
                 Ok(None) => return,
                 Err(error) => self.ending = Some(Ending::Failed(error)),
@@ -220,29 +220,33 @@ impl Exchange {
         }
     }
 
-    fn decode(&self, message: Bytes) -> Result<AppendInput> {
-        let input = proto::decode_append(message)?;
-        content::check_records(&self.access, &input)?;
-        Ok(input)
-    }
-
-    /// Submits an input as soon as there is memory for it and, if the stream is encrypted, it is, too.
-    fn admit(&mut self, input: AppendInput) {
+    /// Decodes an input as soon as there is memory for it, encrypts it if the stream needs that, and submits it.
+    fn admit(&mut self, encoded: EncodedAppend) {
         let session = self.session.clone();
         let memory = self.memory.clone();
-        let bytes = cost(&input);
+        let access = self.access.clone();
+        let bytes = encoded.decoded_bytes() + INPUT_OVERHEAD_BYTES;
         let mut waiting: Waiting = Box::pin(async move {
             let held = memory.take(bytes).await;
-            Prepared {
+            let input = encoded.decode()?;
+            content::check_records(&access, &input)?;
+            Ok(Prepared {
                 trim_point: input.trim_point(),
                 batch: session.prepare(input).await,
                 held,
                 bytes,
-            }
+            })
         });
         match (&mut waiting).now_or_never() {
-            Some(prepared) => self.submit(prepared),
+            Some(prepared) => self.submit_or_end(prepared),
             None => self.waiting = Some(waiting),
+        }
+    }
+
+    fn submit_or_end(&mut self, prepared: Result<Prepared>) {
+        match prepared {
+            Ok(prepared) => self.submit(prepared),
+            Err(error) => self.ending = Some(Ending::Failed(error)),
         }
     }
 
@@ -285,21 +289,8 @@ impl Drop for Exchange {
     }
 }
 
-/// Memory that an input needs. Small records and headers need more than their bytes.
-fn cost(input: &AppendInput) -> usize {
-    let of_records: usize = input
-        .records()
-        .iter()
-        .map(|record| size_of::<Record>() + record.headers.len() * size_of::<Header>())
-        .sum();
-    let bytes = usize::try_from(input.metered_bytes()).unwrap_or(usize::MAX);
-    bytes
-        .saturating_add(of_records)
-        .saturating_add(INPUT_OVERHEAD_BYTES)
-}
-
 /// Completes when the waiting input can be submitted; never if there is none.
-async fn ready(waiting: &mut Option<Waiting>) -> Prepared {
+async fn ready(waiting: &mut Option<Waiting>) -> Result<Prepared> {
     match waiting {
         Some(waiting) => waiting.await,
         None => std::future::pending().await,

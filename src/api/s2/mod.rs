@@ -4,6 +4,7 @@
 //! it call the service.
 
 mod access_tokens;
+mod append_body;
 mod append_session;
 mod basins;
 mod details;

@@ -17,15 +17,14 @@ use crate::api::http::{
     audit::Audit,
 };
 use crate::api::s2::read_session::{self, EventsRequest};
-use crate::api::s2::wire::records::{ReadBatch, append_input};
+use crate::api::s2::wire::records::ReadBatch;
 use crate::api::s2::wire::{Format, sse::EventId};
 use crate::api::s2::wire::{frame, proto};
-use crate::api::s2::{append_session, read_params::ReadParams, respond};
+use crate::api::s2::{append_body, append_session, read_params::ReadParams, respond};
 use crate::api::state::{Api, drained};
 use crate::api::v1::error::{Code, Error, Result, TailResponse};
 use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
 use crate::api::v1::headers::{self, BodyKind, ResponseKind};
-use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share, keep_until_sent};
 use crate::service::Service;
 use crate::service::s2::{ReadSession, StreamRef};
@@ -121,7 +120,7 @@ pub(crate) async fn append(
     headers::check_foreign(&headers, Write::Records)?;
     uri.query().map_or(Ok(()), check_no_condition)?;
     let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
-    let input = match headers::body_kind(&headers) {
+    let (input, _room) = match headers::body_kind(&headers) {
         BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
         BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
         BodyKind::Session => {
@@ -136,13 +135,13 @@ pub(crate) async fn append(
         }
         BodyKind::Proto => {
             let body = body_bytes(&api, &headers, body, Code::BadProto).await?;
-            cpu::run(body.len(), move || proto::decode_append(body)).await?
+            append_body::from_proto(body, &api).await?
         }
         BodyKind::Json => {
             let format = Format::of_request(&headers)?;
             headers::check_json_content_type(&headers)?;
             let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-            cpu::run(body.len(), move || append_input(&body, format)).await?
+            append_body::from_json(body, format, &api).await?
         }
     };
     if input.trim_point().is_some() {

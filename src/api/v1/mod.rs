@@ -11,4 +11,5 @@ pub(crate) mod extract;
 pub(crate) mod headers;
 pub(crate) mod max_age;
 pub(crate) mod object;
+pub(crate) mod room;
 pub(crate) mod sse_end;

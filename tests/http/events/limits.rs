@@ -9,11 +9,13 @@ use leat::engine;
 use leat::service::{Options, Service};
 use leat::store::{Operation, Store, memory};
 use leat::types::time::Clock;
+use prost::Message;
 use serde_json::{Map, Value, json};
 
 use super::{page, post};
 use crate::faulty::Faulty;
-use crate::support::client::Client;
+use crate::support::client::{Answer, Client};
+use crate::support::frames::input;
 
 const MIB: usize = 1024 * 1024;
 /// A quarter of the memory of the function in `template.yaml`.
@@ -213,8 +215,7 @@ async fn an_erasure_can_have_1000_positions() {
     );
 }
 
-#[apply(simulated_test!)]
-async fn appends_whose_headers_exceed_the_budget_take_turns() {
+async fn assert_take_turns(append: impl AsyncFn(&Client) -> Answer) {
     // Each append that keeps its headers in memory can upload its chunk while the first one waits for its commit.
     let uploads = async |memory_mib: usize, appends: usize| {
         let store = Faulty::over(memory());
@@ -226,11 +227,7 @@ async fn appends_whose_headers_exceed_the_budget_take_turns() {
             .await
             .is(200);
         store.hold(Operation::Replace, "manifest/");
-        let append = async |_| {
-            post(&client, json!({"events": [wide_event(70_000)]}))
-                .await
-                .is(200)
-        };
+        let append = async |_| append(&client).await.is(200);
         let release = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let uploads = store.count(Operation::Put, "data/");
@@ -242,6 +239,35 @@ async fn appends_whose_headers_exceed_the_budget_take_turns() {
     let of_one = uploads(32, 1).await;
     assert_eq!(uploads(32, 2).await, of_one);
     assert!(uploads(FUNCTION_MIB, 2).await > of_one);
+}
+
+#[apply(simulated_test!)]
+async fn appends_whose_headers_exceed_the_budget_take_turns() {
+    let body = json!({"events": [wide_event(70_000)]});
+    assert_take_turns(async |client| post(client, body.clone()).await).await;
+}
+
+#[apply(simulated_test!)]
+async fn records_in_json_whose_headers_exceed_the_budget_take_turns() {
+    let body = json!({"records": [{"headers": vec![["a", ""]; 200_000]}]});
+    assert_take_turns(async |client| client.append("s", body.clone()).await).await;
+}
+
+#[apply(simulated_test!)]
+async fn records_in_protobuf_whose_headers_exceed_the_budget_take_turns() {
+    let mut wide = input("");
+    let headers = &mut wide.records[0].headers;
+    headers.resize_with(200_000, Default::default);
+    for header in headers {
+        header.name = "a".into();
+    }
+    let append = async |client: &Client| {
+        let call = client.post("/streams/s/records").body(wide.encode_to_vec());
+        call.header("content-type", "application/protobuf")
+            .send()
+            .await
+    };
+    assert_take_turns(append).await;
 }
 
 #[apply(simulated_test!)]

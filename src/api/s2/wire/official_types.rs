@@ -220,7 +220,7 @@ fn basin_config() -> impl Strategy<Value = config::BasinConfig> {
 proptest! {
     #[test]
     fn official_appends_are_accepted_or_rejected_as_by_s2(input in their_input()) {
-        let ours = proto::decode_append(input.encode_to_vec().into());
+        let ours = proto::EncodedAppend::new(input.encode_to_vec().into()).and_then(proto::EncodedAppend::decode);
         let checked = s2_common::stream::AppendInput::try_from(input.clone());
         prop_assert_eq!(ours.is_ok(), checked.is_ok(), "{:?} {:?}", ours, checked);
         if let Ok(ours) = ours {

@@ -12,7 +12,7 @@ use prost::{DecodeError, Message};
 use crate::api::v1::error::{Code, Error, Result};
 use crate::types::error::Invalid;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
-use crate::types::record::{self, ReadBatch, Record, StreamPosition};
+use crate::types::record::{self, Header, ReadBatch, Record, StreamPosition};
 
 #[derive(Clone, PartialEq, Message)]
 struct AppendInput {
@@ -42,34 +42,63 @@ const HEADERS_TAG: u32 = 2;
 /// A valid header has at least three metered bytes.
 const BATCH_HEADERS_MAX: u64 = BATCH_METERED_BYTES_MAX / 3;
 
-/// Decodes the body of an append.
-pub(crate) fn decode_append(body: Bytes) -> Result<record::AppendInput> {
-    let malformed = |error| Error::new(Code::BadProto, format!("AppendInput: {error}"));
-    let invalid = |Invalid(why)| Error::invalid(why);
-    let Counts { records, headers } = count(&body).map_err(malformed)?;
-    record::check_record_count(records).map_err(invalid)?;
-    if headers > BATCH_HEADERS_MAX {
-        return Err(Error::invalid(format!(
-            "a batch must be at most {BATCH_METERED_BYTES_MAX} metered bytes, which {headers} headers exceed"
-        )));
+/// The body of an append. It tells how much memory it will need, before it is decoded.
+pub(crate) struct EncodedAppend {
+    body: Bytes,
+    counts: Counts,
+}
+
+impl EncodedAppend {
+    /// Refuses too many records or headers.
+    pub(crate) fn new(body: Bytes) -> Result<Self> {
+        let counts = count(&body).map_err(|error| malformed(&error))?;
+        let Counts { records, headers } = counts;
+        record::check_record_count(records).map_err(invalid)?;
+        if headers as u64 > BATCH_HEADERS_MAX {
+            return Err(Error::invalid(format!(
+                "a batch must be at most {BATCH_METERED_BYTES_MAX} metered bytes, which {headers} headers exceed"
+            )));
+        }
+        Ok(Self { body, counts })
     }
-    let AppendInput {
-        records,
-        match_seq_num,
-        fencing_token,
-    } = AppendInput::decode(body).map_err(malformed)?;
-    let fencing_token = fencing_token
-        .map(record::FencingToken::new)
-        .transpose()
-        .map_err(invalid)?;
-    record::AppendInput::new(records, match_seq_num, fencing_token).map_err(invalid)
+
+    /// Memory for the decoded headers, whose texts stay in the body.
+    pub(crate) fn header_bytes(&self) -> usize {
+        self.counts.headers * size_of::<Header>()
+    }
+
+    /// Memory for the whole decoded append. Small records and headers need more than their bytes.
+    pub(crate) fn decoded_bytes(&self) -> usize {
+        self.body.len() + self.counts.records * size_of::<Record>() + self.header_bytes()
+    }
+
+    pub(crate) fn decode(self) -> Result<record::AppendInput> {
+        let AppendInput {
+            records,
+            match_seq_num,
+            fencing_token,
+        } = AppendInput::decode(self.body).map_err(|error| malformed(&error))?;
+        let fencing_token = fencing_token
+            .map(record::FencingToken::new)
+            .transpose()
+            .map_err(invalid)?;
+        record::AppendInput::new(records, match_seq_num, fencing_token).map_err(invalid)
+    }
+}
+
+fn malformed(error: &DecodeError) -> Error {
+    Error::new(Code::BadProto, format!("AppendInput: {error}"))
+}
+
+fn invalid(Invalid(why): Invalid) -> Error {
+    Error::invalid(why)
 }
 
 /// The elements of an [`AppendInput`].
 #[derive(Default)]
 struct Counts {
     records: usize,
-    headers: u64,
+    headers: usize,
 }
 
 /// Counts without decoding, because 2 MiB of empty records or headers need up to 100 MiB of memory.
@@ -132,6 +161,10 @@ pub(crate) fn encode_batch_into(batch: &ReadBatch, out: &mut BytesMut) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn decode_append(body: Bytes) -> Result<record::AppendInput> {
+        EncodedAppend::new(body)?.decode()
+    }
 
     fn decode(bytes: &'static [u8]) -> Result<record::AppendInput> {
         decode_append(Bytes::from_static(bytes))

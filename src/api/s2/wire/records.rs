@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 use crate::api::s2::wire::Format;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::object::{Strict, parse};
-use crate::types::capped::Capped;
+use crate::types::capped::{Capped, Count};
 use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record, text::decode_base64};
 
 /// Body of an append.
@@ -100,6 +100,23 @@ pub(crate) fn append_input(json: &Bytes, format: Format) -> Result<record::Appen
         .collect::<Result<_>>()?;
     record::AppendInput::new(records, match_seq_num, fencing_token)
         .map_err(|Invalid(why)| Error::invalid(why))
+}
+
+/// Counts the headers in the body of an append, and needs no memory for them. `None` if the body is malformed.
+pub(crate) fn count_headers(json: &[u8]) -> Option<usize> {
+    #[derive(Deserialize)]
+    struct Append {
+        records: Capped<Record, BATCH_RECORDS_MAX>,
+    }
+
+    #[derive(Deserialize)]
+    struct Record {
+        headers: Option<Count>,
+    }
+
+    let Append { records } = parse(json).ok()?;
+    let counts = records.kept.into_iter().filter_map(|record| record.headers);
+    Some(counts.map(|Count(headers)| headers).sum())
 }
 
 /// Response to a read, and data of a `batch` event.
@@ -202,6 +219,13 @@ mod tests {
             (input.match_seq_num, input.fencing_token.as_ref()),
             (None, None)
         );
+    }
+
+    #[test]
+    fn brackets_in_texts_are_no_headers() {
+        let json = br#"{"records":[{"headers":[["[","["],["k",""]]},{"body":"[[1],[2]]"}]}"#;
+        assert_eq!(count_headers(json), Some(2));
+        assert_eq!(count_headers(br#"{"records":[{"headers":[["k",""]"#), None);
     }
 
     #[test]

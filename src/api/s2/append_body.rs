@@ -1,0 +1,37 @@
+//! Decodes the body of an append of records within the memory budget.
+
+use bytes::Bytes;
+
+use crate::api::s2::wire::records::{append_input, count_headers};
+use crate::api::s2::wire::{Format, proto::EncodedAppend};
+use crate::api::state::Api;
+use crate::api::v1::error::Result;
+use crate::api::v1::room::{Room, UNCOUNTED_BYTES_MAX};
+use crate::runtime::cpu;
+use crate::types::record::{AppendInput, Header};
+
+pub(super) async fn from_proto(body: Bytes, api: &Api) -> Result<(AppendInput, Room)> {
+    let length = body.len();
+    let encoded = cpu::run(length, move || EncodedAppend::new(body)).await?;
+    let room = Room::take(encoded.header_bytes(), api).await?;
+    let input = cpu::run(length, move || encoded.decode()).await?;
+    Ok((input, room))
+}
+
+pub(super) async fn from_json(
+    json: Bytes,
+    format: Format,
+    api: &Api,
+) -> Result<(AppendInput, Room)> {
+    // Each header is a list. This bound spares most bodies a second pass of the parser.
+    let mut headers_max = memchr::memchr_iter(b'[', &json).count();
+    if headers_max * size_of::<Header>() > UNCOUNTED_BYTES_MAX {
+        let copy = json.clone();
+        let counted = cpu::run(json.len(), move || count_headers(&copy)).await;
+        // The parser may build all headers before it finds a mistake.
+        headers_max = counted.unwrap_or(headers_max);
+    }
+    let room = Room::take(headers_max * size_of::<Header>(), api).await?;
+    let input = cpu::run(json.len(), move || append_input(&json, format)).await?;
+    Ok((input, room))
+}

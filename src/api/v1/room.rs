@@ -1,0 +1,63 @@
+//! Memory for the headers of an append.
+//!
+//! The budget counts the bytes of a body. But a header can have five bytes there, and needs over ten times as much until its
+//! append is committed.
+
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::api::state::Api;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::runtime::memory::{Held, OutOfMemory};
+
+/// Memory that an append may use for its headers without asking.
+pub(crate) const UNCOUNTED_BYTES_MAX: usize = 768 * 1024;
+/// Longest wait for a turn. Each append before it may take the whole write timeout.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The right of an append to keep its headers in memory. It must be kept until the append is decided.
+#[derive(Default)]
+pub(crate) struct Room {
+    _held: Option<Held>,
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+impl Room {
+    /// Takes the memory from the budget, or else waits for its turn to exceed that.
+    pub(crate) async fn take(bytes: usize, api: &Api) -> Result<Self> {
+        if let Some(room) = Self::try_take(bytes, api) {
+            return Ok(room);
+        }
+        let turn = api.beyond_budget.clone().acquire_owned();
+        let Ok(Ok(turn)) = tokio::time::timeout(TURN_TIMEOUT, turn).await else {
+            return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
+        };
+        Ok(Self {
+            _held: None,
+            _turn: Some(turn),
+        })
+    }
+
+    /// `None` if the append must wait.
+    pub(crate) fn try_take(bytes: usize, api: &Api) -> Option<Self> {
+        if bytes <= UNCOUNTED_BYTES_MAX {
+            return Some(Self::default());
+        }
+        let budget = api.service.memory();
+        // The search for an id or a condition needs some of the budget, too.
+        if let Some(held) = budget.share().try_take(bytes)
+            && !budget.is_short()
+        {
+            return Some(Self {
+                _held: Some(held),
+                _turn: None,
+            });
+        }
+        let turn = api.beyond_budget.clone().try_acquire_owned().ok()?;
+        Some(Self {
+            _held: None,
+            _turn: Some(turn),
+        })
+    }
+}
