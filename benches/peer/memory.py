@@ -17,6 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import wide_records
 from everything import everything
 from protobuf import field
 from servers import HEADERS, TOKEN, Deployment, LoadError, Product, Store
@@ -93,18 +94,6 @@ def metadata(port: int, batches: int) -> str:
     return ""
 
 
-def headers(port: int, batches: int) -> str:
-    """Appends and reads records with 200,000 headers, in JSON and in Protobuf."""
-    names, count = 200_000, max(1, batches // 20)
-    as_json = json.dumps({"records": [{"headers": [["a", ""]] * names}]}, separators=(",", ":")).encode()
-    as_proto = field(1, field(2, field(1, b"a")) * names)
-    with ThreadPoolExecutor(CLIENTS) as clients:
-        list(clients.map(lambda _: request(port, "", {}, as_json), range(count)))
-        list(clients.map(lambda _: request(port, "", {"content-type": "application/protobuf"}, as_proto), range(count)))
-        list(clients.map(lambda at: request(port, f"?seq_num={at}", {}), range(count)))
-    return ""
-
-
 def tags(port: int, batches: int) -> str:
     """Appends events with 100 tags that no other event has, until their segments are merged into shards."""
     for batch in range(batches // 4):
@@ -126,7 +115,10 @@ LOADS: dict[str, Callable[[int, int], str]] = {
     "compressed": compressed,
     "followed": followed,
     "metadata": metadata,
-    "headers": headers,
+    "headers": wide_records.plain,
+    "headers-encrypted": wide_records.encrypted,
+    "headers-in-feed": wide_records.in_feed,
+    "headers-delivered": wide_records.delivered,
     "tags": tags,
     "everything": everything,
 }
@@ -135,7 +127,7 @@ LOADS: dict[str, Callable[[int, int], str]] = {
 async def measure(arguments: argparse.Namespace, store: Store, load: str) -> bool:
     """Prints a row of the table, and returns whether the server has stayed near its limit."""
     with Deployment(Product("Leat", arguments.leat.resolve(), is_leat=True), store) as deployment:
-        if load == "everything":
+        if load in ("everything", "headers-delivered"):
             deployment.environment |= {"LEAT_ROOT_TOKEN": TOKEN, "LEAT_WEBHOOK_HOSTS": "127.0.0.1"}
         server = await deployment.start(f"--memory-mib={arguments.memory_mib}")
         idle = server.peak_mib()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::types::event::StoredEvent;
@@ -32,7 +32,7 @@ pub(crate) struct EventJson<'a> {
     metadata: BTreeMap<&'a str, &'a str>,
     /// Headers that an object of strings cannot have: those that repeat a name, or are not UTF-8.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    metadata_base64: Vec<[String; 2]>,
+    metadata_base64: Vec<HeaderJson<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lost: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -43,12 +43,12 @@ impl<'a> From<&'a StoredEvent> for EventJson<'a> {
     fn from(event: &'a StoredEvent) -> Self {
         let mut metadata = BTreeMap::new();
         let mut metadata_base64 = Vec::new();
-        for Header { name, value } in &event.metadata {
-            match (str::from_utf8(name), str::from_utf8(value)) {
+        for header in &event.metadata {
+            match (str::from_utf8(&header.name), str::from_utf8(&header.value)) {
                 (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
                     metadata.insert(name, value);
                 }
-                _ => metadata_base64.push([STANDARD.encode(name), STANDARD.encode(value)]),
+                _ => metadata_base64.push(HeaderJson::Base64(header)),
             }
         }
         let data = as_json(&event.data);
@@ -68,6 +68,27 @@ impl<'a> From<&'a StoredEvent> for EventJson<'a> {
             lost: event.is_lost,
             erased: event.is_erased,
         }
+    }
+}
+
+/// A header as a pair of name and value. It is encoded only while it is written, because a record can have very many.
+#[derive(Debug)]
+pub(crate) enum HeaderJson<'a> {
+    Text(&'a Header),
+    Base64(&'a Header),
+}
+
+impl Serialize for HeaderJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let pair = match self {
+            Self::Text(Header { name, value }) => {
+                [name, value].map(|part| String::from_utf8_lossy(part))
+            }
+            Self::Base64(Header { name, value }) => {
+                [name, value].map(|part| STANDARD.encode(part).into())
+            }
+        };
+        pair.serialize(serializer)
     }
 }
 

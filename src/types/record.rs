@@ -15,7 +15,8 @@ use crate::types::error::{Invalid, check_length};
 use crate::types::id::Incarnation;
 use crate::types::limits::{
     BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX,
-    DURABLE_APPEND_RECORDS_MAX, FENCING_TOKEN_BYTES_MAX, RECORD_METERED_BYTES_MAX,
+    DURABLE_APPEND_RECORDS_MAX, FENCING_TOKEN_BYTES_MAX, PAGE_HEADERS_MAX,
+    RECORD_METERED_BYTES_MAX,
 };
 use crate::types::query::{Guard, Source, Terms};
 
@@ -75,11 +76,19 @@ pub struct SequencedRecord {
 /// Metered bytes of a record with these headers and this body.
 #[must_use]
 pub fn metered_bytes(headers: &[Header], body: &Bytes) -> u64 {
-    let of_headers: usize = headers
-        .iter()
-        .map(|h| 2 + h.name.len() + h.value.len())
-        .sum();
-    (8 + of_headers + body.len()) as u64
+    let of_headers: usize = headers.iter().map(|h| h.name.len() + h.value.len()).sum();
+    metered_size(headers.len(), of_headers + body.len())
+}
+
+/// Metered bytes of a record whose names, values and body have `content_bytes` together.
+pub(crate) fn metered_size(header_count: usize, content_bytes: usize) -> u64 {
+    (8 + 2 * header_count + content_bytes) as u64
+}
+
+/// Whether these records have so many headers that they must not stay decoded during a wait.
+pub(crate) fn have_many_headers(records: &[SequencedRecord]) -> bool {
+    let counts = records.iter().map(|record| record.headers.len());
+    counts.sum::<usize>() >= PAGE_HEADERS_MAX
 }
 
 impl SequencedRecord {

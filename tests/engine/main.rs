@@ -86,3 +86,4 @@ mod timed;
 mod uploads;
 mod usage;
 mod versions;
+mod wide_records;

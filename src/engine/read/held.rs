@@ -11,16 +11,15 @@ use crate::engine::versions::Versions;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::record::decode_run;
+use crate::storage::format::record::PackedRecord;
 use crate::storage::{self, key};
 use crate::types::id::ObjectId;
-use crate::types::record::SequencedRecord;
 
 /// A record and its arrival time.
 #[derive(Debug)]
 pub(crate) struct Arrived {
     pub(crate) at_ms: u64,
-    pub(crate) record: SequencedRecord,
+    pub(crate) record: PackedRecord,
 }
 
 /// The records that a read of held records asks for.
@@ -89,16 +88,15 @@ pub(crate) async fn read_held(
     }
     for commit in &manifest.tail.0 {
         if first + commit.count > next {
-            let run = decode_run(&commit.run, commit.count).map_err(|why| {
+            let run = PackedRecord::of_run(&commit.run, first, commit.count).map_err(|why| {
                 Error::from(storage::Error::damaged(key::manifest(&manifest.hash), why))
             })?;
             held.extend(
-                (first..)
-                    .zip(run)
-                    .filter(|(seq_num, _)| *seq_num >= next)
-                    .map(|(seq_num, record)| Arrived {
+                run.into_iter()
+                    .filter(|record| record.seq_num >= next)
+                    .map(|record| Arrived {
                         at_ms: commit.arrival_ms,
-                        record: record.at(seq_num),
+                        record,
                     }),
             );
         }

@@ -18,10 +18,11 @@ use crate::engine::read::retry::ReadRetries;
 use crate::engine::versions::{ManifestVersion, Versions};
 use crate::storage;
 use crate::storage::format::amount::Amount;
-use crate::storage::format::chunk::{Footer, decode_block};
+use crate::storage::format::chunk::Footer;
+use crate::storage::format::encrypted_record::plain_metered_bytes;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::record::decode_run;
+use crate::storage::format::record::PackedRecord;
 use crate::storage::key;
 use crate::types::config::RetentionPolicy;
 use crate::types::id::{ObjectId, StreamHash};
@@ -385,7 +386,7 @@ impl<'v> Records<'v> {
         let mut read_to = end;
         for ((_, block), run) in blocks.iter().zip(runs) {
             let decoded = run.and_then(|run| {
-                decode_block(&run, block)
+                PackedRecord::of_run(&run, 0, block.count)
                     .map_err(|error| storage::Error::damaged(&chunk.key, error).into())
             });
             let decoded = match decoded {
@@ -405,7 +406,8 @@ impl<'v> Records<'v> {
             for (place, mut record) in (block.first..).zip(decoded) {
                 if (from..end).contains(&place) {
                     record.timestamp = record.timestamp.max(chunk_ref.timestamp_floor);
-                    records.push(record.at(seq_num_of(place)));
+                    record.seq_num = seq_num_of(place);
+                    records.push(record);
                 }
             }
         }
@@ -420,7 +422,7 @@ impl<'v> Records<'v> {
 
 /// Records read from one ref.
 pub(super) struct Fetched {
-    pub(super) records: Vec<SequencedRecord>,
+    pub(super) records: Vec<PackedRecord>,
     /// Sequence number after the last record that was looked at.
     pub(super) end_seq: u64,
     pub(super) footer: Arc<Footer>,
@@ -490,10 +492,10 @@ impl<'a> Filler<'a> {
                 || commit.arrival_ms < self.bounds.arrival_ms
                 || commit.last_timestamp < self.bounds.timestamp;
             if !is_skipped {
-                let records = decode_run(&commit.run, commit.count)
+                let records = PackedRecord::of_run(&commit.run, seq_num, commit.count)
                     .map_err(|error| storage::Error::damaged(key::manifest(hash), error))?;
-                for (seq_num, record) in (seq_num..).zip(records) {
-                    if !self.push(record.at(seq_num)) {
+                for record in records {
+                    if !self.push(record) {
                         return Ok(());
                     }
                 }
@@ -505,13 +507,13 @@ impl<'a> Filler<'a> {
     }
 
     /// Adds a record, skips it, or stops before it. Returns whether more may follow.
-    fn push(&mut self, record: SequencedRecord) -> bool {
+    fn push(&mut self, record: PackedRecord) -> bool {
         let after = record.seq_num + 1;
         if record.seq_num < self.bounds.seq_num || record.timestamp < self.bounds.timestamp {
             self.batch.next_seq_num = self.batch.next_seq_num.max(after);
             return true;
         }
-        let metered = self.metered_bytes + self.manifest.metered_bytes_of(&record);
+        let metered = self.metered_bytes + self.metered_bytes_of(&record);
         let count = self.batch.records.len() + 1;
         let ReadLimits {
             count: count_max,
@@ -535,9 +537,17 @@ impl<'a> Filler<'a> {
             return false;
         }
         self.metered_bytes = metered;
-        self.batch.records.push(record);
+        self.batch.records.push(record.unpack());
         self.batch.next_seq_num = after;
         self.batch.is_last = count_max == Some(count as u64) || bytes == Some(metered);
         !self.batch.is_last
+    }
+
+    /// Metered bytes of a record as its client has sent it.
+    fn metered_bytes_of(&self, record: &PackedRecord) -> u64 {
+        self.manifest
+            .cipher
+            .and_then(|_| plain_metered_bytes(record.header_count(), &record.body))
+            .unwrap_or(record.metered_bytes())
     }
 }

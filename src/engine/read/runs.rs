@@ -25,7 +25,7 @@ use crate::storage::key;
 use crate::types::event::Direction;
 use crate::types::id::ObjectId;
 use crate::types::limits::BLOCK_BYTES_TARGET;
-use crate::types::record::SequencedRecord;
+use crate::types::record::{SequencedRecord, have_many_headers};
 
 /// Size of the blocks from which on one load takes no further ones.
 const LOAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -218,6 +218,9 @@ impl<'a> RunLoader<'a> {
                     records.push(record.copy(at));
                 }
             })?;
+            if have_many_headers(&records) {
+                return Ok((records, run.positions.end));
+            }
         }
         Ok((
             records,

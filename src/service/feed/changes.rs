@@ -259,12 +259,17 @@ impl ChangeReader<'_> {
             _ => match self.stream.read_held(self.manifest, wanted, missing).await {
                 Err(Error::Unreadable { resume_at, .. }) => resume_at,
                 held => {
+                    let mut headers = 0;
                     for Arrived { at_ms, record } in held? {
+                        headers += record.header_count();
+                        let record = record.unpack();
                         self.at_ms = self.at_ms.max(at_ms);
                         from = record.seq_num + 1;
                         self.push(self.kind_of(&record), record.seq_num..from, Some(&record));
                         // The merge would drop later changes. This change tells the merge when the stream continues.
-                        if self.at_ms > self.until_ms.load(Ordering::Relaxed) {
+                        if self.at_ms > self.until_ms.load(Ordering::Relaxed)
+                            || headers > self.amount.headers_max()
+                        {
                             break;
                         }
                     }

@@ -8,7 +8,7 @@ use crate::engine::{self, Batch, Reader};
 use crate::types::feed::{FeedEvent, FeedFilter};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::Query;
-use crate::types::record::{Header, ReadLimits, SequencedRecord};
+use crate::types::record::{Header, ReadLimits, SequencedRecord, have_many_headers};
 use crate::types::time::Deadline;
 
 /// Batches of the feed that one scan looks at.
@@ -149,10 +149,12 @@ impl Selection {
             }
             let takes_more = batch
                 .records
-                .iter()
-                .all(|record| found.add(record, self.select(record)));
+                .into_iter()
+                .all(|record| found.add(&record, self.select(&record)));
             reader.advance_to(found.scanned.batch.next_seq_num);
-            if !takes_more || reader.is_at_tail() || deadline.has_passed() {
+            let may_wait =
+                !deadline.has_passed() && !have_many_headers(&found.scanned.batch.records);
+            if !takes_more || !may_wait || reader.is_at_tail() {
                 break;
             }
             // Reading cached batches never waits, so other tasks would not get the thread.

@@ -156,7 +156,7 @@ impl Ledger {
             for Arrived { at_ms, record } in
                 feed.stream.read_held(&version.doc, wanted, missing).await?
             {
-                match FeedEvent::parse(&record) {
+                match FeedEvent::parse(&record.unpack()) {
                     Some(event) => self.add(event, at_ms),
                     // The placeholder of a repair. Its change may be collected again.
                     None => self.collected().end += 1,

@@ -35,6 +35,7 @@ pub(super) struct Merge {
     size: Amount,
     kept: BTreeMap<(u64, StreamHash, usize), Change>,
     metered_bytes: u64,
+    headers: usize,
     /// Streams with changes that are left out, and a time before which none of these has arrived.
     left: BTreeMap<StreamHash, u64>,
 }
@@ -46,6 +47,7 @@ impl Merge {
             size,
             kept: BTreeMap::new(),
             metered_bytes: 0,
+            headers: 0,
             left: BTreeMap::new(),
         }
     }
@@ -67,6 +69,7 @@ impl Merge {
     pub(super) fn add(&mut self, stream: StreamHash, changes: Changes) {
         for (index, change) in changes.next.into_iter().enumerate() {
             self.metered_bytes += change.record.metered_bytes();
+            self.headers += change.record.headers.len();
             self.kept.insert((change.at_ms, stream, index), change);
         }
         if let Some(from_ms) = changes.more_from_ms {
@@ -76,6 +79,7 @@ impl Merge {
             && let Some(((at_ms, stream, _), change)) = self.kept.pop_last()
         {
             self.metered_bytes -= change.record.metered_bytes();
+            self.headers -= change.record.headers.len();
             self.leave(stream, at_ms);
         }
     }
@@ -86,7 +90,11 @@ impl Merge {
             bytes: self.metered_bytes,
         };
         let last = self.kept.last_key_value();
-        kept.exceeds(self.size) || last.is_some_and(|(_, last)| last.at_ms > self.until_ms)
+        // A single record can have more headers than a step.
+        let has_too_many_headers = kept.count > 1 && self.headers > self.size.headers_max();
+        kept.exceeds(self.size)
+            || has_too_many_headers
+            || last.is_some_and(|(_, last)| last.at_ms > self.until_ms)
     }
 
     fn leave(&mut self, stream: StreamHash, from_ms: u64) {

@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::storage::format::encrypted_record::Prefix;
-use crate::storage::format::record::{RunWriter, decode_run};
+use crate::storage::format::record::{PackedRecord, RunWriter};
 use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::id::{Incarnation, random};
 use crate::types::record::{AppendInput, Header, Record, SequencedRecord};
@@ -57,11 +57,18 @@ impl BatchPlace {
 
 /// Records that could be decrypted.
 pub(crate) struct Decrypted {
-    pub(crate) records: Vec<SequencedRecord>,
+    /// They stay packed while they wait for the task that has asked for them.
+    records: Vec<PackedRecord>,
     /// Batch of the last encrypted record, for the next call.
     pub(crate) last: Option<BatchPlace>,
     /// Sequence number of the first record that could not be decrypted.
     pub(crate) failed: Option<u64>,
+}
+
+impl Decrypted {
+    pub(crate) fn into_records(self) -> Vec<SequencedRecord> {
+        self.records.into_iter().map(PackedRecord::unpack).collect()
+    }
 }
 
 impl RecordCipher {
@@ -114,7 +121,7 @@ impl RecordCipher {
         let mut decrypted = Vec::with_capacity(records.len());
         for record in records {
             if is_command(&record.headers, &record.body) {
-                decrypted.push(record);
+                decrypted.push(PackedRecord::pack(&record));
                 continue;
             }
             let opened = match self {
@@ -244,7 +251,7 @@ fn encrypt_batch<const NONCE_BYTES: usize>(
 fn decrypt_record<const NONCE_BYTES: usize>(
     record: &SequencedRecord,
     decrypt: impl Fn(&[u8; NONCE_BYTES], &[u8], &mut [u8], &[u8; TAG_BYTES]) -> bool,
-) -> Option<(SequencedRecord, BatchPlace)> {
+) -> Option<(PackedRecord, BatchPlace)> {
     if !record.headers.is_empty() {
         return None;
     }
@@ -257,12 +264,10 @@ fn decrypt_record<const NONCE_BYTES: usize>(
     if !decrypt(nonce, &associated_data(prefix, start), &mut text, tag) {
         return None;
     }
-    let plain = decode_run(&text.freeze(), 1).ok()?.pop()?;
-    let plain = SequencedRecord {
-        headers: plain.headers,
-        body: plain.body,
-        ..record.clone()
-    };
+    let mut plain = PackedRecord::of_run(&text.freeze(), record.seq_num, 1)
+        .ok()?
+        .pop()?;
+    plain.timestamp = record.timestamp;
     let mut first = [0; AEGIS_NONCE_BYTES];
     let nonce = nonce_after(*nonce, prefix.index.wrapping_neg());
     for (to, from) in first.iter_mut().zip(nonce) {
@@ -367,8 +372,8 @@ mod tests {
             }
             let decrypted = cipher.decrypt(stored(&encrypted, 3), None);
             assert_eq!(
-                (decrypted.records, decrypted.failed),
-                (stored(&plain, 3), None)
+                (decrypted.failed, decrypted.into_records()),
+                (None, stored(&plain, 3))
             );
         }
     }

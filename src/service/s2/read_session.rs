@@ -1,7 +1,10 @@
 //! Read sessions: batches of a stream, then heartbeats while it is followed.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+use futures::future::{Either, select};
 
 use crate::engine::{self, Batch, Reader};
 use crate::runtime::cpu;
@@ -11,7 +14,7 @@ use crate::service::feed::{FeedReading, Notice, Scanned};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
 use crate::types::id::{Incarnation, random_below};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
-use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, StreamPosition};
+use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, StreamPosition, have_many_headers};
 use crate::types::time::Deadline;
 
 /// Batches that may be loaded ahead.
@@ -220,22 +223,13 @@ impl ReadSession {
             .await;
         self.held = Some(held.map_err(|error| self.stream_error(error))?);
         let tail = self.reader.manifest().tail_position();
-        let read = async {
-            match self.feed.as_deref().and_then(FeedReading::selection) {
-                Some(selection) => {
-                    Box::pin(selection.scan(&self.reader, self.limits, self.batch_bytes_max)).await
-                }
-                None => Ok(Scanned {
-                    batch: self.reader.read(self.limits, self.batch_bytes_max).await?,
-                    notice: None,
-                }),
-            }
-        };
-        let (read, ()) = futures::join!(read, self.reader.load_ahead(self.batches_ahead));
+        let read = self.read_and_load_ahead().await;
         let Scanned { batch, notice } = read.map_err(|error| self.stream_error(error))?;
         let mut batch = self.decrypt(batch).await?;
         self.reader.advance_to(batch.next_seq_num);
-        if self.limits.is_unbounded() {
+        if have_many_headers(&batch.records) {
+            self.batches_ahead = 0;
+        } else if self.limits.is_unbounded() {
             self.batches_ahead = (self.batches_ahead * 2).clamp(1, BATCHES_AHEAD_MAX);
         }
         self.limits = self.limits.after(&batch.records);
@@ -259,6 +253,34 @@ impl ReadSession {
         })))
     }
 
+    /// Reads the next batch, and loads later ones meanwhile.
+    async fn read_and_load_ahead(&self) -> engine::Result<Scanned> {
+        let read = pin!(self.read());
+        let ahead = pin!(self.reader.load_ahead(self.batches_ahead));
+        match select(read, ahead).await {
+            Either::Left((scanned, ahead)) => {
+                let scanned = scanned?;
+                if !have_many_headers(&scanned.batch.records) {
+                    ahead.await;
+                }
+                Ok(scanned)
+            }
+            Either::Right(((), read)) => read.await,
+        }
+    }
+
+    async fn read(&self) -> engine::Result<Scanned> {
+        match self.feed.as_deref().and_then(FeedReading::selection) {
+            Some(selection) => {
+                Box::pin(selection.scan(&self.reader, self.limits, self.batch_bytes_max)).await
+            }
+            None => Ok(Scanned {
+                batch: self.reader.read(self.limits, self.batch_bytes_max).await?,
+                notice: None,
+            }),
+        }
+    }
+
     /// Decrypts a batch, up to the first record for which that fails. If there is none before it, that is an error.
     async fn decrypt(&mut self, mut batch: Batch) -> Result<Batch> {
         let Some(cipher) = self.cipher.clone() else {
@@ -273,8 +295,9 @@ impl ReadSession {
         let work = work_bytes(encrypted.len(), bytes);
         let decrypted = cpu::run(work, move || cipher.decrypt(encrypted, last)).await;
         self.last_batch = decrypted.last;
-        batch.records = decrypted.records;
-        match decrypted.failed {
+        let failed = decrypted.failed;
+        batch.records = decrypted.into_records();
+        match failed {
             Some(seq_num) if batch.records.is_empty() => Err(Error::DecryptionFailed { seq_num }),
             Some(next_seq_num) => Ok(Batch {
                 next_seq_num,

@@ -11,7 +11,7 @@ use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::subscription::{Cursor, Link, Settings, Subscription};
 use crate::types::due::DueTime;
 use crate::types::event::{History, StoredEvent};
-use crate::types::event_json::EventJson;
+use crate::types::event_json::{EventJson, HeaderJson};
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::query::{ID, Source, TAG, TYPE};
 use crate::types::record::{Header, Record, SequencedRecord};
@@ -168,7 +168,7 @@ struct RecordJson<'a> {
     seq_num: u64,
     next_seq_num: u64,
     timestamp: u64,
-    headers: Vec<[Cow<'a, str>; 2]>,
+    headers: Vec<HeaderJson<'a>>,
     body: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<&'static str>,
@@ -181,22 +181,22 @@ impl<'a> RecordJson<'a> {
         } else {
             usize::MAX
         };
-        let headers = record
-            .headers
-            .iter()
-            .skip(own)
-            .map(|header| [&header.name, &header.value]);
+        let headers = record.headers.iter().skip(own);
         let is_text = headers
             .clone()
-            .flatten()
+            .flat_map(|header| [&header.name, &header.value])
             .chain([&record.body])
             .all(|part| std::str::from_utf8(part).is_ok());
-        let encode = |part: &'a Bytes| {
-            if is_text {
-                String::from_utf8_lossy(part)
-            } else {
-                BASE64_STANDARD.encode(part).into()
-            }
+        let (headers, body) = if is_text {
+            (
+                headers.map(HeaderJson::Text).collect(),
+                String::from_utf8_lossy(&record.body),
+            )
+        } else {
+            (
+                headers.map(HeaderJson::Base64).collect(),
+                BASE64_STANDARD.encode(&record.body).into(),
+            )
         };
         Self {
             position: record.seq_num,
@@ -206,8 +206,8 @@ impl<'a> RecordJson<'a> {
             seq_num: event.seq_num,
             next_seq_num: event.next_seq_num,
             timestamp: event.timestamp,
-            headers: headers.map(|pair| pair.map(encode)).collect(),
-            body: encode(&record.body),
+            headers,
+            body,
             encoding: (!is_text).then_some("base64"),
         }
     }

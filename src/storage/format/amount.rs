@@ -7,6 +7,9 @@ use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 
+/// Metered bytes for which records may have one header. Decoded, their headers then need four times their size.
+const BYTES_PER_HEADER: u64 = 16;
+
 /// A number of records, and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amount {
@@ -69,6 +72,11 @@ impl Amount {
             count: self.count.saturating_sub(other.count),
             bytes: self.bytes.saturating_sub(other.bytes),
         }
+    }
+
+    /// Headers that records of this size may have in memory together.
+    pub(crate) fn headers_max(self) -> usize {
+        usize::try_from(self.bytes / BYTES_PER_HEADER).unwrap_or(usize::MAX)
     }
 
     /// Whether the number or the size is at least that of a limit.

@@ -50,9 +50,12 @@ impl Prefix {
 /// Metered bytes that a record of an encrypted stream has for clients. Correct only if the record can be decrypted.
 #[must_use]
 pub fn metered_bytes(record: &SequencedRecord) -> u64 {
-    let prefix = record.body.first_chunk().copied().and_then(Prefix::decode);
-    match prefix {
-        Some(prefix) if record.headers.is_empty() => prefix.metered_bytes.into(),
-        _ => record.metered_bytes(),
-    }
+    plain_metered_bytes(record.headers.len(), &record.body)
+        .unwrap_or_else(|| record.metered_bytes())
+}
+
+/// Metered bytes of a record before its encryption, or `None` if it is not encrypted.
+pub(crate) fn plain_metered_bytes(header_count: usize, body: &[u8]) -> Option<u64> {
+    let prefix = Prefix::decode(*body.first_chunk()?)?;
+    (header_count == 0).then_some(prefix.metered_bytes.into())
 }

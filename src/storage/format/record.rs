@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use crate::storage::frame::Damaged;
-use crate::types::record::{Header, Record, SequencedRecord};
+use crate::types::record::{Header, Record, SequencedRecord, metered_size};
 
 /// A record with its assigned timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,38 +141,106 @@ fn put_bytes(out: &mut BytesMut, bytes: &Bytes) {
 
 /// Reads a run of exactly `count` records.
 pub fn decode_run(run: &Bytes, count: u64) -> Result<Vec<StampedRecord>, Damaged> {
-    let mut rest = run.clone();
-    let mut records = Vec::with_capacity(usize::try_from(count).unwrap_or(0).min(run.len()));
-    let mut last_timestamp = 0u64;
-    for _ in 0..count {
-        let timestamp = last_timestamp
-            .checked_add(get_varint(&mut rest)?)
-            .ok_or_else(|| Damaged::new("run", "timestamp overflow"))?;
-        let header_count = get_varint(&mut rest)?;
-        if header_count > rest.remaining() as u64 {
-            return Err(Damaged::new("run", "more headers than bytes"));
+    let stamped = |packed: PackedRecord| {
+        let record = packed.unpack();
+        StampedRecord {
+            timestamp: record.timestamp,
+            headers: record.headers,
+            body: record.body,
         }
-        let mut headers = Vec::with_capacity(usize::try_from(header_count).unwrap_or(0));
-        for _ in 0..header_count {
+    };
+    let records = PackedRecord::of_run(run, 0, count)?;
+    Ok(records.into_iter().map(stamped).collect())
+}
+
+/// A record whose headers are still encoded.
+///
+/// A header can have three bytes in a run, and needs 64 when it is decoded. So records stay packed while a read waits, and it
+/// unpacks only those that it takes.
+#[derive(Debug)]
+pub(crate) struct PackedRecord {
+    pub(crate) seq_num: u64,
+    pub(crate) timestamp: u64,
+    pub(crate) body: Bytes,
+    /// Encoded names and values. Their lengths were checked.
+    headers: Bytes,
+    header_count: usize,
+    metered_bytes: u64,
+}
+
+impl PackedRecord {
+    /// Reads a run of exactly `count` records, and numbers them from `first` on.
+    pub(crate) fn of_run(run: &Bytes, first: u64, count: u64) -> Result<Vec<Self>, Damaged> {
+        let mut rest = &**run;
+        let mut records = Vec::with_capacity(usize::try_from(count).unwrap_or(0).min(run.len()));
+        let mut timestamp = 0;
+        for index in 0..count {
+            let raw = RawRecord::take(&mut rest, timestamp)
+                .ok_or_else(|| Damaged::new("run", "a record is malformed"))?;
+            timestamp = raw.timestamp;
+            records.push(Self::new(run, raw, first + index));
+        }
+        if !rest.is_empty() {
+            let why = format!("{} bytes after {count} records", rest.len());
+            return Err(Damaged::new("run", why));
+        }
+        Ok(records)
+    }
+
+    fn new(run: &Bytes, raw: RawRecord<'_>, seq_num: u64) -> Self {
+        let mut header_count = 0;
+        let mut content_bytes = raw.body.len();
+        for (name, value) in raw.headers() {
+            header_count += 1;
+            content_bytes += name.len() + value.len();
+        }
+        Self {
+            seq_num,
+            timestamp: raw.timestamp,
+            body: run.slice_ref(raw.body),
+            headers: run.slice_ref(raw.headers),
+            header_count,
+            metered_bytes: metered_size(header_count, content_bytes),
+        }
+    }
+
+    /// Encodes the headers of a record again.
+    pub(crate) fn pack(record: &SequencedRecord) -> Self {
+        let mut writer = RunWriter::default();
+        writer.push(record.timestamp, &record.headers, &record.body);
+        let run = writer.finish();
+        let raw = RawRecord::take(&mut &*run, 0).expect("it was just written");
+        Self::new(&run, raw, record.seq_num)
+    }
+
+    pub(crate) fn header_count(&self) -> usize {
+        self.header_count
+    }
+
+    /// Metered bytes of the record as it is stored.
+    pub(crate) fn metered_bytes(&self) -> u64 {
+        self.metered_bytes
+    }
+
+    /// Decodes the headers.
+    pub(crate) fn unpack(self) -> SequencedRecord {
+        let mut rest = &*self.headers;
+        let mut headers = Vec::with_capacity(self.header_count);
+        while let Some(name) = take_field(&mut rest)
+            && let Some(value) = take_field(&mut rest)
+        {
             headers.push(Header {
-                name: get_bytes(&mut rest)?,
-                value: get_bytes(&mut rest)?,
+                name: self.headers.slice_ref(name),
+                value: self.headers.slice_ref(value),
             });
         }
-        records.push(StampedRecord {
-            timestamp,
+        SequencedRecord {
+            seq_num: self.seq_num,
+            timestamp: self.timestamp,
             headers,
-            body: get_bytes(&mut rest)?,
-        });
-        last_timestamp = timestamp;
+            body: self.body,
+        }
     }
-    if rest.has_remaining() {
-        return Err(Damaged::new(
-            "run",
-            format!("{} bytes after {count} records", rest.remaining()),
-        ));
-    }
-    Ok(records)
 }
 
 /// A record in a run, which is decoded only as far as necessary.
@@ -330,6 +398,19 @@ pub(crate) mod tests {
             let len: usize = records.iter().map(|record| encoded_len(&plain(record))).sum();
             prop_assert_eq!(len + timestamps_len(&timestamps), run.len());
             prop_assert_eq!(decode_run(&run, records.len() as u64).expect("whole"), records);
+        }
+
+        #[test]
+        fn a_packed_record_knows_its_sizes_and_unpacks_whole(records in stamped_records(20)) {
+            let packed = PackedRecord::of_run(&run_of(&records), 7, records.len() as u64).unwrap();
+            prop_assert_eq!(packed.len(), records.len());
+            for ((seq_num, record), packed) in (7..).zip(records).zip(packed) {
+                let record = record.at(seq_num);
+                prop_assert_eq!(packed.header_count(), record.headers.len());
+                prop_assert_eq!(packed.metered_bytes(), record.metered_bytes());
+                prop_assert_eq!(&PackedRecord::pack(&record).unpack(), &record);
+                prop_assert_eq!(packed.unpack(), record);
+            }
         }
 
         #[test]

@@ -215,6 +215,19 @@ async fn an_erasure_can_have_1000_positions() {
     );
 }
 
+#[apply(simulated_test!)]
+async fn an_erasure_goes_on_after_an_event_with_very_many_headers() {
+    let [writer, other] = functions().await;
+    let events = [40_000, 1, 1, 40_000, 1].map(wide_event);
+    post(&writer, json!({"events": events})).await.is(200);
+    let body = json!({"positions": [0, 1, 3, 4]});
+    let erased = other.post("/streams/s/erase").json(&body).send().await;
+    assert_eq!(erased.is(200).json()["records"], 4);
+    let read = read_all(&writer, "type=a").await;
+    let marks: Vec<_> = read.iter().map(|event| event["erased"] == true).collect();
+    assert_eq!(marks, [true, true, false, true, true]);
+}
+
 async fn assert_take_turns(append: impl AsyncFn(&Client) -> Answer) {
     // Each append that keeps its headers in memory can upload its chunk while the first one waits for its commit.
     let uploads = async |memory_mib: usize, appends: usize| {
