@@ -198,13 +198,33 @@ impl StoredEvent {
         version_in(&self.metadata)
     }
 
-    pub(crate) fn new(
-        SequencedRecord {
-            seq_num,
-            timestamp,
-            mut headers,
-            body,
-        }: SequencedRecord,
+    pub(crate) fn new(mut record: SequencedRecord, source: Source) -> Self {
+        let mut metadata = std::mem::take(&mut record.headers);
+        let event = Self::without_metadata(record, &metadata, source);
+        metadata.retain(event.metadata_filter());
+        Self { metadata, ..event }
+    }
+
+    /// Tells which headers are metadata. It must get all headers of the event, in their order.
+    pub(crate) fn metadata_filter(&self) -> impl FnMut(&Header) -> bool + use<> {
+        // Only the first header with each of these names is a field.
+        let mut fields = [
+            Some(TYPE),
+            Some(ID),
+            self.stream.is_some().then_some("leat-stream"),
+        ];
+        move |header| {
+            let is_field = fields
+                .iter_mut()
+                .any(|field| field.take_if(|name| header.name == *name).is_some());
+            !is_field && header.name != TAG
+        }
+    }
+
+    /// The event that a record is with these headers, apart from its metadata.
+    pub(crate) fn without_metadata(
+        record: SequencedRecord,
+        headers: &[Header],
         source: Source,
     ) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -215,35 +235,26 @@ impl StoredEvent {
             stream,
             is_lost,
             ..
-        } = Header::terms(&headers, source).unwrap_or_default();
+        } = Header::terms(headers, source).unwrap_or_default();
         let event_type = event_type.map(text);
         let id = id.map(text);
         let stream = stream.map(text);
         let due_at = DueTime::in_tags(&tags).map(DueTime::ms);
         let own_tags = tags.into_iter().filter(|tag| !due::is_reserved(tag));
         let tags = own_tags.map(text).collect();
-        for first in [TYPE, ID]
-            .into_iter()
-            .chain(stream.is_some().then_some("leat-stream"))
-        {
-            if let Some(index) = headers.iter().position(|header| header.name == first) {
-                headers.remove(index);
-            }
-        }
-        headers.retain(|header| header.name != TAG);
-        let is_erased = body.is_empty()
+        let is_erased = record.body.is_empty()
             && headers
                 .iter()
                 .any(|header| header.name == ERASED && header.value == "true");
         Self {
-            position: seq_num,
-            timestamp,
+            position: record.seq_num,
+            timestamp: record.timestamp,
             event_type,
             tags,
             id,
             stream,
-            metadata: headers,
-            data: body,
+            metadata: Vec::new(),
+            data: record.body,
             is_lost,
             is_erased,
             due_at,

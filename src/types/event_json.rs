@@ -41,9 +41,19 @@ pub(crate) struct EventJson<'a> {
 
 impl<'a> From<&'a StoredEvent> for EventJson<'a> {
     fn from(event: &'a StoredEvent) -> Self {
+        Self::with_metadata(event, &event.metadata)
+    }
+}
+
+impl<'a> EventJson<'a> {
+    /// An event with these headers in the place of its own metadata.
+    pub(crate) fn with_metadata(
+        event: &'a StoredEvent,
+        headers: impl IntoIterator<Item = &'a Header>,
+    ) -> Self {
         let mut metadata = BTreeMap::new();
         let mut metadata_base64 = Vec::new();
-        for header in &event.metadata {
+        for header in headers {
             match (str::from_utf8(&header.name), str::from_utf8(&header.value)) {
                 (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
                     metadata.insert(name, value);

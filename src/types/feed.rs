@@ -330,7 +330,9 @@ impl FeedEvent {
                 .iter()
                 .flat_map(|content| &content.headers)
                 .filter(|header| !header.name.is_empty());
-            let headers = own.chain(copied.cloned()).collect();
+            let copied_max = content.map_or(0, |content| content.headers.len());
+            let mut headers = Vec::with_capacity(HEADERS.len() + copied_max);
+            headers.extend(own.chain(copied.cloned()));
             return Record {
                 timestamp: None,
                 headers,

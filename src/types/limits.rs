@@ -37,8 +37,10 @@ pub(crate) const EVENT_TAGS_MAX: usize = 100;
 pub(crate) const LARGE_PAGE_EVENTS_MAX: usize = 10_000;
 /// Metered bytes of a large page.
 pub(crate) const LARGE_PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Headers after which a page of events ends, and other reads wait for nothing more. Each needs 64 bytes of memory, however short it is.
+/// Headers after which a page of events ends. Each needs 64 bytes of memory, however short it is.
 pub(crate) const PAGE_HEADERS_MAX: usize = 32 * 1024;
+/// Headers from which on a batch of records does not wait for further loads. 1,000 events with 100 tags each have fewer.
+pub(crate) const WAITING_HEADERS_MAX: usize = 128 * 1024;
 /// Positions in one request to erase.
 pub(crate) const ERASED_POSITIONS_MAX: usize = 1_000;
 /// Matches that the items of one condition may tolerate together.

@@ -15,8 +15,8 @@ use crate::types::error::{Invalid, check_length};
 use crate::types::id::Incarnation;
 use crate::types::limits::{
     BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX,
-    DURABLE_APPEND_RECORDS_MAX, FENCING_TOKEN_BYTES_MAX, PAGE_HEADERS_MAX,
-    RECORD_METERED_BYTES_MAX,
+    DURABLE_APPEND_RECORDS_MAX, FENCING_TOKEN_BYTES_MAX, RECORD_METERED_BYTES_MAX,
+    WAITING_HEADERS_MAX,
 };
 use crate::types::query::{Guard, Source, Terms};
 
@@ -88,7 +88,7 @@ pub(crate) fn metered_size(header_count: usize, content_bytes: usize) -> u64 {
 /// Whether these records have so many headers that they must not stay decoded during a wait.
 pub(crate) fn have_many_headers(records: &[SequencedRecord]) -> bool {
     let counts = records.iter().map(|record| record.headers.len());
-    counts.sum::<usize>() >= PAGE_HEADERS_MAX
+    counts.sum::<usize>() >= WAITING_HEADERS_MAX
 }
 
 impl SequencedRecord {

@@ -26,16 +26,16 @@ fn wide(headers: usize, body_bytes: usize) -> Record {
 }
 
 async fn append(process: &Process, stream: &str, record: Record) {
-    tokio::time::sleep(Duration::from_millis(10)).await;
     let appended = process.append_input(stream, batch(vec![record])).await;
     appended.expect("appended");
+    process.clock.advance_ms(10);
 }
 
 #[apply(simulated_test!)]
 async fn a_wide_batch_does_not_wait_for_the_chunks_of_later_batches() {
     let cluster = Cluster::timed();
     let writer = cluster.process_with_basin().await;
-    for headers in [0, 40_000, 0, 0, 0, 0, 0] {
+    for headers in [0, 140_000, 0, 0, 0, 0, 0] {
         append(&writer, "s", wide(headers, LARGE)).await;
     }
     let reader = cluster.process();
@@ -53,7 +53,7 @@ async fn a_wide_batch_does_not_wait_for_the_chunks_of_later_batches() {
     faults.inject(get, "data/", 1, Fault::Delay(Duration::from_millis(1)));
     faults.hold(get, "data/");
     let second = tokio::time::timeout(Duration::from_secs(1), session.first_batch()).await;
-    assert_eq!(second.unwrap().unwrap().records[0].headers.len(), 40_000);
+    assert_eq!(second.unwrap().unwrap().records[0].headers.len(), 140_000);
     assert!(faults.count(get, "data/") > before + 1);
 
     faults.release();
@@ -84,10 +84,32 @@ async fn a_feed_collects_wide_records_one_by_one_and_in_order() {
 }
 
 #[apply(simulated_test!)]
+async fn a_feed_without_bodies_collects_wide_records_together() {
+    let commits = async |record: Record| {
+        let cluster = Cluster::timed();
+        let config = FeedConfig {
+            bodies: false,
+            ..FeedConfig::default()
+        };
+        let writer = with_feed(&cluster, &config).await;
+        for _ in 0..4 {
+            append(&writer, "a", record.clone()).await;
+        }
+        let reader = cluster.process();
+        assert_eq!(reader.tail("$all").await.unwrap(), 5);
+        reader.faults.count(Operation::Replace, "manifest/")
+    };
+    assert_eq!(
+        commits(wide(70_000, 0)).await,
+        commits(wide(0, 210_000)).await
+    );
+}
+
+#[apply(simulated_test!)]
 async fn a_filter_that_has_found_a_wide_record_leaves_later_batches_to_the_next_read() {
     let cluster = Cluster::timed();
     let process = with_feed(&cluster, &FeedConfig::default()).await;
-    append(&process, "a", wide(40_000, 0)).await;
+    append(&process, "a", wide(140_000, 0)).await;
     append(&process, "b", wide(0, LARGE)).await;
     append(&process, "b", wide(0, LARGE)).await;
     append(&process, "a", wide(0, 1)).await;

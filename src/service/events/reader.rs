@@ -541,16 +541,16 @@ impl Opened {
                 .await?;
             page.rest = found.rest;
             page.oldest = found.oldest;
-            let matches = |record: &&SequencedRecord| {
+            let matches = |record: &SequencedRecord| {
                 !is_shown_again(record)
                     && Header::terms(&record.headers, Source::Feed)
                         .is_some_and(|terms| read.query.matches(&terms))
             };
-            let select = |record: &SequencedRecord| match selection {
+            let select = |record: SequencedRecord| match selection {
                 Some(selection) => selection.select(record),
-                None => Some(record.clone()),
+                None => Some(record),
             };
-            for record in found.records.iter().filter(matches).filter_map(select) {
+            for record in found.records.into_iter().filter(matches).filter_map(select) {
                 bytes += record.metered_bytes();
                 if page.records.len() == limit.count
                     || bytes > limit.bytes && !page.records.is_empty()

@@ -155,6 +155,7 @@ impl Backlog {
                 amount,
                 until_ms,
                 next: Vec::new(),
+                headers: 0,
                 at_ms: member.created_ms,
             };
             let read = reader.read(self.position, self.first_seq_num(), retries.missing());
@@ -204,6 +205,8 @@ struct ChangeReader<'a> {
     amount: Amount,
     until_ms: &'a AtomicU64,
     next: Vec<Change>,
+    /// Number of headers in these changes.
+    headers: usize,
     /// Arrival time of the current change.
     at_ms: u64,
 }
@@ -259,16 +262,14 @@ impl ChangeReader<'_> {
             _ => match self.stream.read_held(self.manifest, wanted, missing).await {
                 Err(Error::Unreadable { resume_at, .. }) => resume_at,
                 held => {
-                    let mut headers = 0;
                     for Arrived { at_ms, record } in held? {
-                        headers += record.header_count();
                         let record = record.unpack();
                         self.at_ms = self.at_ms.max(at_ms);
                         from = record.seq_num + 1;
                         self.push(self.kind_of(&record), record.seq_num..from, Some(&record));
                         // The merge would drop later changes. This change tells the merge when the stream continues.
                         if self.at_ms > self.until_ms.load(Ordering::Relaxed)
-                            || headers > self.amount.headers_max()
+                            || self.headers > self.amount.headers_max()
                         {
                             break;
                         }
@@ -341,6 +342,7 @@ impl ChangeReader<'_> {
         if self.at_ms < self.feed.link.rebuilt_ms() {
             record.timestamp = Some(self.at_ms);
         }
+        self.headers += record.headers.len();
         self.next.push(Change {
             at_ms: self.at_ms,
             event,

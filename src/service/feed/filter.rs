@@ -8,7 +8,9 @@ use crate::engine::{self, Batch, Reader};
 use crate::types::feed::{FeedEvent, FeedFilter};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::Query;
-use crate::types::record::{Header, ReadLimits, SequencedRecord, have_many_headers};
+use crate::types::record::{
+    Header, ReadLimits, SequencedRecord, StreamPosition, have_many_headers,
+};
 use crate::types::time::Deadline;
 
 /// Batches of the feed that one scan looks at.
@@ -147,10 +149,13 @@ impl Selection {
                 }
                 break;
             }
-            let takes_more = batch
-                .records
-                .into_iter()
-                .all(|record| found.add(&record, self.select(&record)));
+            let takes_more = batch.records.into_iter().all(|record| {
+                let at = StreamPosition {
+                    seq_num: record.seq_num,
+                    timestamp: record.timestamp,
+                };
+                found.add(at, self.select(record))
+            });
             reader.advance_to(found.scanned.batch.next_seq_num);
             let may_wait =
                 !deadline.has_passed() && !have_many_headers(&found.scanned.batch.records);
@@ -164,31 +169,27 @@ impl Selection {
     }
 
     /// An event as the reader gets it, if it matches. It is a copy, because a slice would keep its whole chunk in memory.
-    pub(crate) fn select(&self, record: &SequencedRecord) -> Option<SequencedRecord> {
-        let Some(event) = FeedEvent::parse(record) else {
+    pub(crate) fn select(&self, record: SequencedRecord) -> Option<SequencedRecord> {
+        let Some(event) = FeedEvent::parse(&record) else {
             // `leat repair` has replaced an event that may have matched.
             let is_lost = match &*record.headers {
                 [only] => only.name == "leat-lost" && record.body.is_empty(),
                 headers => headers.is_empty() && record.body == r#"{"leat-lost":true}"#,
             };
-            return is_lost.then(|| record.clone());
+            return is_lost.then_some(record);
         };
         if !self.filter.matches(&event) || event.stream.as_str().len() == self.hidden_bytes {
             return None;
         }
-        let copy = Bytes::copy_from_slice;
-        let mut headers: Vec<_> = record
-            .headers
-            .iter()
-            .map(|header| Header {
-                name: copy(&header.name),
-                value: copy(&header.value),
-            })
-            .collect();
+        let mut headers = record.headers;
+        for Header { name, value } in &mut headers {
+            *name = Bytes::copy_from_slice(name);
+            *value = Bytes::copy_from_slice(value);
+        }
         let body = match headers.iter_mut().find(|header| header.name == STREAM) {
             Some(stream) => {
                 stream.value = stream.value.slice(self.hidden_bytes..);
-                copy(&record.body)
+                Bytes::copy_from_slice(&record.body)
             }
             None => {
                 let field = record
@@ -204,7 +205,7 @@ impl Selection {
         Some(SequencedRecord {
             headers,
             body,
-            ..*record
+            ..record
         })
     }
 }
@@ -220,15 +221,12 @@ struct Found {
 
 impl Found {
     /// Adds an event, skips it, or stops before it. Returns whether more may follow.
-    fn add(&mut self, record: &SequencedRecord, selected: Option<SequencedRecord>) -> bool {
+    fn add(&mut self, at: StreamPosition, selected: Option<SequencedRecord>) -> bool {
         let Scanned { batch, notice } = &mut self.scanned;
         let bytes = selected.as_ref().map_or(0, SequencedRecord::metered_bytes);
-        batch.is_last = self
-            .left
-            .until
-            .is_some_and(|until| record.timestamp >= until)
+        batch.is_last = self.left.until.is_some_and(|until| at.timestamp >= until)
             || self.left.bytes.is_some_and(|left| bytes > left);
-        let progress = Notice::Progress(record.timestamp);
+        let progress = Notice::Progress(at.timestamp);
         // A notice must fit into the batch, too.
         let needed = if notice.is_none() && selected.is_none() {
             progress.record(0).metered_bytes()
@@ -238,7 +236,7 @@ impl Found {
         if batch.is_last || (needed > self.bytes_left && !batch.records.is_empty()) {
             return false;
         }
-        batch.next_seq_num = record.seq_num + 1;
+        batch.next_seq_num = at.seq_num + 1;
         *notice = selected.is_none().then_some(progress);
         self.left = self.left.after(selected.as_slice());
         self.bytes_left = self.bytes_left.saturating_sub(bytes);

@@ -141,18 +141,22 @@ fn event_json(change: &FeedEvent, record: &SequencedRecord, settings: &Settings)
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         reference: bool,
     }
-    let mut record = record.clone();
-    let source = if settings.stream.is_some() {
-        record
-            .headers
-            .drain(..FEED_HEADERS.min(record.headers.len()));
-        Source::Stream
-    } else {
-        Source::Feed
+    let (source, skipped) = match settings.stream {
+        Some(_) => (Source::Stream, FEED_HEADERS),
+        None => (Source::Feed, 0),
     };
-    let event = StoredEvent::new(record, source);
+    // The headers are borrowed, because there can be very many.
+    let headers = record.headers.get(skipped..).unwrap_or_default();
+    let bare = SequencedRecord {
+        headers: Vec::new(),
+        body: record.body.clone(),
+        ..*record
+    };
+    let event = StoredEvent::without_metadata(bare, headers, source);
+    let mut is_metadata = event.metadata_filter();
+    let metadata = headers.iter().filter(|header| is_metadata(header));
     let json = Json {
-        event: EventJson::from(&event),
+        event: EventJson::with_metadata(&event, metadata),
         reference: change.kind == EventKind::Reference,
     };
     serde_json::to_string(&json).expect("all keys are text")

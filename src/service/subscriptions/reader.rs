@@ -104,7 +104,7 @@ impl SourceReader<'_> {
             EventKind::Record
         };
         let records = found.records.into_iter();
-        let events = records.map(|record| self.in_feed_form(kind, &record));
+        let events = records.map(|record| self.in_feed_form(kind, record));
         let oldest = found.oldest.min(tail);
         let next = if found.rest.is_empty() {
             end.max(oldest)
@@ -122,7 +122,7 @@ impl SourceReader<'_> {
     fn in_feed_form(
         self,
         kind: EventKind,
-        record: &SequencedRecord,
+        mut record: SequencedRecord,
     ) -> (FeedEvent, SequencedRecord) {
         let event = FeedEvent {
             kind,
@@ -132,13 +132,15 @@ impl SourceReader<'_> {
             next_seq_num: record.seq_num + 1,
             timestamp: record.timestamp,
         };
-        let content = (kind == EventKind::Record).then_some(record);
-        let Record { headers, body, .. } = event.encode(EventForm::Headers, content);
-        let record = SequencedRecord {
-            headers,
-            body,
-            ..*record
-        };
+        let Record { headers, body, .. } = event.encode(EventForm::Headers, None);
+        if kind == EventKind::Record {
+            // The record keeps its own list, which can be very long. A search finds no commands.
+            record.headers.reserve_exact(headers.len());
+            record.headers.splice(..0, headers);
+        } else {
+            record.headers = headers;
+            record.body = body;
+        }
         (event, record)
     }
 

@@ -49,9 +49,13 @@ async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
             break;
         }
         let _permit = source.subscriptions.shared.scans.acquire().await;
-        let page = SourceReader(source)
+        let mut page = SourceReader(source)
             .read(&doc.settings, doc.progress.position, bytes_max)
             .await?;
+        // The scan may wait for the store, and the budget does not count headers.
+        for (_, record) in &mut page.events {
+            record.headers = Vec::new();
+        }
         if doc.settings.delivery() != Delivery::Events {
             track(source, doc, &page).await?;
         } else if page.expired > 0 {

@@ -7,7 +7,7 @@ use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 
-/// Metered bytes for which records may have one header. Decoded, their headers then need four times their size.
+/// An amount has room for one header per this many metered bytes. A decoded header needs 64 bytes.
 const BYTES_PER_HEADER: u64 = 16;
 
 /// A number of records, and their size.

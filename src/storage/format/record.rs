@@ -188,19 +188,17 @@ impl PackedRecord {
     }
 
     fn new(run: &Bytes, raw: RawRecord<'_>, seq_num: u64) -> Self {
-        let mut header_count = 0;
-        let mut content_bytes = raw.body.len();
-        for (name, value) in raw.headers() {
-            header_count += 1;
-            content_bytes += name.len() + value.len();
-        }
+        let of_headers: usize = raw
+            .headers()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
         Self {
             seq_num,
             timestamp: raw.timestamp,
             body: run.slice_ref(raw.body),
             headers: run.slice_ref(raw.headers),
-            header_count,
-            metered_bytes: metered_size(header_count, content_bytes),
+            header_count: raw.header_count,
+            metered_bytes: metered_size(raw.header_count, of_headers + raw.body.len()),
         }
     }
 
@@ -249,6 +247,7 @@ pub(crate) struct RawRecord<'a> {
     pub(crate) timestamp: u64,
     /// Encoded names and values. Their lengths were checked.
     headers: &'a [u8],
+    header_count: usize,
     pub(crate) body: &'a [u8],
 }
 
@@ -265,10 +264,12 @@ impl<'a> RawRecord<'a> {
             name: copy_name(name),
             value: Bytes::copy_from_slice(value),
         };
+        let mut headers = Vec::with_capacity(self.header_count);
+        headers.extend(self.headers().map(header));
         SequencedRecord {
             seq_num,
             timestamp: self.timestamp,
-            headers: self.headers().map(header).collect(),
+            headers,
             body: Bytes::copy_from_slice(self.body),
         }
     }
@@ -277,7 +278,7 @@ impl<'a> RawRecord<'a> {
     #[inline]
     pub(crate) fn take(rest: &mut &'a [u8], last_timestamp: u64) -> Option<Self> {
         let timestamp = last_timestamp.checked_add(take_varint(rest)?)?;
-        let header_count = take_varint(rest)?;
+        let header_count = usize::try_from(take_varint(rest)?).ok()?;
         let start = *rest;
         for _ in 0..header_count.checked_mul(2)? {
             take_field(rest)?;
@@ -286,6 +287,7 @@ impl<'a> RawRecord<'a> {
         Some(Self {
             timestamp,
             headers,
+            header_count,
             body: take_field(rest)?,
         })
     }

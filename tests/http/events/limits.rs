@@ -218,8 +218,11 @@ async fn an_erasure_can_have_1000_positions() {
 #[apply(simulated_test!)]
 async fn an_erasure_goes_on_after_an_event_with_very_many_headers() {
     let [writer, other] = functions().await;
-    let events = [40_000, 1, 1, 40_000, 1].map(wide_event);
-    post(&writer, json!({"events": events})).await.is(200);
+    for names in [1, 135_000, 1, 1, 1] {
+        post(&writer, json!({"events": [wide_event(names)]}))
+            .await
+            .is(200);
+    }
     let body = json!({"positions": [0, 1, 3, 4]});
     let erased = other.post("/streams/s/erase").json(&body).send().await;
     assert_eq!(erased.is(200).json()["records"], 4);

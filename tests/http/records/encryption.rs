@@ -222,12 +222,19 @@ async fn a_read_with_another_key_fails_in_every_format() {
     }
 }
 
-#[tokio::test]
+// In real time, a debug build on a busy machine can need the whole write timeout to encrypt 1 MiB.
+#[apply(simulated_test!)]
 async fn limits_count_the_plain_records() {
-    let plain = Client::with_stream("s").await;
+    let with_stream = async |config: Value| {
+        let client = Client::embedded(leat::store::memory(), leat::api::ApiOptions::default());
+        client.create_basin(config).await;
+        client.stream("s").await;
+        client
+    };
     let body = |bytes: usize| json!({"records": [{"body": "x".repeat(bytes)}]});
     for cipher in CIPHERS {
-        let client = encrypted(cipher).await;
+        let plain = with_stream(json!({})).await;
+        let client = with_stream(json!({"stream_cipher": cipher})).await;
         append(&client, body(1024 * 1024 - 7)).await.refused(
             422,
             "invalid",
@@ -267,8 +274,6 @@ async fn limits_count_the_plain_records() {
             );
             assert_eq!(read.bodies(), wanted.bodies(), "{query}");
         }
-        plain.delete("/streams/s").send().await.is(202);
-        plain.stream("s").await;
     }
 }
 

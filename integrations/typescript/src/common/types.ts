@@ -239,7 +239,10 @@ export type Options<OnErased extends "deliver" = never> = {
    * context of its caller.
    */
   metadata?: Metadata | (() => Metadata | undefined);
-  /** Stands for the code that models call, such as the id of a deployment. States of another version are not used. */
+  /**
+   * Stands for the code that models call, such as the id of a deployment. States of another version are not used, and a
+   * page takes the state of its backend only if both have the same version.
+   */
   codeVersion?: string;
   /**
    * A long read fetches several ranges at once, while the process has fewer than this number of such requests. That
