@@ -1349,8 +1349,8 @@
   test: *subscriptions
   edits:
     - file: src/service/subscriptions/payload.rs
-      old: FEED_HEADERS.min(record.headers.len())
-      new: '0'
+      old: (Source::Stream, FEED_HEADERS)
+      new: (Source::Stream, 0)
 
 - name: refused-event-is-skipped
   invariant: none
