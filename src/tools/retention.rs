@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 use crate::service::Denial;
 use crate::service::{self, Service};
 use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::subscription::Subscription;
 use crate::tools::progress::Progress;
 use crate::tools::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::types::config::{BasinConfigPatch, Patch, RetentionPolicy, StreamConfigPatch};
@@ -30,6 +31,8 @@ pub(crate) struct Plan<'a> {
     longer: u64,
     shorter: u64,
     unreadable: u64,
+    /// One for each subscription whose events could expire before they are due.
+    warnings: Vec<String>,
 }
 
 impl<'a> Plan<'a> {
@@ -56,7 +59,13 @@ impl<'a> Plan<'a> {
             longer: 0,
             shorter: 0,
             unreadable: 0,
+            warnings: Vec::new(),
         };
+        if let Some(secs) = wanted.age_secs() {
+            for subscription in basin.subscriptions(&**service.engine().store()).await? {
+                plan.warnings.extend(expiry_warning(&subscription, secs));
+            }
+        }
         let mut streams = walk::streams(service.engine(), &basin, Names::All);
         while let Some(found) = streams.try_next().await? {
             progress.add(1);
@@ -217,8 +226,27 @@ impl fmt::Display for Plan<'_> {
         if self.unreadable > 0 {
             writeln!(f, "{} cannot be read.", count(self.unreadable, "stream"))?;
         }
+        for warning in &self.warnings {
+            writeln!(f, "Warning: {warning}.")?;
+        }
         Ok(())
     }
+}
+
+/// What a subscription loses by a retention, even if its receiver keeps up.
+fn expiry_warning(subscription: &Subscription, retention_secs: u64) -> Option<String> {
+    let Subscription { name, settings, .. } = subscription;
+    let retention = duration(retention_secs);
+    if settings.has_timers {
+        return Some(format!(
+            "subscription `{name}` will lose each timer that still waits {retention} after its append"
+        ));
+    }
+    let delay_secs = settings.delay_ms? / 1_000;
+    (delay_secs >= retention_secs).then(|| {
+        let delay = duration(delay_secs);
+        format!("subscription `{name}` will lose all its events, because they wait for {delay}")
+    })
 }
 
 fn is_shorter(policy: RetentionPolicy, than: RetentionPolicy) -> bool {

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::stderr;
 use crate::support::client::Client;
+use crate::support::server::ServerOptions;
 use crate::transfer::Folder;
 
 #[tokio::test]
@@ -72,6 +73,44 @@ async fn one_command_changes_all_streams_the_feed_and_the_default_and_asks_befor
         true
     );
     assert_eq!(client.read_all("a").await, ["kept"]);
+}
+
+#[tokio::test]
+async fn it_warns_of_timers_and_delayed_events_that_would_expire_before_it_asks() {
+    let folder = Folder::new();
+    let options = ServerOptions::on_folder(&folder.0.path().join("leat-data"));
+    let server = options.flag("--webhook-hosts", "127.0.0.1").start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    let config = json!({"retention_policy": {"infinite": {}}});
+    client.stream_with("shop", config).await;
+    for (name, mut settings) in [
+        ("at-once", json!({})),
+        ("later", json!({"delay_ms": 7_200_000})),
+        ("reminders", json!({"when": "due"})),
+        ("soon", json!({"delay_ms": 7_199_000})),
+    ] {
+        settings["stream"] = json!("shop");
+        settings["url"] = json!(format!("{}/health", server.url));
+        let subscribe = client.put(&format!("/basins/demo-basin/subscriptions/{name}"));
+        subscribe.json(&settings).send().await.is(201);
+    }
+    let plan = folder.fails("retention demo-basin 2h", "", "nothing was changed");
+    let warnings: Vec<_> = plan
+        .lines()
+        .filter_map(|line| line.strip_prefix("Warning: "))
+        .collect();
+    assert_eq!(
+        warnings,
+        [
+            "subscription `later` will lose all its events, because they wait for 2 hours.",
+            "subscription `reminders` will lose each timer that still waits 2 hours after its append.",
+        ]
+    );
+    assert!(
+        !folder
+            .ok("retention demo-basin infinite", "")
+            .contains("Warning")
+    );
 }
 
 #[test]
