@@ -828,6 +828,15 @@
       old: 'Box::pin(self.stream.update_known(change)).await?'
       new: 'Box::pin(self.stream.update_stored(change)).await?'
 
+- name: feed-ends-with-lost-basin
+  invariant: I-27
+  description: A sweep takes the feed of a basin without its record for one that was removed.
+  test: lost_manifests::a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost
+  edits:
+    - file: src/service/feed/members.rs
+      old: 'if !self.has_record(feed, &markers).await? {'
+      new: 'if false && !self.has_record(feed, &markers).await? {'
+
 - name: erasure-beside-lost-basin
   invariant: I-40
   description: An erasure takes a basin without its record for one without a feed.

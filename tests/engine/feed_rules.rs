@@ -241,6 +241,23 @@ async fn each_collection_reads_an_open_journal_to_its_end() {
 }
 
 #[apply(simulated_test!)]
+async fn the_marker_of_a_journal_stays_while_another_basin_has_the_place_of_a_lost_record() {
+    let cluster = ticking();
+    let process = owner(&cluster).await;
+    append(&process, "a").await;
+    assert_eq!(process.service_list(MARKERS).await.len(), 1);
+    let key = leat::storage::key::basin(&basin());
+    let record = cluster.store.get(&key).await.unwrap().unwrap();
+    cluster.store.delete(&key).await.unwrap();
+    let other = cluster.process_with_basin().await;
+    let report = other.sweep().await.unwrap();
+
+    cluster.store.put(&key, record.bytes).await.unwrap();
+    assert_eq!(collect(&cluster.process()).await, 5);
+    assert_eq!(report.failures, 1);
+}
+
+#[apply(simulated_test!)]
 async fn two_feeds_share_a_journal_and_no_event() {
     let cluster = ticking();
     let process = owner(&cluster).await;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use leat::FeedConfig;
 use leat::service::durable;
 use leat::storage::key;
 use leat::store::Operation;
@@ -12,6 +13,9 @@ use crate::cluster::{Cluster, basin, name};
 use crate::damage::problems;
 use crate::durable::{at, new};
 use crate::faulty::Fault;
+use crate::feed_rules::MARKERS;
+use crate::feeds::{container, events, with_feed};
+use crate::repair::repair;
 use crate::sweeps::assert_tidy;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -175,6 +179,51 @@ async fn the_streams_of_a_lost_basin_record_are_kept_and_reported() {
     );
     cluster.store.put(&key, record).await.expect("restored");
     assert!(cluster.process().bodies("s").await == [large()]);
+}
+
+#[apply(simulated_test!)]
+async fn a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost() {
+    for (is_name_taken, is_repaired) in [(false, false), (true, false), (false, true)] {
+        let cluster = Cluster::timed();
+        let writer = with_feed(&cluster, &FeedConfig::default()).await;
+        writer.append("s", &["collected"]).await.expect("appended");
+        events(&writer).await;
+        writer.append("s", &["waiting"]).await.expect("appended");
+        let (key, record) = lose(&cluster, key::BASINS).await;
+        if is_name_taken {
+            cluster.process_with_basin().await;
+        }
+        let report = cluster.process().sweep().await.expect("swept");
+
+        if is_repaired {
+            repair(&cluster).await;
+        } else {
+            cluster.store.put(&key, record).await.expect("restored");
+        }
+        let process = cluster.process();
+        process.append("s", &["later"]).await.expect("appended");
+        let expected = ["created s 0", "record s 0", "record s 1", "record s 2"];
+        assert_eq!(events(&process).await, expected);
+        assert_eq!(report.failures, 1);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_marker_that_names_no_stream_stays_while_the_record_of_its_basin_is_lost() {
+    let cluster = Cluster::timed();
+    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    process
+        .service
+        .remove_feed(&container())
+        .await
+        .expect("removed");
+    let (key, record) = lose(&cluster, key::BASINS).await;
+    sweep(&cluster).await;
+    assert!(!process.service_list(MARKERS).await.is_empty());
+
+    cluster.store.put(&key, record).await.expect("restored");
+    sweep(&cluster).await;
+    assert!(process.service_list(MARKERS).await.is_empty());
 }
 
 #[apply(simulated_test!)]

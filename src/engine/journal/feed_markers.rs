@@ -35,7 +35,7 @@ impl MarkedFeeds {
             if let Some(Membership { feed, .. }) = unmarked() {
                 let key = Marked::Journal(journal).key(feed.id);
                 store
-                    .put(&key, FeedMarker::encode(feed, None))
+                    .put(&key, FeedMarker::encode(feed, stream.identity.as_ref()))
                     .await
                     .map_err(Error::Store)?;
                 self.ids.lock().insert(feed.id);

@@ -8,6 +8,7 @@ use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::continuation::Continuation;
 use crate::service::feed::hints::load_marker;
 use crate::service::feed::markers::is_of_feed;
+use crate::service::feed::owner::Owner;
 use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of};
 use crate::service::lifecycle::{Lifecycle, live_version};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
@@ -200,9 +201,25 @@ impl Members<'_> {
             })
     }
 
+    /// Whether the basin or bucket of a feed has a record or a tombstone. Only that can show that the feed has ended.
+    /// It fails if a marker leads to streams that wait for a repair.
+    async fn has_record(self, feed: &FeedRef, markers: &[Listed]) -> Result<bool> {
+        for marker in markers.iter().filter(|marker| !is_of_feed(marker)) {
+            let content = load_marker(self.context.store(), &marker.key).await?;
+            if let Some(stream) = content.and_then(|content| content.stream) {
+                Owner::load(self.feeds, &feed.container, &stream).await?;
+                return Ok(true);
+            }
+        }
+        Ok(self.feeds.load_header(&feed.container).await?.is_some())
+    }
+
     /// Removes what is left of a feed that its container does not name. The sweeper goes on after the deadline.
     pub(super) async fn clear_ended_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
         let markers = list_all(self.context.store(), Marked::prefix(feed.id)).await?;
+        if !self.has_record(feed, &markers).await? {
+            return Ok(());
+        }
         // The container is loaded after the listing. Only that order shows that the feed of these
         // markers has ended, and was not about to begin.
         let linked = self.feeds.load_link(&feed.container).await?;
@@ -223,7 +240,9 @@ impl Members<'_> {
             }
             // No catalog lists a stream in state `Deleting`, so only its marker leads to it.
             let content = load_marker(self.context.store(), &marker.key).await?;
-            if let Some(identity) = content.and_then(|content| content.stream) {
+            if let Some(identity) = content.and_then(|content| content.stream)
+                && let Some((_, Marked::Stream(..))) = Marked::parse(&marker.key)
+            {
                 self.leave(&self.context.engine.stream(&identity), feed)
                     .await?;
             }

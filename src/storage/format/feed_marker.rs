@@ -72,7 +72,7 @@ impl Marked {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FeedMarker {
     pub(crate) feed: FeedRef,
-    /// The stream, if one is marked.
+    /// The stream, if one is marked. The marker of a journal may name one of its streams, which shows the basin or bucket.
     pub(crate) stream: Option<Identity>,
 }
 
