@@ -118,6 +118,7 @@ LOADS: dict[str, Callable[[int, int], str]] = {
     "headers": wide_records.plain,
     "headers-encrypted": wide_records.encrypted,
     "headers-in-feed": wide_records.in_feed,
+    "headers-as-events": wide_records.as_events,
     "headers-delivered": wide_records.delivered,
     "tags": tags,
     "everything": everything,

@@ -99,6 +99,22 @@ def in_feed(port: int, batches: int) -> str:
     return ""
 
 
+def as_events(port: int, batches: int) -> str:
+    """Appends, follows the events of the feed while it collects them, and reads their pages with a filter."""
+    load, path = Load(port, batches // 2), "/v1/streams/$all/events"
+    load.send("PUT", f"/v1/basins/{BASIN}/feed", b"{}")
+    load.append()
+
+    def follow(_client: int) -> None:
+        if load.send("GET", f"{path}?wait=0", None, {"accept": "text/event-stream"}) < load.records * len(AS_JSON):
+            raise LoadError("a follower has ended early")
+
+    at_once(follow, CLIENTS)
+    at_once(lambda at: load.send("GET", f"{path}?prefix=wide&after={at}"), load.records)
+    at_once(lambda at: load.send("GET", f"{path}?prefix=wide&backwards=true&before={at + 2}"), load.records)
+    return ""
+
+
 def delivered(port: int, batches: int) -> str:
     """Appends, and delivers to webhooks in both formats."""
     load = Load(port, batches // 3)

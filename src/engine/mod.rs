@@ -50,6 +50,7 @@ pub(crate) use query::{Effort, Limit, SegmentFault};
 pub(crate) use read::held::{Arrived, Wanted};
 pub use read::records::Batch;
 pub(crate) use read::retry::ReadRetries;
+pub(crate) use read::waiting::wait_with_records;
 pub use stream::Stream;
 pub(crate) use stream::erase::{Eraser, Task};
 pub(crate) use stream::events::{EventOutcome, MatchPage, StreamEvents};

@@ -31,8 +31,8 @@ pub(crate) struct EventJson<'a> {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<&'a str, &'a str>,
     /// Headers that an object of strings cannot have: those that repeat a name, or are not UTF-8.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    metadata_base64: Vec<HeaderJson<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "in_base64")]
+    metadata_base64: Vec<&'a Header>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lost: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -58,7 +58,7 @@ impl<'a> EventJson<'a> {
                 (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
                     metadata.insert(name, value);
                 }
-                _ => metadata_base64.push(HeaderJson::Base64(header)),
+                _ => metadata_base64.push(header),
             }
         }
         let data = as_json(&event.data);
@@ -79,6 +79,10 @@ impl<'a> EventJson<'a> {
             erased: event.is_erased,
         }
     }
+}
+
+fn in_base64<S: Serializer>(headers: &[&Header], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(headers.iter().copied().map(HeaderJson::Base64))
 }
 
 /// A header as a pair of name and value. It is encoded only while it is written, because a record can have very many.

@@ -87,8 +87,11 @@ pub(crate) fn metered_size(header_count: usize, content_bytes: usize) -> u64 {
 
 /// Whether these records have so many headers that they must not stay decoded during a wait.
 pub(crate) fn have_many_headers(records: &[SequencedRecord]) -> bool {
-    let counts = records.iter().map(|record| record.headers.len());
-    counts.sum::<usize>() >= WAITING_HEADERS_MAX
+    count_headers(records) >= WAITING_HEADERS_MAX
+}
+
+pub(crate) fn count_headers(records: &[SequencedRecord]) -> usize {
+    records.iter().map(|record| record.headers.len()).sum()
 }
 
 impl SequencedRecord {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leat::store::Operation;
 use leat::types::feed::FeedEvent;
 use leat::types::record::{Header, ReadLimits, ReadRequest};
-use leat::{FeedConfig, FeedFilter, Record};
+use leat::{EventRead, FeedConfig, FeedFilter, Query, Record};
 
 use crate::cluster::{Cluster, Process, batch, from_seq, record, target};
 use crate::faulty::Fault;
@@ -129,5 +129,30 @@ async fn a_filter_that_has_found_a_wide_record_leaves_later_batches_to_the_next_
         let found: Vec<_> = events.map(|event| event.seq_num).collect();
         assert_eq!(found, [seq_num]);
         from = read.records.last().unwrap().seq_num + 1;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_filtered_page_of_events_ends_after_a_wide_one_in_both_directions() {
+    let cluster = Cluster::timed();
+    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    for stream in ["a", "b", "a", "a"] {
+        append(&process, stream, wide(40_000, 0)).await;
+    }
+    let filtered = process.service.with_feed_filter(FeedFilter {
+        prefix: "a".to_owned(),
+        kinds: vec![leat::EventKind::Record],
+    });
+    let all = EventRead::from(Query::all());
+    for (read, expected) in [(all.clone(), [1, 4, 5]), (all.backwards(), [5, 4, 1])] {
+        let mut reader = filtered.events().read(&target("$all"), read).await.unwrap();
+        for position in expected {
+            let page = reader.next_page(10).await.unwrap();
+            let found: Vec<_> = page.events.iter().map(|event| event.position).collect();
+            assert_eq!(found, [position]);
+            assert!(page.has_more || position == expected[2]);
+        }
+        let end = reader.next_page(10).await.unwrap();
+        assert!(end.events.is_empty() && !end.has_more);
     }
 }

@@ -18,6 +18,8 @@ pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
 pub(crate) const HISTORY: HeaderName = HeaderName::from_static("leat-history");
 /// Size of an event besides its content. A page needs twice as much.
 const FIELDS_BYTES: usize = 128;
+/// Quotes and separators of a name of metadata and its value.
+const PAIR_BYTES: usize = 6;
 /// Size of a range of erased positions.
 const RANGE_BYTES: usize = 24;
 
@@ -106,7 +108,7 @@ fn approximate_bytes(event: &StoredEvent) -> usize {
     let metadata = event
         .metadata
         .iter()
-        .map(|header| header.name.len() + header.value.len());
+        .map(|header| header.name.len() + header.value.len() + PAIR_BYTES);
     event.data.len()
         + event
             .tags

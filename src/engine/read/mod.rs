@@ -6,3 +6,4 @@ pub(crate) mod held;
 pub(crate) mod records;
 pub(crate) mod retry;
 pub(crate) mod runs;
+pub(crate) mod waiting;

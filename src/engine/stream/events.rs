@@ -5,6 +5,7 @@
 //! searched again. So every refusal rests on committed events.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use crate::engine::freshness::Ticket;
 use crate::engine::query::{Effort, Limit, Search};
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
+use crate::engine::read::waiting::wait_with_records;
 use crate::engine::stream::Stream;
 use crate::engine::stream::repeat::is_same_event;
 use crate::engine::versions::ManifestVersion;
@@ -92,7 +94,7 @@ impl StreamEvents<'_> {
                 let start = range.start.max(oldest).min(end);
                 Ok((search.run_with(start..end, limit, effort).await?, oldest))
             };
-            let (found, oldest) = match read.await {
+            let (mut found, oldest) = match read.await {
                 Err(Error::Missing(id)) => {
                     version = retries.next_version(versions, &version, id).await?;
                     continue;
@@ -101,9 +103,12 @@ impl StreamEvents<'_> {
             };
             if found.has_used_index && !has_checked_trims {
                 has_checked_trims = true;
-                if let Some(newer) =
-                    newer_version_lacking(self.0, &version, range.start.max(oldest)).await?
-                {
+                let (records, newer) = {
+                    let check = newer_version_lacking(self.0, &version, range.start.max(oldest));
+                    wait_with_records(found.records, pin!(check)).await
+                };
+                found.records = records;
+                if let Some(newer) = newer? {
                     version = newer;
                     continue;
                 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::engine::{self, Effort, Limit, MatchPage, Reader, States};
+use crate::engine::{self, Effort, Limit, MatchPage, Reader, States, wait_with_records};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::Events;
 use crate::service::feed::FeedReading;
@@ -14,11 +14,11 @@ use crate::service::s2::StreamRef;
 use crate::storage::format::{erased::Form, feed_position::is_complete, state};
 use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
 use crate::types::feed::is_shown_again;
-use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, PAGE_HEADERS_MAX};
 use crate::types::mark::Mark;
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{
-    BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord,
+    BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord, count_headers,
 };
 use crate::types::state::{Edition, Fold, StateName};
 use crate::types::time::Deadline;
@@ -450,7 +450,8 @@ impl Opened {
         loop {
             let page = Box::pin(self.search_stored(read, range, limit)).await;
             let reader = &mut self.reader;
-            let page = page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
+            let mut page =
+                page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
             let tail = reader.manifest().log.next_seq_num;
             let Some(feed) = self
                 .feed
@@ -469,7 +470,10 @@ impl Opened {
             }
             // A backward read begins at the end, so it needs all changes.
             reader.advance_to(if is_forwards { tail } else { u64::MAX });
-            match Box::pin(feed.advance(reader, ReadLimits::default())).await {
+            let advance = Box::pin(feed.advance(reader, ReadLimits::default()));
+            let (records, advanced) = wait_with_records(page.records, advance).await;
+            page.records = records;
+            match advanced {
                 Err(_) if is_forwards && !page.records.is_empty() => return Ok((page, true)),
                 Err(error) => return Err(error),
                 Ok(()) if !feed.is_behind() && reader.manifest().log.next_seq_num == tail => {
@@ -563,7 +567,9 @@ impl Opened {
                 }
                 page.records.push(record);
             }
-            if page.rest.is_empty() || page.records.len() == limit.count || deadline.has_passed() {
+            let is_full = page.records.len() == limit.count
+                || count_headers(&page.records) >= PAGE_HEADERS_MAX;
+            if page.rest.is_empty() || is_full || deadline.has_passed() {
                 break;
             }
         }
