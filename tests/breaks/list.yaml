@@ -834,8 +834,17 @@
   test: lost_manifests::a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost
   edits:
     - file: src/service/feed/members.rs
-      old: 'if !self.has_record(feed, &markers).await? {'
-      new: 'if false && !self.has_record(feed, &markers).await? {'
+      old: 'self.has_record(feed, &markers).await?'
+      new: 'true'
+
+- name: journal-marker-without-stream
+  invariant: I-27
+  description: The marker of a journal does not show its basin, so a sweep takes another one with that name for it.
+  test: feed_rules::the_marker_of_a_journal_stays_while_another_basin_has_the_place_of_a_lost_record
+  edits:
+    - file: src/engine/journal/feed_markers.rs
+      old: 'stream.identity.as_ref()'
+      new: 'None'
 
 - name: erasure-beside-lost-basin
   invariant: I-40
