@@ -101,7 +101,8 @@ def in_feed(port: int, batches: int) -> str:
 
 def as_events(port: int, batches: int) -> str:
     """Appends, follows the events of the feed while it collects them, and reads their pages with a filter."""
-    load, path = Load(port, batches // 2), "/v1/streams/$all/events"
+    load = Load(port, batches // 2)
+    path = "/v1/streams/$all/events"
     load.send("PUT", f"/v1/basins/{BASIN}/feed", b"{}")
     load.append()
 
