@@ -19,6 +19,56 @@ const PREFIX: &[u8] = b"\xffk7Qz2w";
 /// As milliseconds, these numbers would lie before 1974.
 const SECONDS: Range<u64> = 1..100_000_000_000;
 
+/// Seconds by which the due time of a retry may be off, because the clocks of clients differ.
+const RETRY_TOLERANCE_SECS: u64 = 60;
+
+/// How the due time in a request relates to that of the stored event with the same id, type, tags and data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DueComparison {
+    /// The request is a retry: the times are equal, or differ as two results of `now + 1 h` do.
+    Retry,
+    /// The request counts as a retry, but its caller needs a warning that the stored time stays.
+    Doubtful,
+    /// The request asks for another timer, which would never fire if the request counted as a retry.
+    OtherTimer,
+}
+
+impl DueComparison {
+    /// Compares the due time that was `sent` with the `stored` one, whose event has the timestamp `stored_at_ms`.
+    ///
+    /// A client that builds its request again may compute a later time, so equality is too strict. But the next timer of a series
+    /// also differs only in its time. It shows by coming when the stored timer has fired.
+    pub(crate) fn of(
+        stored: Option<DueTime>,
+        sent: Option<DueTime>,
+        stored_at_ms: u64,
+        now_ms: u64,
+    ) -> Self {
+        if stored == sent {
+            return Self::Retry;
+        }
+        let (Some(DueTime(stored)), Some(DueTime(sent))) = (stored, sent) else {
+            return Self::OtherTimer;
+        };
+        let now = now_ms.div_ceil(1_000);
+        if stored <= now {
+            return if sent > now {
+                Self::OtherTimer
+            } else {
+                Self::Doubtful
+            };
+        }
+        let age_secs = now.saturating_sub(stored_at_ms / 1_000);
+        let earliest = stored.saturating_sub(RETRY_TOLERANCE_SECS);
+        let latest = stored + age_secs + RETRY_TOLERANCE_SECS;
+        if (earliest..=latest).contains(&sent) {
+            Self::Retry
+        } else {
+            Self::Doubtful
+        }
+    }
+}
+
 /// A whole second since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DueTime(u64);
@@ -130,4 +180,32 @@ fn tag(unit: char, number: u64) -> Bytes {
 
 fn lacks_zone(text: &str) -> bool {
     OffsetDateTime::parse(&format!("{text}Z"), &Rfc3339).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DueComparison::{Doubtful, OtherTimer, Retry};
+    use super::*;
+
+    #[test]
+    fn a_due_time_counts_as_a_retry_unless_its_timer_would_be_lost() {
+        // The event was stored at second 1,000, and it is second 2,000 now.
+        for (stored, sent, expected) in [
+            (None, None, Retry),
+            (Some(1_500), Some(1_500), Retry),
+            (Some(4_600), Some(5_600), Retry),
+            (Some(4_600), Some(4_540), Retry),
+            (Some(4_600), Some(5_660), Retry),
+            (Some(4_600), Some(4_539), Doubtful),
+            (Some(4_600), Some(5_661), Doubtful),
+            (Some(1_000), Some(2_000), Doubtful),
+            (Some(2_000), Some(2_001), OtherTimer),
+            (Some(4_600), None, OtherTimer),
+            (None, Some(4_600), OtherTimer),
+        ] {
+            let found =
+                DueComparison::of(stored.map(DueTime), sent.map(DueTime), 1_000_000, 2_000_000);
+            assert_eq!(found, expected, "{stored:?} and {sent:?}");
+        }
+    }
 }

@@ -337,6 +337,9 @@ pub struct Appended {
     pub last: u64,
     /// Whether an earlier append has stored them, and this one nothing.
     pub is_repeat: bool,
+    /// Whether this retry has asked for another due time than the stored event has, and a later `now` does not explain that.
+    /// The stored time stays.
+    pub has_other_due_time: bool,
     /// What the positions mean; `None` if the process has learned of another history during the append.
     pub history: Option<History>,
     /// Age at which the stream deletes events; `None` if it keeps them.
@@ -360,6 +363,15 @@ pub enum Declined {
         "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: if this request repeats it in another form, the events are stored; only other events need other ids"
     )]
     IdInUse {
+        /// Position of the event with that id.
+        position: u64,
+    },
+    /// The id of the first event is in use by equal events, but the request asks for a timer that they do not set. Over HTTP, this
+    /// is `id_in_use`, too.
+    #[error(
+        "the event at position {position} has the `id` of the first event, but its append set no timer for this `due_at`: the stored time has passed and the new one has not, or only one of the two requests has a time. Give each timer of a series its own id, for example with its due time in it. If this request is a retry, the events are stored: let retries send the same `due_at`"
+    )]
+    OtherTimer {
         /// Position of the event with that id.
         position: u64,
     },

@@ -143,12 +143,13 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     event
 }
 
-/// The response to an append that was stored, now or earlier. A repeat gets the same body.
+/// The response to an append that was stored, now or earlier. A retry gets the same positions.
 pub(super) fn appended(
     Appended {
         first,
         last,
         is_repeat,
+        has_other_due_time,
         history,
         retention_secs,
     }: Appended,
@@ -160,12 +161,17 @@ pub(super) fn appended(
         #[serde(skip_serializing_if = "Option::is_none")]
         warning: Option<String>,
     }
+    let due_warning = has_other_due_time.then(|| other_due_time_warning(first));
+    let warnings: Vec<_> = due_warning
+        .into_iter()
+        .chain(retention_secs.map(expiry_warning))
+        .collect();
     let mut response = json(
         StatusCode::OK,
         &Body {
             first,
             last,
-            warning: retention_secs.map(expiry_warning),
+            warning: (!warnings.is_empty()).then(|| warnings.join("; also, ")),
         },
     );
     if let Some(history) = history {
@@ -179,6 +185,14 @@ pub(super) fn appended(
             .insert(REPEAT, HeaderValue::from_static("true"));
     }
     response
+}
+
+/// The warning does not name the stored time, because a client that may append need not be allowed to read.
+fn other_due_time_warning(position: u64) -> String {
+    format!(
+        "the append at position {position} has the same ids and data, but another `due_at`; this request counts as its retry, \
+         so the stored time stays: to set another timer, use another id"
+    )
 }
 
 fn expiry_warning(retention_secs: u64) -> String {

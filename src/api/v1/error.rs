@@ -63,7 +63,9 @@ impl From<Declined> for DeclinedBody {
             Declined::ConditionFailed { position } => {
                 ("condition_failed", [("position", position)].into())
             }
-            Declined::IdInUse { position } => ("id_in_use", [("position", position)].into()),
+            Declined::IdInUse { position } | Declined::OtherTimer { position } => {
+                ("id_in_use", [("position", position)].into())
+            }
             Declined::BeyondEnd { after, events } => {
                 ("beyond_end", [("after", after), ("events", events)].into())
             }

@@ -17,9 +17,10 @@ use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::read::waiting::wait_with_records;
 use crate::engine::stream::Stream;
-use crate::engine::stream::repeat::is_same_event;
+use crate::engine::stream::repeat::compare_events;
 use crate::engine::versions::ManifestVersion;
 use crate::storage::format::trims::TRIM_DELAY_MS;
+use crate::types::due::DueComparison;
 use crate::types::event::{Appended, Condition, Declined, Direction, History};
 use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
@@ -181,6 +182,7 @@ impl StreamEvents<'_> {
                                 first,
                                 last,
                                 is_repeat: false,
+                                has_other_due_time: false,
                                 history: known.filter(|known| *known == history),
                                 retention_secs,
                             }));
@@ -420,6 +422,8 @@ impl Check<'_> {
         let last = first + count as u64 - 1;
         let mut unmatched = (first..).zip(self.input.records());
         let mut timestamp = None;
+        let now_ms = self.stream.shared().clock.now_ms();
+        let mut due_times = DueComparison::Retry;
         let mut rest = first..self.version.doc.log.next_seq_num.min(last + 1);
         while !rest.is_empty() {
             let limit = Limit {
@@ -434,19 +438,27 @@ impl Check<'_> {
                 // The events of one append have one timestamp. Without this check, a writer that may not read could test
                 // guesses of the events that others have appended after its own.
                 let has_same_time = *timestamp.get_or_insert(stored.timestamp) == stored.timestamp;
-                if position != stored.seq_num || !has_same_time || !is_same_event(sent, stored) {
+                if position != stored.seq_num || !has_same_time {
                     return in_use;
                 }
+                let Some(due_time) = compare_events(sent, stored, now_ms) else {
+                    return in_use;
+                };
+                due_times = due_times.max(due_time);
             }
             rest = found.rest;
         }
         if unmatched.next().is_some() {
             return in_use;
         }
+        if due_times == DueComparison::OtherTimer {
+            return Ok(Checked::Declined(Declined::OtherTimer { position: first }));
+        }
         Ok(Checked::Repeat(Appended {
             first,
             last,
             is_repeat: true,
+            has_other_due_time: due_times == DueComparison::Doubtful,
             history: Some(self.version.doc.header.history()),
             retention_secs: self.retention_secs(),
         }))

@@ -1,18 +1,25 @@
 //! Decides whether an event of a request repeats a stored one (*pure*).
 //!
-//! Metadata and due times do not count, because a client that builds its request again may put another time or trace id there.
+//! Metadata does not count, because a client that builds its request again may put another time or trace id there. Due times
+//! may differ within the limits of [`DueComparison`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
+use crate::types::due::{DueComparison, DueTime};
 use crate::types::event::StoredEvent;
 use crate::types::query::Source;
 use crate::types::record::{Record, SequencedRecord};
 use crate::types::text::as_json;
 
-/// Whether both have the same id, type, set of tags and data. The data of an erased event cannot be compared.
-pub(super) fn is_same_event(sent: &Record, stored: SequencedRecord) -> bool {
+/// Compares an event of a request with a stored event. Returns `None` unless both have the same id, type, set of tags and data,
+/// and otherwise how their due times relate. The data of an erased event cannot be compared.
+pub(super) fn compare_events(
+    sent: &Record,
+    stored: SequencedRecord,
+    now_ms: u64,
+) -> Option<DueComparison> {
     let sent = SequencedRecord {
         headers: sent.headers.clone(),
         body: sent.body.clone(),
@@ -20,10 +27,12 @@ pub(super) fn is_same_event(sent: &Record, stored: SequencedRecord) -> bool {
     };
     let sent = StoredEvent::new(sent, Source::Stream);
     let stored = StoredEvent::new(stored, Source::Stream);
-    sent.id == stored.id
+    let is_same = sent.id == stored.id
         && sent.event_type == stored.event_type
         && BTreeSet::from_iter(&sent.tags) == BTreeSet::from_iter(&stored.tags)
-        && (stored.is_erased || is_same_data(&sent.data, &stored.data))
+        && (stored.is_erased || is_same_data(&sent.data, &stored.data));
+    let due_of = |event: &StoredEvent| event.due_at.map(|ms| DueTime::from_second(ms / 1_000));
+    is_same.then(|| DueComparison::of(due_of(&stored), due_of(&sent), stored.timestamp, now_ms))
 }
 
 fn is_same_data(sent: &[u8], stored: &[u8]) -> bool {

@@ -79,6 +79,16 @@ impl Events {
             Err(_) => "failed",
         };
         counter!(EVENT_APPENDS, "outcome" => label).increment(1);
+        if let Ok(Ok(appended)) = &outcome
+            && appended.has_other_due_time
+        {
+            tracing::warn!(
+                basin = %target.basin,
+                stream = %target.name,
+                position = appended.first,
+                "an append with another due time counts as a retry, so the stored time stays"
+            );
+        }
         outcome
     }
 
