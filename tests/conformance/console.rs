@@ -64,7 +64,7 @@ fn the_console_queries_and_appends_events() {
         .env("LEAT_INTEGRATIONS", integrations)
         .env("LEAT_TSC", packages.join("node_modules/.bin/tsc"))
         .env("LEAT_PYTHON", python.get_program());
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 16);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 18);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn the_console_shows_feeds() {
 #[test]
 fn the_console_shows_and_moves_subscriptions() {
     let (script, _closed) = script("subscriptions.mjs");
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 10);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 11);
 }
 
 #[test]

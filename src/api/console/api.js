@@ -145,13 +145,13 @@ export async function readEvents({ stream, signal, filter = undefined }, query, 
   return { ...parse(page), events: partsOf(fieldsOf(page).get("events")) }
 }
 
-/** Sends the text of an append of events. Yields the first position, and whether an earlier request has stored them. */
+/** Sends the text of an append of events. Yields the first position, whether an earlier request has stored them, and the server's warning. */
 export async function appendEvents(stream, body) {
   const response = await send("POST", `${own(stream)}/events`, { body, headers: { ...inBasin(stream), "content-type": "application/json" } })
-  const { first } = parse(await response.text())
+  const { first, warning } = parse(await response.text())
   // A function that ends early can leave an error of its platform, with the status 200.
   if (first === undefined) throw new Failure(0, "The answer names no position.")
-  return { first, isRepeat: response.headers.get("leat-repeat") === "true" }
+  return { first, warning, isRepeat: response.headers.get("leat-repeat") === "true" }
 }
 
 /** Time for which a read waits for something new. */
@@ -164,7 +164,7 @@ const HIDDEN_MS = 250
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 
 /** Whether the same request may succeed later. */
-const isTemporary = ({ status }) => status === undefined || status === 0 || status === 408 || status === 429 || status >= 500
+export const isTemporary = ({ status }) => status === undefined || status === 0 || status === 408 || status === 429 || status >= 500
 
 /** Yields the batches of a stream from a sequence number on, for ever. */
 export function follow(stream, next, { onstate, ...options }) {

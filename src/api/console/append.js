@@ -1,10 +1,11 @@
 // Forms that append to a stream, trim it and fence it.
 
-import { Failure, appendEvents, call, head, inBasin, isDurable, own, randomId, withKey } from "./api.js"
+import { Failure, appendEvents, call, head, inBasin, isDurable, isTemporary, own, randomId, readEvents, withKey } from "./api.js"
 import { button, check, count, dialog, field, h, select } from "./dom.js"
 import { parseJson, parseNames } from "./query.js"
 import { encode } from "./record.js"
 import { eventsBody, showAppend, showEventAppend } from "./snippets.js"
+import { DueTime } from "./timers.js"
 import { checkVersion, metadataOf } from "./versions.js"
 
 const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" }
@@ -63,29 +64,52 @@ export function appendTo(stream, { found, key, kind }, done) {
   place.querySelector("input, textarea").focus()
 }
 
+/** The last event alone may be erased, or from an earlier release. */
+const SAMPLE_EVENTS = 10
+
+/** The newest events of a type, with which the form compares a new one. */
+async function newestOfType(stream, type) {
+  try {
+    const { events } = await readEvents({ stream }, [{ types: [type] }], { backwards: true, limit: SAMPLE_EVENTS })
+    return events.map((text) => JSON.parse(text))
+  } catch (error) {
+    // A token may permit only appends, and the stream may not exist yet.
+    if (!isTemporary(error)) return []
+    throw new Error(`Nothing was sent, because the newest events of this type could not be read. The cause: ${error.message}`, { cause: error })
+  }
+}
+
 function eventForm(stream, found) {
+  const dueTime = new DueTime()
   // The data stays a text, so that no number is rounded.
   const input = (form) => {
     const data = form.get("data").trim()
     if (data !== "") parseJson(data, "The data")
-    return { type: form.get("type").trim(), tags: parseNames(form.get("tags")), id: form.get("id"), data, metadata: metadataOf(form.get("version")) }
+    return { type: form.get("type").trim(), tags: parseNames(form.get("tags")), id: form.get("id"), data, metadata: metadataOf(form.get("version")), dueAt: dueTime.value() }
   }
   const expires = found?.config.retention_policy.age !== undefined
   return {
     content: [
-      field("Type", h("input", { name: "type", required: true, placeholder: "paid", ...plain })),
+      field("Type", h("input", { name: "type", required: true, placeholder: "paid", oninput: () => dueTime.resetConsent(), ...plain })),
       field("Tags", h("input", { name: "tags", placeholder: "order:42 customer:7", ...plain }), "A tag with spaces or commas needs double quotes."),
       field("Data as JSON", h("textarea", { name: "data", rows: 5, placeholder: '{"cents": 900}', class: "code", ...plain })),
+      ...dueTime.content,
       field("Version", h("input", { name: "version", type: "number", min: 1, max: 1_000_000, placeholder: "1" }), "Clients upcast the data from this version."),
       field("Id", h("input", { name: "id", required: true, value: randomId(), ...plain }), "An event with this id is stored only once, however often you send it."),
       expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen its retention."),
     ],
     repeatAdvice: "Press “Append” again: with the same id, the event is stored only once.",
     input,
-    verify: (event) => checkVersion(stream, event),
+    async verify(event) {
+      const newest = await newestOfType(stream, event.type)
+      checkVersion(event, newest)
+      dueTime.verify(newest)
+    },
     showPrograms: (event) => showEventAppend(stream, event),
     async send(event) {
-      const { first, isRepeat } = await appendEvents(stream, eventsBody(event))
+      const { first, isRepeat, warning } = await appendEvents(stream, eventsBody(event))
+      // A toast could disappear before it is read.
+      if (warning) dialog(`Warning about event ${first}`, h("p", { class: "notice" }, warning), { close: "Close" })
       return isRepeat ? `This was already stored as event ${first}` : `Appended event ${first}`
     },
   }

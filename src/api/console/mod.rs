@@ -37,7 +37,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 28] = files! {
+static OTHERS: [File; 29] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -65,6 +65,7 @@ static OTHERS: [File; 28] = files! {
     "store.js" "text/javascript; charset=utf-8",
     "stream.js" "text/javascript; charset=utf-8",
     "subscriptions.js" "text/javascript; charset=utf-8",
+    "timers.js" "text/javascript; charset=utf-8",
     "versions.js" "text/javascript; charset=utf-8",
 };
 

@@ -187,7 +187,7 @@ ${lines}
   },
   python: ({ container, name }, options, lines) => {
     const token = hasToken() ? [`token=os.environ["LEAT_TOKEN"]`] : []
-    const modules = [lines.includes("json.loads(") && "import json\n", hasToken() && "import os\n"].filter(Boolean).join("")
+    const modules = [lines.includes("json.loads(") && "import json\n", hasToken() && "import os\n", lines.includes("due_at=datetime") && "from datetime import datetime\n"].filter(Boolean).join("")
     return `${modules && `${modules}\n`}from leat_events import ${lines.includes("Event(") ? "Event, " : ""}EventStream
 
 stream = EventStream(${[json(address), json(container), json(name), ...token, ...options].join(", ")})
@@ -225,9 +225,10 @@ for event in stream.read(query, backwards=True, limit=${limit}).events:
 }
 
 /** The body of a request that appends an event. Its `data` is a text of JSON, or empty. */
-export function eventsBody({ type, tags, id, data, metadata }) {
+export function eventsBody({ type, tags, id, data, metadata, dueAt }) {
   const described = metadata ? `,"metadata":${json(metadata)}` : ""
-  return `{"events":[{"type":${json(type)},"tags":${json(tags)},"id":${json(id)}${described}${data && `,"data":${data}`}}]}`
+  const due = dueAt ? `,"due_at":${json(dueAt)}` : ""
+  return `{"events":[{"type":${json(type)},"tags":${json(tags)},"id":${json(id)}${due}${described}${data && `,"data":${data}`}}]}`
 }
 
 /** JSON that a program could change if it were a value there: it rounds numbers, takes a field for the prototype, or `null` for no data. */
@@ -235,9 +236,13 @@ const FRAGILE = /[\d.]{16}|\d[eE][+-]?\d{3}|__proto__|^null$/
 
 /** An append of an event. */
 export function showEventAppend(stream, event) {
-  const { type, tags, id, data, metadata } = event
+  const { type, tags, id, data, metadata, dueAt } = event
   const fields = [`type: ${json(type)}`, `tags: ${json(tags)}`, `id: ${json(id)}`]
   const given = [json(type), json(tags), `id=${json(id)}`]
+  if (dueAt) {
+    fields.push(`dueAt: ${json(dueAt)}`)
+    given.push(`due_at=datetime.fromisoformat(${json(dueAt)})`)
+  }
   if (metadata) {
     fields.push(`metadata: ${json(metadata)}`)
     given.push(`metadata=${json(metadata)}`)

@@ -49,6 +49,7 @@ import { seconds, span } from "./forms.js"
  * @property {number} expired_events
  * @property {string | null} next_attempt_at
  * @property {{ at: string, message: string } | null} last_error
+ * @property {string[]} [warnings]
  */
 
 /** Each subscription on screen costs requests to the store at each refresh. */
@@ -333,6 +334,7 @@ class Card {
         { class: "facts", hidden: !receiver },
         facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
       ),
+      ...(shown.warnings ?? []).map((warning) => h("p", { class: "notice" }, warning)),
       error
         ? h(
             "p",

@@ -9,13 +9,14 @@ export const run = promisify(execFile)
 
 /**
  * Runs the programs in the topmost dialog and closes it. Yields what they print. `folder` has the packages for Node.
+ * `edit` may change the text of each program first.
  */
-export async function runPrograms(page, python, folder = ".") {
+export async function runPrograms(page, python, folder = ".", edit = (text) => text) {
   const shown = page.getByRole("dialog").last()
   const texts = {}
   for (const language of ["curl", "TypeScript", "Python"]) {
     await shown.getByRole("tab", { name: language }).click()
-    texts[language] = await shown.locator("pre").textContent()
+    texts[language] = edit(await shown.locator("pre").textContent(), language)
   }
   // Node 20 does not remove types; the programs have none.
   const script = join(folder, "program.mjs")

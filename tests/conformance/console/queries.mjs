@@ -339,6 +339,60 @@ await step("an event must name its version if the newest ones of its type have o
   assert.deepEqual(events[0].metadata, metadata)
 })
 
+await step("an event can have a due time, and needs consent without one if its type is a timer", async () => {
+  const session = await page.context().newCDPSession(page)
+  await session.send("Emulation.setTimezoneOverride", { timezoneId: "Asia/Tokyo" })
+  const { first } = await append("shop", [{ type: "announced", due_at: "2140-05-01T20:00:00Z" }])
+  const consent = dialog.getByLabel("Append it without a due time")
+  async function appendWithoutTime() {
+    await dialog.getByLabel(/^Type/).fill("announced")
+    await press("Append", dialog)
+    await dialog.getByText("The newest events of this type are timers").waitFor()
+  }
+
+  await press("Append")
+  await dialog.getByLabel("What to append").selectOption("event")
+  await dialog.getByLabel(/^Type/).fill("announced")
+  await page.route(READS, (route) => route.fulfill({ status: 503 }), { times: 1 })
+  await press("Append", dialog)
+  await dialog.getByText("Nothing was sent").waitFor()
+  await appendWithoutTime()
+  await checkLayout()
+  await dialog.getByLabel(/^Due time in UTC/).fill("2020-06-01T20:00")
+  await dialog.getByText("It is past, so the timer is sent at once.").waitFor()
+  await dialog.getByLabel(/^Due time in UTC/).fill("2140-06-01T20:00:30")
+  await dialog.getByText("That is 2140-06-02 05:00:30 in your time zone, Asia/Tokyo.", { exact: true }).waitFor()
+  await press("Append", dialog)
+  await seen(`Appended event ${first + 1}`)
+
+  await press("Append")
+  await dialog.getByLabel("What to append").selectOption("event")
+  await appendWithoutTime()
+  await consent.check()
+  await dialog.getByLabel(/^Type/).fill("other")
+  await appendWithoutTime()
+  await consent.check()
+  await press("Append", dialog)
+  await seen(`Appended event ${first + 2}`)
+  const { events } = await ask("GET", `/v1/streams/shop/events?after=${first}`, undefined, IN_BASIN)
+  assert.deepEqual(
+    events.map((event) => event.due_at),
+    [Date.parse("2140-06-01T20:00:30Z"), undefined],
+  )
+  await session.detach()
+})
+
+await step("the warning of an append stays until it is closed", async () => {
+  const warning = "The stored event has <b>another</b> due time."
+  await page.route(/shop\/events$/, (route) => route.fulfill({ json: { first: 3, last: 3, warning } }), { times: 1 })
+  await press("Append")
+  await dialog.getByLabel("What to append").selectOption("event")
+  await dialog.getByLabel(/^Type/).fill("closed")
+  await press("Append", dialog)
+  await shows("dialog h2, dialog .notice", ["Warning about event 3", warning])
+  await press("Close", dialog)
+})
+
 await step("a feed has queries, too", async () => {
   await ask("POST", "/v1/basins", { ...BASIN, basin: "with-feed" })
   await ask("PUT", "/v1/basins/with-feed/feed", {})
@@ -412,6 +466,20 @@ await step("the programs for curl and the clients for events work, with a token"
     await press("Cancel", dialog.first())
   }
   await shows(".seq", [7, 6, 5, 4, 3, 2, 0])
+
+  // Each program gets its own id, because a duplicate would not store its due time.
+  await press("Append")
+  await dialog.getByLabel(/^Type/).fill("announced")
+  await dialog.getByLabel(/^Id/).fill("of-the-timer")
+  await dialog.getByLabel(/^Due time/).fill("2140-06-01T20:00")
+  await press("Copy as…", dialog)
+  await runPrograms(page, python, folder, (text, language) => text.replace("of-the-timer", language))
+  await press("Cancel", dialog.first())
+  const { events } = await send("GET", "/v1/streams/shop/events?type=announced", undefined, IN_BASIN)
+  assert.deepEqual(
+    events.map((event) => event.due_at),
+    times(3, () => Date.parse("2140-06-01T20:00:00Z")),
+  )
 })
 
 await step("a token and a link can be limited to a query", async () => {

@@ -179,6 +179,20 @@ await step("a deadline and a timer show when they are due, and offer no retry", 
   await checkLayout()
 })
 
+await step("the warnings of a subscription are shown as text", async () => {
+  const warnings = ["It has sent a <b>timer</b> early.", "An event has two keys."]
+  async function addWarnings(route) {
+    const list = await (await route.fetch()).json()
+    const subscriptions = list.subscriptions.map((one) => (one.name === "renewals" ? { ...one, warnings } : one))
+    await route.fulfill({ json: { ...list, subscriptions } })
+  }
+  await page.route(/with-timers\/subscriptions\?/, addWarnings)
+  await page.reload()
+  await shows('[aria-label="renewals"] .notice', warnings)
+  await checkLayout()
+  await page.unrouteAll({ behavior: "wait" })
+})
+
 await step("the subscriptions of a bucket have pages", async () => {
   await ask("PUT", "/v1/stream/wake/pool")
   for (let id = 10; id <= 30; id++) {
