@@ -499,6 +499,7 @@ class AsyncEventStream(Handlers):
         )
         with explaining_denial(settings.query):
             await Subscription(self._routes, name).ensure(settings, change_query=change_query)
+        self._receiver.group_prefixes[name] = group_by_tag
 
     async def unsubscribe(self, name: str) -> None:
         """Deletes a subscription of this stream, if it exists. Events that still wait are not sent.

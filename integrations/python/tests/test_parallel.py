@@ -45,12 +45,16 @@ class World:
         self.random = Random(seed)
         self.concurrency = [1, 2, 5, 16][seed % 4]
         self.failure_share = [0, 0.05, 0.2][seed % 3]
-        self.keys = self.random.choices(range(self.random.randint(2, 30)), k=EVENTS)
-        self.store = store_with(
-            ["all", f"key:{key}", f"key:second-{position}"] if key else [] for position, key in enumerate(self.keys)
-        )
+        names = [f"key:{key}" for key in range(self.random.randint(2, 30))]
+        # A key can occur twice in one event.
+        tags = [self.random.choices(names, k=self.random.choice([0, 1, 1, 1, 2, 2, 3])) for _ in range(EVENTS)]
+        # The events without a key share one.
+        self.keys = [set(each or ["none"]) for each in tags]
+        self.store = store_with(["all", *each] for each in tags)
+        # An erased event keeps its keys.
+        EventStream(self.store, "unit-tests", "shop").erase([{"tags": ["key:0"]}])
         reactions = {"jobs": self.react if client is EventStream else self.react_async}
-        stream = client(self.store, "unit-tests", "shop")
+        stream = client(self.store, "unit-tests", "shop", erased="deliver")
         self.handler = stream.lambda_handler(reactions, concurrency=self.concurrency, group_by_tag="key:")
         self.outcomes = [Future() for _ in range(EVENTS)]
         self.begun = SimpleQueue()
@@ -113,9 +117,9 @@ class World:
     def expect_starts(self):
         expected = []
         while self.may_begin(position := self.position + len(self.ended) + len(self.running)):
-            key = self.keys[position]
-            self.case.assertGreaterEqual(position, self.newest_of_key.get(key, 0), "An event follows its successor")
-            self.newest_of_key[key] = position
+            for key in self.keys[position]:
+                self.case.assertGreaterEqual(position, self.newest_of_key.get(key, 0), "An event follows its successor")
+                self.newest_of_key[key] = position
             self.running.append(position)
             expected.append((position, self.attempt_of(position)))
         self.case.assertCountEqual([self.begun.get(timeout=WAIT_SECONDS) for _ in expected], expected)
@@ -124,7 +128,7 @@ class World:
     def may_begin(self, position):
         return (
             position < EVENTS
-            and self.keys[position] not in self.keys[self.first_unfinished() : position]
+            and all(map(self.keys[position].isdisjoint, self.keys[self.first_unfinished() : position]))
             and all(status == 200 for status in self.ended.values())
             and len(self.running) < min(self.concurrency, len(self.ended) + 1)
             and self.now < HALF_SECONDS
@@ -191,6 +195,18 @@ class Parallel(TestCase):
         stream = EventStream(store, "unit-tests", "shop")
         store.deliver("jobs", stream.wsgi_handler({"jobs": react}, concurrency=2, group_by_tag="key:"))
         self.assertEqual(seen.count("of the request"), 2)
+
+    def test_a_handler_for_sqs_warns_once_if_an_event_has_more_keys_than_its_one_message_group(self):
+        store = MemoryStore()
+        stream = EventStream(store, "unit-tests", "shop")
+        stream.set_up()
+        stream.subscribe("jobs", queue="jobs.fifo", group_by_tag="key:")
+        with self.assertLogs("leat_events") as log:
+            for tags in [["all", "key:a", "key:a"], ["key:a", "key:b"], ["key:b", "key:c"]]:
+                stream.append([Event("job", tags)])
+                store.deliver("jobs", stream.sqs_handler({"jobs": lambda *_: None}))
+        self.assertEqual(len(log.output), 1)
+        self.assertRegex(log.output[0], "position 1 .*'key:'.*only for the first")
 
     def test_a_misspelt_tag_causes_a_warning(self):
         store = store_with([f"key:{key}"] for key in range(10))

@@ -364,8 +364,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * setting that cannot change. `not_supported` if Leat is too old for an option.
    * @throws {TypeError} at an unknown option.
    */
-  subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
-    return this.#subscriptions.subscribe(name, options);
+  async subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
+    await this.#subscriptions.subscribe(name, options);
+    this.#receiver.groupPrefixes.set(name, options.groupByTag);
   }
 
   /**
@@ -403,7 +404,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Returns a webhook for a `Request`, which calls the reaction of a subscription for each event, one after the other.
    *
-   * With `concurrency` and `groupByTag`, it runs those with different tags at once. If a reaction throws, the handler
+   * With `concurrency` and `groupByTag`, it runs those that share no key at once. If a reaction throws, the handler
    * logs the error and answers so that Leat continues with that event.
    *
    * @example

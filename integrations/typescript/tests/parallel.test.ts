@@ -27,8 +27,9 @@ class World {
   readonly #simulation: Simulation;
   readonly #concurrency: number;
   readonly #failuresInHundred: number;
-  readonly #keys: number[];
-  readonly #newestOfKey = new Map<number, number>();
+  /** The keys of each event. A key can occur twice in one event. */
+  readonly #keys: string[][];
+  readonly #newestOfKey = new Map<string, number>();
   readonly #violations: string[] = [];
   readonly #running = new Map<number, (status: number) => void>();
   /** The statuses of the reactions that have ended in this call. */
@@ -42,15 +43,19 @@ class World {
     this.#concurrency = [1, 2, 5, 16][seed % 4]!;
     this.#failuresInHundred = [0, 5, 20][seed % 3]!;
     const keys = 2 + this.#simulation.below(30);
-    this.#keys = range(EVENTS).map(() => this.#simulation.below(keys));
+    this.#keys = range(EVENTS).map(() => {
+      const count = [0, 1, 1, 1, 2, 2, 3][this.#simulation.below(7)]!;
+      return range(count).map(() => `key:${this.#simulation.below(keys)}`);
+    });
   }
 
   async run(): Promise<void> {
     const store = new MemoryStore();
-    const stream = store.open();
+    const stream = store.open({ erased: "deliver" });
     await stream.subscribe("jobs", { url: "https://receiver.example/" });
-    const tagsOf = (key: number, position: number) => (key ? ["all", `key:${key}`, `key:second-${position}`] : []);
-    await stream.append(this.#keys.map((key, position) => ({ type: "job", tags: tagsOf(key, position) })));
+    await stream.append(this.#keys.map((keys) => ({ type: "job", tags: ["all", ...keys] })));
+    // An erased event keeps its keys.
+    await stream.erase([{ tags: ["key:0"] }]);
     const handler = stream.fetchHandler(
       { jobs: ({ position }, context) => this.#react(position, context) },
       { concurrency: this.#concurrency, groupByTag: "key:" },
@@ -67,22 +72,30 @@ class World {
   }
 
   #react(position: number, { attempt }: ReactionContext): Promise<void> {
-    const key = this.#keys[position]!;
     const obstacle = this.#obstacleOf(position);
     if (obstacle) this.#violations.push(`${position} has begun ${obstacle}`);
-    if (position < (this.#newestOfKey.get(key) ?? 0)) this.#violations.push(`${position} follows its successor`);
+    for (const key of this.#keysOf(position)) {
+      if (position < (this.#newestOfKey.get(key) ?? 0)) this.#violations.push(`${position} follows its successor`);
+      this.#newestOfKey.set(key, position);
+    }
     const expected = position === this.#next.position ? this.#next.attempt : 1;
     if (attempt !== expected) this.#violations.push(`${position} has the attempt ${attempt}`);
-    this.#newestOfKey.set(key, position);
     this.#reactions++;
     return new Promise((resolve, reject) => {
       this.#running.set(position, (status) => (status === 200 ? resolve() : reject(new (ERRORS.get(status)!)())));
     });
   }
 
+  /** The events without a key share one. */
+  #keysOf(position: number): string[] {
+    const keys = this.#keys[position]!;
+    return keys.length > 0 ? keys : ["none"];
+  }
+
   #obstacleOf(position: number): string | undefined {
-    const predecessor = this.#keys.slice(0, position).lastIndexOf(this.#keys[position]!);
-    if (predecessor >= this.#firstUnfinished()) return "before all up to its predecessor were done";
+    const unfinished = range(position).slice(this.#firstUnfinished());
+    const busyKeys = unfinished.flatMap((earlier) => this.#keysOf(earlier));
+    if (this.#keysOf(position).some((key) => busyKeys.includes(key))) return "before all up to its predecessors were done";
     if ([...this.#ended.values()].some((status) => status !== 200)) return "after a failure";
     if (this.#running.size >= Math.min(this.#concurrency, this.#ended.size + 1)) return "beside too many";
     if (this.#simulation.nowMs >= HALF_MS) return "after half of the time";
@@ -185,6 +198,23 @@ test("a misspelt tag causes one warning", async (context) => {
   await store.deliver(stream.fetchHandler({ jobs() {} }, { concurrency: 2, groupByTag: "keys:" }));
   assert.equal(mock.callCount(), 1);
   assert.match(String(mock.calls[0]!.arguments[0]), /Check groupByTag/);
+});
+
+test("a handler for SQS warns once if an event has more keys than its one message group", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const store = new MemoryStore();
+  const stream = store.open();
+  await stream.subscribe("jobs", { queue: "jobs.fifo", groupByTag: "key:" });
+  async function deliver(...tags: string[]): Promise<void> {
+    await stream.append([{ type: "job", tags }]);
+    await store.deliverSqs(stream.sqsHandler({ jobs() {} }));
+  }
+  await deliver("all", "key:a", "key:a");
+  assert.equal(mock.callCount(), 0);
+  await deliver("key:a", "key:b");
+  await deliver("key:b", "key:c");
+  assert.equal(mock.callCount(), 1);
+  assert.match(String(mock.calls[0]!.arguments[0]), /position 1 .*"key:".*only for the first/);
 });
 
 testOfLeat("Leat continues with the event that has met a rate limit, and names its attempt", async (context) => {

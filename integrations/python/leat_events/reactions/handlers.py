@@ -182,7 +182,7 @@ class Handlers:
     """The methods of both clients that return a handler.
 
     A handler calls `reaction(event, context)` for each event of the subscription with its name, one after the other.
-    With `concurrency` and `group_by_tag`, a webhook runs those with different tags at once, in threads or tasks.
+    With `concurrency` and `group_by_tag`, a webhook runs those that share no key at once, in threads or tasks.
     If a reaction raises an error, the handler logs it and answers so that the event comes again.
     """
 

@@ -26,7 +26,7 @@ from .answers import (
 )
 from .calls import BusyError, Call, CallEndedError, CallOrder, Sending
 from .deliveries import Incoming, OnExpired, Reception, complete, count_in, message_body
-from .schedule import Failure, Progress, Schedule
+from .schedule import Failure, Progress, Schedule, keys_of
 from .signatures import Signatures, parse
 from .workers import Batch, Work, Workers
 
@@ -82,7 +82,7 @@ class WebhookOptions(HandlerOptions, total=False):
     Without it, they run one at a time, and those of a blocking client stay in the thread of the request.
     """
     group_by_tag: str | None
-    """Events keep their order within their first tag that begins with this, and so do all events without such a tag."""
+    """Each tag that begins with this is a key. Events that share a key keep their order, as do all without a key."""
 
 
 class Unfinished(NamedTuple):
@@ -98,6 +98,8 @@ class Receiver:
     def __init__(self, routes: Routes, signatures: Signatures) -> None:
         self.routes = routes
         self.signatures = signatures
+        self.group_prefixes: dict[str, str | None] = {}
+        """The `group_by_tag` of each queue to which this client has subscribed. A message does not name it."""
         self._orders: dict[str, CallOrder] = {}
 
     def order_of(self, subscription: str) -> CallOrder:
@@ -182,6 +184,7 @@ class Reactor:
             subscription = envelope["subscription_id"]
             if subscription in unavailable:
                 return False
+            self._warn_about_second_key(envelope)
             batch = Batch(envelope, call, count_in(attribute_of(message, "ApproximateReceiveCount")))
             try:
                 for index in range(len(envelope["events"])):
@@ -210,9 +213,19 @@ class Reactor:
         name, events = envelope["subscription_id"], envelope["events"]
         if self._group_by_tag is None or len(events) < KEYLESS_EVENTS_MIN:
             return
-        if not any(tag.startswith(self._group_by_tag) for event in events for tag in event["tags"]):
+        if not any(keys_of(event, self._group_by_tag) for event in events):
             fact = f"No event in a batch of {name!r} has a tag that begins with {self._group_by_tag!r}"
             self._receiver.routes.warn_once(f"keys of {name}", f"{fact}, so they run one at a time. Check group_by_tag")
+
+    def _warn_about_second_key(self, envelope: Json) -> None:
+        name = envelope["subscription_id"]
+        prefix = self._receiver.group_prefixes.get(name)
+        for event in envelope["events"]:
+            if prefix is not None and len(keys_of(event, prefix)) > 1:
+                fact = f"The event at position {event['position']} has several tags that begin with {prefix!r}"
+                limit = f"A message of a FIFO queue has one group, so {name!r} keeps its order only for the first tag"
+                remedy = "A webhook with concurrency and group_by_tag keeps the order for all"
+                self._receiver.routes.warn_once(f"second key of {name}", f"{fact}. {limit}. {remedy}")
 
     async def _run_in_order(self, request: Incoming, batch: Batch, schedule: Schedule) -> None:
         order = self._receiver.order_of(batch.envelope["subscription_id"])

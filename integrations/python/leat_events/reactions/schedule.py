@@ -76,7 +76,7 @@ class Schedule:
 
 
 def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
-    """For each event, the last one before it with the same key, or -1. An event whose key is unknown runs alone."""
+    """For each event, the last earlier one that shares a key with it, or -1. An event with unknown keys runs alone."""
     predecessors: list[int] = []
     last_of_key: dict[str | None, int] = {}
     last_gap = -1
@@ -85,10 +85,16 @@ def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
             predecessors.append(index - 1)
             last_gap = index
         else:
-            key = next((tag for tag in event["tags"] if tag.startswith(prefix)), None)
-            predecessors.append(max(last_of_key.get(key, -1), last_gap))
-            last_of_key[key] = index
+            # The events without a key share one.
+            keys = keys_of(event, prefix) or {None}
+            predecessors.append(max(last_gap, *(last_of_key.get(key, -1) for key in keys)))
+            last_of_key.update(dict.fromkeys(keys, index))
     return predecessors
+
+
+def keys_of(event: Json, prefix: str) -> set[str]:
+    """The tags of an event that begin with the prefix."""
+    return {tag for tag in event["tags"] if tag.startswith(prefix)}
 
 
 def may_have_any_key(event: Json) -> bool:

@@ -1,6 +1,5 @@
 // Runs the reactions of a call, or of some messages. It knows no platform.
 
-import { Warnings } from "../common/warnings.js";
 import { answer, answerToFailure, answerToProgress, answerToUnchecked } from "./answers.js";
 import { isOutage, isOutageOfLeat, isUnavailable } from "./answers.js";
 import type { Answer } from "./answers.js";
@@ -8,7 +7,7 @@ import type { Call } from "./calls.js";
 import { attemptOf, countIn, timeoutMsOf } from "./incoming.js";
 import { complete, withHidden } from "./receiver.js";
 import type { Envelope, Receiver, Sent } from "./receiver.js";
-import { Schedule } from "./schedule.js";
+import { keysOf, Schedule } from "./schedule.js";
 import { signedAtMsOf } from "./signatures.js";
 import type { HandlerOptions, HandlerReactions, SqsRecord, WebhookRequest } from "./types.js";
 
@@ -26,7 +25,6 @@ export class Reactor {
   readonly #reactions: HandlerReactions;
   readonly #subscriptions: string[];
   readonly #options: HandlerOptions;
-  readonly #warnings = new Warnings();
 
   constructor(receiver: Receiver, reactions: HandlerReactions, options: HandlerOptions) {
     const entries = typeof reactions === "object" ? Object.entries(reactions ?? {}) : [];
@@ -73,6 +71,7 @@ export class Reactor {
         const envelope = this.#receiver.openMessage(message, this.#subscriptions);
         subscription = envelope.subscription_id;
         if (unavailable.has(subscription)) return false;
+        this.#warnAboutSecondKey(envelope);
         const batch = { envelope, call, attempt: countIn(message.attributes?.ApproximateReceiveCount) };
         for (const index of envelope.events.keys()) {
           await this.#react(batch, index).catch((error: unknown) => {
@@ -104,9 +103,19 @@ export class Reactor {
   #warnWithoutKeys({ subscription_id: name, events }: Envelope): void {
     const { groupByTag } = this.#options;
     if (groupByTag === undefined || events.length < KEYLESS_EVENTS_MIN) return;
-    if (events.some(({ tags }) => tags.some((tag) => tag.startsWith(groupByTag)))) return;
+    if (events.some((event) => keysOf(event, groupByTag).length > 0)) return;
     const fact = `No event in a batch of "${name}" has a tag that begins with ${JSON.stringify(groupByTag)}`;
-    this.#warnings.once(name, `${fact}, so they run one at a time. Check groupByTag.`);
+    this.#receiver.warnings.once(`keys of ${name}`, `${fact}, so they run one at a time. Check groupByTag.`);
+  }
+
+  #warnAboutSecondKey({ subscription_id: name, events }: Envelope): void {
+    const prefix = this.#receiver.groupPrefixes.get(name);
+    const event = prefix !== undefined && events.find((event) => keysOf(event, prefix).length > 1);
+    if (!event) return;
+    const fact = `The event at position ${event.position} has several tags that begin with ${JSON.stringify(prefix)}.`;
+    const limit = `A message of a FIFO queue has one group, so "${name}" keeps its order only for the first tag.`;
+    const remedy = "A webhook with concurrency and groupByTag keeps the order for all.";
+    this.#receiver.warnings.once(`second key of ${name}`, `${fact} ${limit} ${remedy}`);
   }
 
   /** Begins all events that may begin now, and returns when these and the ones that follow them have ended. */

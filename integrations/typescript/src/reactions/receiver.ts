@@ -2,6 +2,7 @@
 
 import { isBuiltIn } from "../common/built-ins.js";
 import type { Options } from "../common/types.js";
+import { Warnings } from "../common/warnings.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { withWholeCharacters } from "../events/data.js";
@@ -27,6 +28,9 @@ export type Envelope = {
 };
 
 export class Receiver {
+  /** The `groupByTag` of each queue to which this client has subscribed. A message does not name it. */
+  readonly groupPrefixes = new Map<string, string | undefined>();
+  readonly warnings = new Warnings();
   readonly #reader: Reader;
   readonly #declarations: Declarations;
   readonly #signatures: Signatures;

@@ -63,7 +63,7 @@ export class Schedule {
   }
 }
 
-/** For each event, the last one before it with the same key, or -1. An event whose key is unknown runs alone. */
+/** For each event, the last earlier one that shares a key with it, or -1. An event with unknown keys runs alone. */
 function predecessorsOf(events: readonly Sent[], prefix: string): number[] {
   const lastOfKey = new Map<string | undefined, number>();
   let lastGap = -1;
@@ -72,11 +72,18 @@ function predecessorsOf(events: readonly Sent[], prefix: string): number[] {
       lastGap = index;
       return index - 1;
     }
-    const key = event.tags.find((tag) => tag.startsWith(prefix));
-    const predecessor = Math.max(lastOfKey.get(key) ?? -1, lastGap);
-    lastOfKey.set(key, index);
+    const ownKeys = keysOf(event, prefix);
+    // The events without a key share one.
+    const keys = ownKeys.length > 0 ? ownKeys : [undefined];
+    const predecessor = Math.max(lastGap, ...keys.map((key) => lastOfKey.get(key) ?? -1));
+    for (const key of keys) lastOfKey.set(key, index);
     return predecessor;
   });
+}
+
+/** The different tags of an event that begin with the prefix. */
+export function keysOf({ tags }: Sent, prefix: string): string[] {
+  return [...new Set(tags.filter((tag) => tag.startsWith(prefix)))];
 }
 
 /** A reference loses its tags if they do not fit into the call. */

@@ -3,8 +3,8 @@
 import type { AnyEvent, Cursor, Query, ReadEvent } from "../common/types.js";
 
 /**
- * Where a subscription sends its events. A FIFO queue keeps the order within the first tag that begins with
- * `groupByTag`.
+ * Where a subscription sends its events. A FIFO queue keeps the order of an event only within its first tag that
+ * begins with `groupByTag`, because a message has one group.
  */
 export type Target =
   { url: string; queue?: undefined; groupByTag?: undefined } | { queue: string; url?: undefined; groupByTag?: string };
@@ -72,7 +72,10 @@ type ContentOptions = {
 export type HandlerOptions = ContentOptions & {
   /** The most reactions that run at once for one subscription. More than the default of 1 needs `groupByTag`. */
   concurrency?: number;
-  /** Events keep their order within their first tag that begins with this, and so do all events without such a tag. */
+  /**
+   * Each tag that begins with this is a key. Events that share a key keep their order, and so do all events without
+   * a key.
+   */
   groupByTag?: string;
 };
 
