@@ -1,17 +1,23 @@
 """Events with a due time, and the subscriptions that send them then."""
 
+import logging
+import time
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
+from threading import Thread
 from unittest import TestCase
 from unittest.mock import patch
+from wsgiref.simple_server import make_server
 
-from support import ClientCase
+from support import WAIT_SECONDS, ClientCase, InMemory
 
-from leat_events import BadEventError, Event, EventStream, LeatError, MemoryStore, Model, event_type
+from leat_events import BadEventError, Event, EventStream, LeatError, MemoryStore, Model, UnavailableError, event_type
 from leat_events.memory.limits import RefusalError
 
 # No test lets Leat send an event to it.
 URL = "http://127.0.0.1:9/"
+SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
 LATER = datetime(2150, 1, 1, tzinfo=UTC)
 
@@ -88,6 +94,62 @@ class FieldsInMemory(Fields):
         stream = self.new_stream(MemoryStore(), **options)
         stream.set_up()
         return stream
+
+
+class Outage(ClientCase):
+    def now(self):
+        return datetime.now(UTC)
+
+    def let_time_pass(self, handler):
+        time.sleep(0.1)
+
+    def wait_until(self, is_reached, handler):
+        deadline = self.now() + WAIT_SECONDS * SECOND
+        while not is_reached():
+            self.assertLess(self.now(), deadline, "The timers have not come")
+            self.let_time_pass(handler)
+
+    def test_a_timer_that_is_set_during_an_outage_comes_before_an_older_one_with_a_later_time(self):
+        self.enterContext(patch.object(logging.getLogger("leat_events"), "handle"))
+        refused, sent = [], []
+        is_down = True
+
+        def react(event, _):
+            if is_down:
+                refused.append(event.position)
+                raise UnavailableError("down", retry_after=1)
+            if event.position not in sent:
+                sent.append(event.position)
+
+        handler = self.stream.wsgi_handler({"timers": react})
+        server = self.enterContext(make_server("127.0.0.1", 0, handler))
+        Thread(target=server.serve_forever, args=[0.01]).start()
+        self.addCleanup(server.shutdown)
+        self.stream.subscribe("timers", url=f"http://127.0.0.1:{server.server_port}/", when="due")
+        self.addCleanup(self.stream.unsubscribe, "timers")
+
+        start = self.now().replace(microsecond=0) + SECOND
+        self.stream.append([timer(start + 4 * SECOND), timer(start + SECOND)])
+        self.wait_until(lambda: refused, handler)
+        self.stream.append([timer(start + 3 * SECOND)])
+        self.wait_until(lambda: self.now() > start + 4 * SECOND, handler)
+        is_down = False
+        self.wait_until(lambda: len(sent) == 3, handler)
+
+        # On a busy machine, a timer can be overdue at its append. No order is promised for that one.
+        events = self.stream.read().events
+        in_time = {event.position for event in events if event.timestamp < event.due_at.timestamp() * 1_000}
+        self.assertEqual([each for each in sent if each in in_time], [each for each in [1, 2, 0] if each in in_time])
+
+
+class OutageInMemory(InMemory, Outage):
+    def now(self):
+        return self.store.now()
+
+    def let_time_pass(self, handler):
+        self.store.advance(0.1)
+        with suppress(RuntimeError):
+            self.store.deliver("timers", handler)
 
 
 class Deliveries(TestCase):

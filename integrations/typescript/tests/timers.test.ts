@@ -5,10 +5,11 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
-import { BadEventError, defineEvents, EventStream } from "leat-events";
+import { setTimeout as sleep } from "node:timers/promises";
+import { BadEventError, defineEvents, EventStream, UnavailableError } from "leat-events";
 import type { DueTime, StoredEvent, SubscribeOptions } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
-import { gate, range, setUp, testOfLeat } from "./support.js";
+import { gate, memory, range, setUp, testOfLeat } from "./support.js";
 
 const url = "https://receiver.example/";
 const HOUR_MS = 3_600_000;
@@ -140,6 +141,49 @@ testOfLeat("Leat sends each timer that is due to a handler, and none early", asy
   await end.opened;
   await stream.unsubscribe("timers");
   assert.deepEqual(seen.sort(), [2, 3]);
+});
+
+test("a timer that is set during an outage comes before an older one with a later time", async (context) => {
+  context.mock.method(console, "error", () => {});
+  const { stream } = await setUp();
+  const nowMs = () => memory?.now().getTime() ?? Date.now();
+  const sent: number[] = [];
+  let hasFailed = false;
+  let isDown = true;
+  const reactions = {
+    outage({ position }: StoredEvent) {
+      hasFailed ||= isDown;
+      if (isDown) throw new UnavailableError("down", { retryAfterMs: 1_000 });
+      sent.push(position);
+    },
+  };
+  async function waitUntil(isReached: () => boolean): Promise<void> {
+    for (let round = 0; !isReached(); round++) {
+      assert.ok(round < 1_200, "the timers have not come");
+      if (!memory) await sleep(100);
+      memory?.advance(100);
+      await memory?.deliver(stream.fetchHandler(reactions)).catch((error: Error) => assert.match(error.message, /503/));
+    }
+  }
+  const server = createServer(stream.nodeHandler(reactions)).listen(0, "127.0.0.1");
+  context.after(() => server.close());
+  await once(server, "listening");
+  const { port } = server.address() as AddressInfo;
+  await stream.subscribe("outage", { url: `http://127.0.0.1:${port}/`, when: "due" });
+
+  const startMs = Math.ceil(nowMs() / 1_000) * 1_000;
+  await stream.append([timer(startMs + 4_000), timer(startMs + 1_000)]);
+  await waitUntil(() => hasFailed);
+  await stream.append([timer(startMs + 3_000)]);
+  await waitUntil(() => nowMs() > startMs + 4_000);
+  isDown = false;
+  await waitUntil(() => new Set(sent).size === 3);
+  await stream.unsubscribe("outage");
+
+  // On a busy machine, a timer can be overdue at its append. No order is promised for that one.
+  const { events } = await stream.read();
+  const isInTime = (position: number) => events[position]!.timestamp < events[position]!.dueAt!;
+  assert.deepEqual([...new Set(sent)].filter(isInTime), [1, 2, 0].filter(isInTime));
 });
 
 test("timers in memory come in the order of their times, none early, and no erased one", async () => {
