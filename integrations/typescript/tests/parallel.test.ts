@@ -95,7 +95,8 @@ class World {
   #obstacleOf(position: number): string | undefined {
     const unfinished = range(position).slice(this.#firstUnfinished());
     const busyKeys = unfinished.flatMap((earlier) => this.#keysOf(earlier));
-    if (this.#keysOf(position).some((key) => busyKeys.includes(key))) return "before all up to its predecessors were done";
+    const mustWait = this.#keysOf(position).some((key) => busyKeys.includes(key));
+    if (mustWait) return "before all up to its predecessor were done";
     if ([...this.#ended.values()].some((status) => status !== 200)) return "after a failure";
     if (this.#running.size >= Math.min(this.#concurrency, this.#ended.size + 1)) return "beside too many";
     if (this.#simulation.nowMs >= HALF_MS) return "after half of the time";

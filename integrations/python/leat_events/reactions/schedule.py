@@ -78,15 +78,15 @@ class Schedule:
 def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
     """For each event, the last earlier one that shares a key with it, or -1. An event with unknown keys runs alone."""
     predecessors: list[int] = []
-    last_of_key: dict[str | None, int] = {}
+    last_of_key: dict[str, int] = {}
     last_gap = -1
     for index, event in enumerate(events):
         if may_have_any_key(event):
             predecessors.append(index - 1)
             last_gap = index
         else:
-            # The events without a key share one.
-            keys = keys_of(event, prefix) or {None}
+            # The events without a key share one. No tag is empty.
+            keys = keys_of(event, prefix) or {""}
             predecessors.append(max(last_gap, *(last_of_key.get(key, -1) for key in keys)))
             last_of_key.update(dict.fromkeys(keys, index))
     return predecessors
