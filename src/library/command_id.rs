@@ -123,6 +123,7 @@ impl CommandId {
             first,
             last: events.last().map_or(first, |last| last.position),
             is_repeat: true,
+            has_other_due_time: false,
             history: last_page.history,
             retention_secs: last_page.retention_secs,
         };
