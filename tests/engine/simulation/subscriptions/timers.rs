@@ -1,4 +1,4 @@
-//! A subscription of timers in a basin of its own: every timer comes, and none early.
+//! A subscription of timers in a basin of its own: every timer comes, none early, and all in the order of their times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,10 +49,41 @@ pub(super) struct Timers {
     calls: u64,
     /// Positions whose erasure was confirmed during a pause, before any call could read them.
     erased: BTreeSet<u64>,
+    /// The timers that must keep their order and were not sent yet, each as its second and its position. They are selected by
+    /// every query, and their appends were acknowledged before their times.
+    unsent: BTreeSet<(u64, u64)>,
+    /// Positions that were sent or parked. A timer can be sent before its writer has the acknowledgement.
+    passed: BTreeSet<u64>,
+    /// Number of the calls that have begun. The answer to a failed one quotes its number.
+    quotes: u64,
+    /// The quotes up to this number are older than a complete erasure.
+    erased_quotes: u64,
+    /// The end of an outage of the receiver.
+    down_until_ms: u64,
     is_pausing: bool,
     /// The last complete backup, with what was appended before its start and received before its end.
     saved: Option<(Arc<dyn Store>, Account)>,
     violations: Vec<String>,
+}
+
+impl Timers {
+    /// Notes that the subscription has sent or parked the event at a position.
+    fn pass(&mut self, position: u64) {
+        self.passed.insert(position);
+        self.unsent.retain(|(_, unsent)| *unsent != position);
+    }
+
+    /// Notes an event that the receiver gets, and checks that it overtakes no timer of an earlier second.
+    fn check_order(&mut self, event: &Value) {
+        self.pass(number(&event["position"]));
+        let second = event["due_at"].as_u64().map(|due_ms| due_ms / 1_000);
+        if let Some((earlier, position)) = self.unsent.first()
+            && Some(*earlier) < second
+        {
+            let violation = format!("{event} has overtaken timer {position} of second {earlier}");
+            self.violations.push(violation);
+        }
+    }
 }
 
 fn now_ms(node: &Node) -> u64 {
@@ -160,13 +191,22 @@ async fn append_at(node: &Node, times: Vec<Option<u64>>) -> Option<u64> {
         )
         .await;
     let first = answer["first"].as_u64()?;
-    node.seen().timers.account.appended.extend(timers);
+    // The clocks of both the writer and the sender may be wrong.
+    let in_time_ms = now_ms(node) + 2 * error_ms(node);
+    let seen = &mut node.seen().timers;
+    for (position, (_, timer)) in (first..).zip(&timers) {
+        let is_always_selected = TYPES[..2].contains(&timer.event_type.as_str());
+        if is_always_selected && timer.due_ms > in_time_ms && !seen.passed.contains(&position) {
+            seen.unsent.insert((timer.due_ms.div_ceil(1_000), position));
+        }
+    }
+    seen.account.appended.extend(timers);
     Some(first)
 }
 
 /// Does one thing that an operator does.
 pub(super) async fn operate(node: &Node) -> Option<()> {
-    match fastrand::u8(..9) {
+    match fastrand::u8(..11) {
         0 => erase_during_pause(node).await,
         // A move would hide the timers that were lost before it.
         1 if one_in(3) => rewind(node).await,
@@ -186,11 +226,25 @@ pub(super) async fn operate(node: &Node) -> Option<()> {
         }
         4 => change(node, json!({"resend": "all"})).await.map(drop),
         5 => save(node).await,
+        6 | 7 => append_during_outage(node).await,
         _ => {
             let position = node.get(PATH).await.1["failed_batch"]["first"].as_u64()?;
+            node.seen().timers.pass(position);
             change(node, json!({"park": position})).await.map(drop)
         }
     }
+}
+
+/// Lets the receiver fail for some seconds, and appends timers before and after the first of them has failed.
+async fn append_during_outage(node: &Node) -> Option<()> {
+    let outage_ms = 12 * SECOND;
+    node.seen().timers.down_until_ms = now_ms(node) + outage_ms;
+    for _ in 0..3 {
+        let time = |_| Some(now_ms(node) - SECOND + fastrand::u64(..outage_ms / 2));
+        append_at(node, (0..3).map(time).collect()).await?;
+        sleep(millis(2 * SECOND)).await;
+    }
+    Some(())
 }
 
 async fn erase_during_pause(node: &Node) -> Option<()> {
@@ -200,6 +254,7 @@ async fn erase_during_pause(node: &Node) -> Option<()> {
     if change(node, json!({"paused": true})).await.is_some()
         && let Some(position) = append_at(node, vec![Some(now_ms(node) + 2 * SECOND)]).await
     {
+        let quotes = node.seen().timers.quotes;
         let (status, _) = node
             .send(
                 "POST",
@@ -212,11 +267,29 @@ async fn erase_during_pause(node: &Node) -> Option<()> {
             .timers
             .erased
             .extend((status == 200).then_some(position));
+        if status == 200 {
+            node.seen().timers.erased_quotes = quotes;
+        }
         sleep(millis(pick(&[SECOND, 8 * SECOND]))).await;
+        check_quotes(node).await;
     }
     change(node, json!({"paused": false})).await?;
     node.seen().timers.is_pausing = false;
     Some(())
+}
+
+/// Checks that neither the status nor a copy of a parked event has an answer from before an erasure.
+async fn check_quotes(node: &Node) {
+    let erased_quotes = node.seen().timers.erased_quotes;
+    for path in [PATH, &format!("{PATH}/parked")] {
+        let shown = node.get(path).await.1.to_string();
+        let quotes = shown.split("quote ").skip(1);
+        let numbers = quotes.filter_map(|rest| rest.split_once('.')?.0.parse::<u64>().ok());
+        for number in numbers.filter(|number| *number <= erased_quotes) {
+            let violation = format!("quote {number} has outlived an erasure: {shown}");
+            node.seen().timers.violations.push(violation);
+        }
+    }
 }
 
 /// Moves the position or the clock back to the start. What they pass must come again.
@@ -254,7 +327,9 @@ async fn save(node: &Node) -> Option<()> {
 }
 
 pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
-    let answer = |status| Answer::new(status, Bytes::new());
+    node.seen().timers.quotes += 1;
+    let quote = Bytes::from(format!("quote {}.", node.seen().timers.quotes));
+    let answer = |status| Answer::new(status, quote.clone());
     let events = items(&batch["events"]);
     for event in events {
         let is_erased = node
@@ -273,8 +348,10 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
             .timers
             .violations
             .extend(broken.map(|(_, why)| format!("{event} {why}")));
+        node.seen().timers.check_order(event);
     }
-    if node.fails(8) {
+    let is_down = now_ms(node) < node.seen().timers.down_until_ms;
+    if is_down || node.fails(8) {
         return answer(503);
     }
     sleep(millis(fastrand::u64(
@@ -298,6 +375,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
     }
     let mut stopped = stop_at(&events[stop], pick(&[413, 422, 422, 500, 503]));
     stopped.refused.clone_from(&stopped.next);
+    stopped.body = quote;
     stopped
 }
 
@@ -306,6 +384,7 @@ pub(super) fn check(site: &mut Site) {
     let (_, shown) = site.complete(0, async |client| Node::new(client).get(PATH).await);
     let is_served = shown["status"] == "paused" || number(&shown["lag_ms"]) < 3 * SKEW_MS_MAX;
     assert!(is_served, "nobody delivers: {shown}");
+    site.complete(0, async |client| check_quotes(&Node::new(client)).await);
     check_all_come(site);
     check_restore(site);
     // Servers would look for timers in each minute of the following months.
