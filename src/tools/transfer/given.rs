@@ -79,6 +79,9 @@ impl Line {
         let is_own = given.is_own();
         let is_from_feed = given.is_from_feed();
         let mut notes = given.doubts();
+        if given.due_at.is_some_and(value::has_exponent) {
+            notes.push(Note::DueExponent);
+        }
         let mut record = if is_event {
             given.event()?
         } else {

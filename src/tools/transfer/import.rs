@@ -21,7 +21,7 @@ use crate::tools::progress::Progress;
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
 use crate::tools::transfer::repeat::{has_erased_mark, has_other_time, is_erased, is_same};
-use crate::tools::transfer::subscribers::Subscriber;
+use crate::tools::transfer::subscribers::{Subscriber, is_unawaited_timer};
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Latest, Timeline};
 use crate::tools::transfer::versions::lines_without_version;
@@ -483,10 +483,13 @@ impl Import<'_> {
                 *summary.deliveries.entry(name).or_default() += records;
             }
         }
-        for Entry {
-            line, record, kind, ..
-        } in batch
-        {
+        for entry in batch {
+            let Entry {
+                line, record, kind, ..
+            } = entry;
+            if is_unawaited_timer(&self.subscribers, &target.stream.identity.name, entry) {
+                summary.note(Note::UnawaitedTimer, *line);
+            }
             last = last
                 .max(record.timestamp.unwrap_or(now_ms))
                 .min(end.timestamp);

@@ -4,7 +4,7 @@ use crate::storage::format::subscription::{Delivery, Subscription};
 use crate::tools::transfer::input::Entry;
 use crate::types::feed::EventKind;
 use crate::types::query::{Query, Source};
-use crate::types::{name::StreamName, record::Header};
+use crate::types::{due::DueTime, name::StreamName, record::Header};
 
 pub(super) struct Subscriber {
     pub(super) doc: Subscription,
@@ -19,17 +19,19 @@ impl Subscriber {
 
     /// Counts the records that it will get, or for which it will wake its receiver.
     pub(super) fn count(&self, stream: &StreamName, entries: &[Entry]) -> u64 {
+        let selected = entries.iter().filter(|entry| self.selects(stream, entry));
+        selected.count() as u64
+    }
+
+    fn selects(&self, stream: &StreamName, entry: &Entry) -> bool {
         if !self.follows(stream.as_str()) {
-            return 0;
+            return false;
         }
-        let is_selected = |entry: &&Entry| {
-            let Some(mut terms) = Header::terms(&entry.record.headers, Source::Stream) else {
-                return false;
-            };
-            terms.stream = Some(stream.as_str().as_bytes());
-            self.query.matches(&terms)
+        let Some(mut terms) = Header::terms(&entry.record.headers, Source::Stream) else {
+            return false;
         };
-        entries.iter().filter(is_selected).count() as u64
+        terms.stream = Some(stream.as_str().as_bytes());
+        self.query.matches(&terms)
     }
 
     fn follows(&self, stream: &str) -> bool {
@@ -44,4 +46,18 @@ impl Subscriber {
         let takes_records = settings.types.is_empty() || settings.types.iter().any(is_for_records);
         takes_records && stream.starts_with(&settings.prefix)
     }
+}
+
+/// Whether an entry is a timer that none of these subscriptions will send at its due time.
+pub(super) fn is_unawaited_timer(
+    subscribers: &[Subscriber],
+    stream: &StreamName,
+    entry: &Entry,
+) -> bool {
+    let terms = Header::terms(&entry.record.headers, Source::Stream);
+    let is_timer = terms.is_some_and(|terms| DueTime::in_tags(&terms.tags).is_some());
+    let awaits = |subscriber: &Subscriber| {
+        subscriber.doc.settings.has_timers && subscriber.selects(stream, entry)
+    };
+    is_timer && !subscribers.iter().any(awaits)
 }

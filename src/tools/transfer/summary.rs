@@ -25,6 +25,8 @@ pub(super) enum Note {
     Unversioned,
     OtherUnit,
     Exponent,
+    DueExponent,
+    UnawaitedTimer,
     FromOne,
     FromLater,
     Backwards,
@@ -158,6 +160,17 @@ impl fmt::Display for Summary {
                         "warning: found {timestamps} with an exponent, which may be rounded"
                     )
                 }
+                Note::DueExponent => write!(
+                    f,
+                    "warning: found {} with an exponent; if a spreadsheet has rounded the number, the timer fires at a wrong time",
+                    count(*lines, "due time")
+                ),
+                Note::UnawaitedTimer => write!(
+                    f,
+                    "No subscription with `when` \"due\" selects {} yet. A new one skips the timers that are due before its \
+                     creation, unless you set its `clock` back",
+                    count(*lines, "imported timer")
+                ),
                 Note::FromOne => write!(
                     f,
                     "warning: began {streams} at `seq_num` 1, as if record 0 were trimmed; if the numbers are versions \

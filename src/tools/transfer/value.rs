@@ -62,6 +62,12 @@ fn number(text: &str) -> Option<(u64, u64)> {
     ))
 }
 
+/// Whether a value is a number such as `1.89609E+12`. Spreadsheets write large numbers in this way, and drop their last digits.
+pub(super) fn has_exponent(raw: &RawValue) -> bool {
+    let text = raw.get().trim_matches('"');
+    text.contains(['e', 'E']) && number(text).is_some()
+}
+
 /// The timestamp of a line.
 pub(super) struct Time {
     pub(super) ms: u64,
@@ -87,7 +93,7 @@ impl Time {
             let is_unusual = whole != 0 && !USUAL_MS.contains(&ms);
             let doubt = is_unusual
                 .then_some(Note::OtherUnit)
-                .or(text.contains(['e', 'E']).then_some(Note::Exponent));
+                .or(has_exponent(raw).then_some(Note::Exponent));
             return Ok(Self { ms, doubt });
         }
         match date_ms(text.trim()) {

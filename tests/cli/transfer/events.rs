@@ -444,3 +444,24 @@ async fn due_times_survive_both_kinds_of_export() {
         assert_eq!(times, json!([due_ms, due_ms, due_ms, null]));
     }
 }
+
+#[test]
+fn an_import_reports_a_rounded_due_time_and_timers_without_a_subscription() {
+    let folder = Folder::new();
+    for (stream, due_at, is_rounded) in [
+        ("number", "1.89609E+12", true),
+        ("text", r#""1.89609e12""#, true),
+        ("exact", "1896091200000", false),
+        (
+            "date",
+            r#""2030-01-31 13:00:00+01:00[Europe/Berlin]""#,
+            false,
+        ),
+    ] {
+        let line = format!(r#"{{"type":"due","due_at":{due_at}}}"#);
+        let summary = folder.ok(&format!("import demo-basin {stream}"), &line);
+        let warning = "warning: found 1 due time with an exponent";
+        assert_eq!(summary.contains(warning), is_rounded, "{summary}");
+        assert!(summary.contains("unless you set its `clock`"), "{summary}");
+    }
+}
