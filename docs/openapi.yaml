@@ -1,7 +1,7 @@
 openapi: 3.1.0
 info:
   title: Leat
-  version: 0.1.7
+  version: 0.1.8
   summary: A serverless event store and stream store on an object-store bucket
   license:
     name: Apache-2.0
@@ -3164,7 +3164,10 @@ components:
                 type: [integer, string, 'null']
                 description: |
                   The time of a timer, before the year 2200: milliseconds since 1970, or RFC 3339 with a zone. A number that looks like
-                  seconds is refused. It counts as two tags, and a repeat does not compare it. Releases before 0.1.7 refuse the field.
+                  seconds is refused. It counts as two tags. Releases before 0.1.7 refuse the field.
+
+                  A retry with the same `id` keeps the stored time. It gets `id_in_use` if that time has passed and the new one has not, or
+                  if only one of the two requests has a time. It gets a `warning` if a later "now" does not explain the difference.
         condition:
           type: [object, 'null']
           description: Fails if an event after `after` matches, or any event without `after`
@@ -3209,7 +3212,7 @@ components:
       properties:
         first: { $ref: '#/components/schemas/Number' }
         last: { $ref: '#/components/schemas/Number' }
-        warning: { type: string, description: Present if the stream deletes events by age }
+        warning: { type: string, description: 'Present if the stream deletes events by age, or if a retry has asked for a `due_at` that was not stored' }
     EventsDeclined:
       type: object
       required: [code, message]
@@ -3384,7 +3387,7 @@ components:
               event: { type: object, description: The event as a receiver gets it. It counts as expired if the copy is gone }
               parked_in: { type: string, description: 'The history to which its position belongs, if that is an earlier one' }
               parked_at: { type: string, format: date-time }
-              reason: { type: [string, 'null'] }
+              reason: { type: [string, 'null'], description: 'Why it was parked. The answer of the receiver follows a colon, until the next erasure in the basin' }
               resending: { type: boolean, description: Whether it waits to be sent again }
         has_more: { $ref: '#/components/schemas/HasMore' }
     SubscriptionPaths:
@@ -3418,6 +3421,12 @@ components:
         next_search_at: { type: [string, 'null'], description: 'When Leat continues its search for the next timer, if it does not know that one' }
         last_error: { type: [object, 'null'], properties: { at: { type: string }, message: { type: string } } }
         expired_events: { type: integer, description: Events that expired before the subscription reached them }
+        warnings:
+          type: array
+          items: { type: string }
+          description: |
+            Present if a subscription without `when: "due"` has sent a timer early, or if an event had several tags for the one group
+            of a FIFO message. Each names the newest such event. A new `query` clears them.
         failed_batch:
           type: [object, 'null']
           description: The batch of the last attempt, if that has failed
@@ -3426,7 +3435,7 @@ components:
             last: { type: integer, description: Position of its last event }
             events: { type: integer }
             status: { type: [integer, 'null'], description: Status of the answer }
-            answer: { type: string, description: First 256 bytes of the answer }
+            answer: { type: string, description: 'First 256 bytes of the answer, until the next erasure in the basin' }
         failing_position: { type: [integer, 'null'], description: The event that the receiver has refused on its own }
         parked_events: { type: integer }
         stream: { type: [string, 'null'] }

@@ -1,10 +1,12 @@
-//! Lists and loads the subscriptions of a basin or bucket.
+//! Lists and loads the subscriptions of a basin or bucket, and tells them of an erasure.
 
 use crate::storage::Error;
+use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::load;
+use crate::storage::cas::header::State;
 use crate::storage::format::subscription::{Entry, Subscription};
 use crate::store::{Store, list_all};
-use crate::types::{id::Incarnation, name::ContainerName};
+use crate::types::{id::Incarnation, name::ContainerName, time::Deadline};
 
 /// Lists entries, by name. Their subscriptions may have ended, or not exist yet.
 pub(crate) async fn entries(
@@ -32,4 +34,42 @@ pub(crate) async fn load_listed(
     Ok(found
         .map(|found| found.doc)
         .filter(|doc| doc.is_live_as(entry) && (doc.stream.is_some() || Some(doc.feed) == feed)))
+}
+
+/// Removes the answer of the receiver from the subscription of an entry, and keeps a running call from adding one (I-51).
+///
+/// Returns `None` if other commits came first until the deadline.
+pub(crate) async fn note_erasure(
+    store: &dyn Store,
+    latency: &PutLatency,
+    entry: &Entry,
+    deadline: Deadline,
+) -> Result<Option<()>, Error> {
+    let id = entry.document();
+    let mut found = match load::<Subscription>(store, &id).await {
+        // Nothing shows or saves a damaged document, and its deletion replaces it.
+        Err(error) if error.is_damaged() => None,
+        found => found?,
+    };
+    while let Some(base) = found
+        && base.doc.is_live_as(entry)
+        && base.doc.progress.may_have_answer()
+    {
+        let mut next = base.doc.clone();
+        next.header = base.doc.header.next(entry.incarnation, State::Live);
+        next.progress.note_erasure();
+        let commit = Commit {
+            id: &id,
+            base: Some(&base),
+            next: &next,
+            limits: &(),
+            deadline,
+        };
+        found = match Box::pin(commit.send(store, latency)).await? {
+            Outcome::Committed(_) => None,
+            Outcome::Conflict(_) if deadline.has_passed() => return Ok(None),
+            Outcome::Conflict(current) => Some(current),
+        };
+    }
+    Ok(Some(()))
 }

@@ -1,5 +1,6 @@
 //! Sends messages to Amazon SQS.
 
+use aws_sdk_sqs::error::ProvideErrorMetadata;
 use aws_sdk_sqs::types::SendMessageBatchRequestEntry;
 use aws_sdk_sqs::{Client, config};
 
@@ -10,6 +11,8 @@ use crate::store::explain::explain_sdk_error;
 /// Codes with which SQS refuses the content or size of a message. It also blames the sender for throttling and for missing
 /// permissions, which say nothing about the message.
 const INVALID_MESSAGE: [&str; 2] = ["InvalidMessageContents", "InvalidParameterValue"];
+/// The header with the trace of AWS X-Ray, which SQS hands on to the reader of a message.
+const TRACE_HEADER: &str = "x-amzn-trace-id";
 
 /// The URL of a queue that is given by its URL or ARN.
 pub(crate) fn queue_url(text: &str) -> Option<String> {
@@ -47,7 +50,10 @@ pub(crate) struct QueueMessage {
 #[derive(Debug)]
 pub(crate) struct Unsent {
     pub(crate) index: usize,
+    /// The code of the error, or why there was no response. It quotes no message.
     pub(crate) why: String,
+    /// The text that SQS has sent with its code, which may quote the message.
+    pub(crate) explanation: String,
     /// Whether SQS has refused this very message.
     pub(crate) is_invalid: bool,
 }
@@ -88,9 +94,17 @@ impl<'a> QueueClient<'a> {
                 .set_message_deduplication_id(id);
             request = request.entries(entry.build().expect("it has an id and a body"));
         }
+        // In a function, the SDK adds the trace of the invocation. That trace has passed through the delivery queue, maybe many
+        // times, and Lambda's detection of loops would count those passes against the function that reads this queue.
+        let request = request.customize().mutate_request(|request| {
+            request.headers_mut().remove(TRACE_HEADER);
+        });
         let sent = Box::pin(request.send()).await.map_err(|error| Unsent {
             index: 0,
-            why: explain_sdk_error("SQS", &error),
+            why: error
+                .code()
+                .map_or_else(|| explain_sdk_error("SQS", &error), str::to_owned),
+            explanation: error.message().unwrap_or_default().to_owned(),
             is_invalid: false,
         })?;
         let is_sent = |index: &usize| {
@@ -109,16 +123,14 @@ impl<'a> QueueClient<'a> {
             {
                 Some(entry) => Unsent {
                     index,
-                    why: format!(
-                        "{}: {}",
-                        entry.code,
-                        entry.message().unwrap_or("no message")
-                    ),
+                    why: entry.code.clone(),
+                    explanation: entry.message().unwrap_or_default().to_owned(),
                     is_invalid: INVALID_MESSAGE.contains(&entry.code()),
                 },
                 None => Unsent {
                     index,
                     why: "SQS has not confirmed the message".to_owned(),
+                    explanation: String::new(),
                     is_invalid: false,
                 },
             },

@@ -1484,8 +1484,26 @@
   test: *subscriptions
   edits:
     - file: src/service/subscriptions/timers/steps.rs
-      old: 'self.now_ms.max(self.progress.timers_mut().clock.due_ms())'
-      new: 'self.now_ms + 5_000'
+      old: 'horizon_ms.max(self.progress.timers_mut().clock.due_ms())'
+      new: 'horizon_ms.max(self.now_ms) + 5_000'
+
+- name: clock-passes-unseen-timers
+  invariant: I-50
+  description: The clock advances to the present while appended timers still lie beyond the position, so they come out of order.
+  test: *subscriptions
+  edits:
+    - file: src/service/subscriptions/timers/steps.rs
+      old: 'known_ms.min(arrival_ms.ok().flatten().unwrap_or(0))'
+      new: '{ drop(arrival_ms); known_ms }'
+
+- name: parked-answer-outlives-erasure
+  invariant: I-51
+  description: An erasure leaves the answers of receivers in the copies of other parked events.
+  test: *subscriptions
+  edits:
+    - file: src/storage/format/erasure_rule.rs
+      old: 'is_older.then_some(left)'
+      new: 'is_older.then_some(left).filter(|_| false)'
 
 - name: full-agenda-forgets-timers
   invariant: I-48

@@ -146,7 +146,11 @@ pub(crate) fn describe(
     } else {
         json!({"query": settings.to_query()})
     };
-    [common, own, query]
+    let warnings = progress.warnings.map_or(
+        Value::Null,
+        |warnings| json!({"warnings": warnings.messages()}),
+    );
+    [common, own, query, warnings]
         .iter_mut()
         .filter_map(Value::as_object_mut)
         .flat_map(std::mem::take)

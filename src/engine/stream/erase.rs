@@ -17,7 +17,7 @@ use crate::storage;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure_rule::{Candidates, ChunkEraser, Rule};
 use crate::storage::format::{erasure::Part, index::Ref, manifest::Manifest};
-use crate::types::query::{Pattern, Source};
+use crate::types::query::{Pattern, Query, Source};
 use crate::types::time::Deadline;
 use crate::types::{erasure::TermCounts, event::Direction, id::ObjectId, record::Header};
 
@@ -180,7 +180,12 @@ impl<'a> Eraser<'a> {
         if let Task::DropRefused = self.task {
             return self.search_refused(manifest, range).await;
         }
-        let (records, reached) = match self.rule.candidates(manifest, range.clone()) {
+        let form = Form::of(manifest);
+        let candidates = match self.task {
+            Task::Erase if self.rule.removes_answers(form) => Candidates::Matching(Query::all()),
+            _ => self.rule.candidates(manifest, range.clone()),
+        };
+        let (records, reached) = match candidates {
             Candidates::At(wanted) if wanted.is_empty() => return Ok(u64::MAX),
             Candidates::At(wanted) => loader.records(&wanted).await?,
             Candidates::Matching(query) => {
@@ -197,7 +202,6 @@ impl<'a> Eraser<'a> {
                 (found.records, found.rest.start)
             }
         };
-        let form = Form::of(manifest);
         let selected = records
             .iter()
             .filter(|record| self.rule.apply(form, record).is_some());
@@ -219,7 +223,10 @@ impl<'a> Eraser<'a> {
                     .count() as u64;
             }
             Task::Erase | Task::DropRefused => {
-                self.found = selected.map(|record| record.seq_num).collect();
+                let changed = records
+                    .iter()
+                    .filter(|record| self.rule.changes(form, record));
+                self.found = changed.map(|record| record.seq_num).collect();
             }
         }
         Ok(reached)

@@ -17,7 +17,7 @@ use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::{DueTimers, Steps};
 use crate::service::subscriptions::webhooks::{Answer, Call};
 use crate::service::subscriptions::{Shared, queues, wake_stream, wake_streams};
-use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription};
+use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription, Warnings};
 use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
 
 /// Sizes of a batch, of which an attempt takes the first that it gets memory for.
@@ -67,6 +67,8 @@ pub(super) struct Attempt<'a> {
     labels: Vec<Label>,
     /// What it means if the time ends now.
     timeout_cause: Cause,
+    /// What is doubtful about the events that are being sent.
+    warnings: Warnings,
 }
 
 /// The body of a call, and the events in it.
@@ -74,16 +76,18 @@ struct Body {
     json: Bytes,
     span: Span,
     labels: Vec<Label>,
+    warnings: Warnings,
 }
 
 impl<'a> Attempt<'a> {
-    /// Makes the attempt. It ends by `process_end`, the deadline of a function or of a server that stops.
+    /// Makes the attempt, and returns its outcome with any warnings about its events. It ends by `process_end`, the deadline of a
+    /// function or of a server that stops.
     pub(super) async fn run(
         source: &'a Source,
         doc: &'a Subscription,
         due: &'a Due,
         process_end: Option<Deadline>,
-    ) -> Sent {
+    ) -> (Sent, Warnings) {
         let available = |time: Duration| process_end.map_or(time, |end| time.min(end.remaining()));
         let limit = Duration::from_millis(doc.settings.timeout_ms);
         let timeout = available(limit);
@@ -97,10 +101,11 @@ impl<'a> Attempt<'a> {
             span: None,
             labels: Vec::new(),
             timeout_cause: Cause::Outage,
+            warnings: Warnings::default(),
         };
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
         let mut refusal = match sent {
-            Ok(Ok(sent)) => return sent,
+            Ok(Ok(sent)) => return (sent, attempt.warnings),
             Ok(Err(refusal)) => refusal,
             Err(_elapsed) => {
                 let message = format!("no answer within {} ms", timeout.as_millis());
@@ -128,7 +133,22 @@ impl<'a> Attempt<'a> {
             }
             _ => {}
         }
-        sent
+        (sent, attempt.warnings)
+    }
+
+    /// Finds what is doubtful about sending the first `count` events of a batch now.
+    fn warnings_about(&self, batch: &Batch, count: usize) -> Warnings {
+        let now_ms = self.source.subscriptions.context.now_ms();
+        let newest_first = || batch.events.iter().take(count).rev();
+        let is_early = |event: &&Event| {
+            !self.doc.settings.has_timers
+                && event.timer().is_some_and(|timer| timer.due_ms() > now_ms)
+        };
+        let has_several_groups = |event: &&Event| queues::has_several_groups(self.doc, event);
+        Warnings {
+            early_timer: newest_first().find(is_early).map(Event::position),
+            several_groups: newest_first().find(has_several_groups).map(Event::position),
+        }
     }
 
     /// Sends an empty batch. A receiver that takes it is up, so the event before it was the cause of its failure.
@@ -172,11 +192,13 @@ impl<'a> Attempt<'a> {
             self.span = Some(Span::of(&batch, 1));
             self.labels.extend(batch.events.first().map(Event::label));
             let count = Box::pin(queues::send(url, doc, &batch, self.halfway)).await?;
+            self.warnings = self.warnings_about(&batch, count);
             return Ok(Sent::Batch(Span::of(&batch, count)));
         }
         let (body, _memory) = Box::pin(self.fitting_body()).await?;
         self.span = Some(body.span);
         self.labels = body.labels;
+        self.warnings = body.warnings;
         self.call(body.json).await?;
         Ok(Sent::Batch(body.span))
     }
@@ -295,6 +317,7 @@ impl<'a> Attempt<'a> {
             json: json.into(),
             span: Span::of(&batch, count),
             labels: sent.map(Event::label).collect(),
+            warnings: self.warnings_about(&batch, count),
         })
     }
 

@@ -108,7 +108,9 @@ impl Documents<'_> {
         Err(busy(entry))
     }
 
-    /// Stores a subscription under a new incarnation, unless its name is in use. Yields the one that has the name then.
+    /// Stores a subscription under a new incarnation, unless its name is in use. Returns the subscription that has the name then.
+    ///
+    /// A subscription gives up its name once its source has ended, or belongs to a lost basin.
     pub(super) async fn create(self, new: &mut Subscription) -> Result<Subscription> {
         let store = self.0.context.store();
         if new.stream.is_some() {
@@ -121,8 +123,16 @@ impl Documents<'_> {
             if let Some(Versioned { doc, .. }) =
                 base.as_ref().filter(|base| base.doc.header.is_live())
             {
-                if self.0.source_of(doc).await?.is_some() {
-                    return Ok(doc.clone());
+                if let Some(source) = self.0.source_of(doc).await? {
+                    if !Box::pin(source.is_of_lost_basin()).await? {
+                        return Ok(doc.clone());
+                    }
+                    tracing::warn!(
+                        container = %doc.container,
+                        subscription = %doc.name,
+                        position = doc.progress.position,
+                        "replacing a subscription that follows a stream of a lost basin; its waiting events are not sent"
+                    );
                 }
                 self.end(&doc.entry()).await?;
                 continue;

@@ -23,7 +23,8 @@ use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::is_parked;
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::{
-    Cursor, ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Timers, Topic,
+    Cursor, Delivery, ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Timers,
+    Topic,
 };
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::store::list_all;
@@ -113,6 +114,7 @@ impl Management<'_> {
             settings: settings.clone(),
             progress: Progress {
                 position: resolve_position(&source, position.unwrap_or(tail)).await?,
+                erasures: (settings.delivery() == Delivery::Events).then_some(0),
                 ..Progress::default()
             },
         };
@@ -242,9 +244,12 @@ impl Management<'_> {
             .ok_or_else(|| Error::NotFound(name.clone()))
     }
 
-    /// Whether the feed or stream of a subscription is gone.
+    /// Whether the feed or stream of a subscription is gone, or belongs to a lost basin.
     pub(crate) async fn has_ended(self, doc: &Subscription) -> Result<bool> {
-        Ok(self.subscriptions.source_of(doc).await?.is_none())
+        match self.subscriptions.source_of(doc).await? {
+            Some(source) => source.is_of_lost_basin().await,
+            None => Ok(true),
+        }
     }
 
     /// The manifest of the feed or stream that these settings would follow now.
@@ -420,7 +425,7 @@ impl Management<'_> {
         new.progress.end_wake();
         new.progress.scanned_from = None;
         // The receiver may have quoted an event that the restore has erased.
-        new.progress.batches.forget_answer_before(u64::MAX);
+        new.progress.batches.forget_answer();
         new.progress.is_paused = true;
         if let Some(position) = position {
             new.progress.move_to(position);

@@ -135,6 +135,13 @@ impl Refusal {
         }
     }
 
+    /// Keeps the start of a text from the receiver. Unlike the message, that text is never logged, and an erasure removes it.
+    pub(super) fn with_answer(mut self, answer: &str) -> Self {
+        let start = answer.get(..answer.floor_char_boundary(ANSWER_BYTES_MAX));
+        start.unwrap_or_default().clone_into(&mut self.answer);
+        self
+    }
+
     /// An answer that is no success. It may quote the secret values of headers, which are removed.
     pub(super) fn of_answer(
         Answer {
@@ -170,7 +177,6 @@ impl Refusal {
         if matches!(status, 401 | 403 | 407) && !secrets.is_empty() {
             answer.clear();
         }
-        answer.truncate(answer.floor_char_boundary(ANSWER_BYTES_MAX));
         let note = match status {
             200..300 => "; an answer with `leat-next` needs the status of a failure, or 413",
             300..400 => "; Leat follows no redirects",
@@ -178,15 +184,11 @@ impl Refusal {
         };
         let message = format!("the receiver answered with status {status}{note}");
         Self {
-            message,
-            cause,
             status: Some(status),
-            answer,
             retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
             refused: refused.filter(|_| status == UNPROCESSABLE),
             next,
-            event: None,
-            collection_epoch: 0,
+            ..Self::new(cause, message).with_answer(&answer)
         }
     }
 
@@ -348,6 +350,9 @@ impl Sent {
         let fail = |refusal: &Refusal, span, doc: &mut Subscription| {
             if has_same_receiver {
                 refusal.record(span, doc, now_ms);
+                if doc.progress.erasures != sent.progress.erasures {
+                    doc.progress.batches.forget_answer();
+                }
             } else {
                 doc.progress.retry_at(now_ms);
             }

@@ -10,14 +10,19 @@ use serde_json::value::RawValue;
 
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::service::error::{Error as ServiceError, stream_error};
+use crate::service::events::erasure::erase_answers;
 use crate::service::lifecycle::{create::NewStream, live_version};
 use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
 use crate::storage::feed_role::parked_name;
+use crate::storage::format::parked_answer::{
+    REASON, has_overlooked_answers, reason_with_answer, without_answer,
+};
 use crate::storage::format::subscription::{PARKED_MAX, Parked, Subscription};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StorageClass, StreamConfigLayer};
@@ -27,7 +32,6 @@ use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
 use crate::types::record::{AppendInput, ReadLimits, Record, SequencedRecord};
 use crate::types::{name::ContainerName, stream::Page, time::rfc3339};
 
-const REASON: &str = "parked-reason";
 /// Attempts while other processes create or fence the stream.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -83,7 +87,8 @@ impl Parking<'_> {
             let not_next =
                 || Error::invalid(format!("event {position} is not the next one any more"));
             let event = event.ok_or_else(not_next)?;
-            let reason = Record::default().with_header(REASON, reason(source, doc, &event));
+            let reason = Box::pin(reason(source, doc, &event)).await?;
+            let reason = Record::default().with_header(REASON, reason);
             let room = RECORD_METERED_BYTES_MAX.saturating_sub(reason.metered_bytes());
             let fits = |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() <= room);
             let Event::Change(event, record) = event.shrunk(fits) else {
@@ -163,6 +168,19 @@ impl Parking<'_> {
         Ok(None)
     }
 
+    /// Removes the answers of receivers from the parked events of a basin, if an erasure of an earlier release has left them there.
+    pub(super) async fn erase_overlooked_answers(self, container: &ContainerName) -> Result<()> {
+        let Subscriptions { context, feeds, .. } = self.0;
+        for stream in self.0.parked_streams(container).await? {
+            if let Ok(version) = stream.known_live()
+                && has_overlooked_answers(&version.doc)
+            {
+                erase_answers(context, feeds, container, &stream, &version.doc).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads a parked event from the current version of the stream.
     pub(super) async fn load(
         self,
@@ -216,20 +234,27 @@ impl Parking<'_> {
 }
 
 /// Why an event is parked. It has the answer of the receiver only if that cannot quote anything that was erased since.
-fn reason(source: &Source, Subscription { progress, .. }: &Subscription, event: &Event) -> String {
+async fn reason(source: &Source, doc: &Subscription, event: &Event) -> Result<String> {
+    let progress = &doc.progress;
     let failed = progress.batches.failed.as_ref();
     let failed = failed.filter(|failed| failed.events == 1 && failed.first == event.position());
     let (Some(failed), Some(error)) = (failed, &progress.last_error) else {
-        return "parked on request".to_owned();
+        return Ok("parked on request".to_owned());
     };
     // The receiver reads such a record from its stream, whose erasures leave the feed as it is.
     let is_reference_in_feed = source.feed.is_some()
         && matches!(event, Event::Change(event, _) if event.kind == EventKind::Reference);
     let may_be_erased = is_reference_in_feed || failed.collection_epoch < source.collection_epoch();
     if may_be_erased || failed.answer.is_empty() {
-        return error.message.clone();
+        return Ok(error.message.clone());
     }
-    format!("{}: {}", error.message, failed.answer)
+    // An erasure in another stream of the basin shows only in the stored document.
+    let documents = Documents(&source.subscriptions);
+    let stored = documents.load_live(&doc.entry()).await?;
+    if stored.doc.progress.erasures != progress.erasures {
+        return Ok(error.message.clone());
+    }
+    Ok(reason_with_answer(&error.message, &failed.answer))
 }
 
 /// Reads a copy. One that a client has trimmed or deleted counts as an expired event.
@@ -259,6 +284,10 @@ async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<Pa
         .find(|record| (record.seq_num, record.timestamp) == (copy.seq_num, copy.at_ms))
         && let Some(event) = FeedEvent::parse(&record)
     {
+        // The next sweep removes such an answer from the store.
+        if has_overlooked_answers(&version.doc) {
+            record = without_answer(&record).unwrap_or(record);
+        }
         let reason = record.headers.pop_if(|last| last.name == REASON);
         parked.reason = reason.map(|header| String::from_utf8_lossy(&header.value).into_owned());
         record.seq_num = position;

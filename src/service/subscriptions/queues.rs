@@ -7,7 +7,7 @@ use crate::service::subscriptions::payload::{Batch, Event};
 use crate::service::subscriptions::signing::short_id;
 use crate::storage::format::subscription::{Cause, Subscription};
 use crate::store::{QueueClient, QueueMessage, queue_url};
-use crate::types::{error::describe, query::TAG, time::Deadline};
+use crate::types::{due, error::describe, query::TAG, record::SequencedRecord, time::Deadline};
 
 /// Size of a message, and of all messages of a request, that a queue takes unless its owner has set a lower limit.
 const BYTES_MAX: u64 = 256 * 1_024;
@@ -63,8 +63,14 @@ pub(super) async fn send(
         match client.send_batch(messages).await {
             Ok(()) => sent += count,
             Err(unsent) if sent + unsent.index > 0 => return Ok(sent + unsent.index),
-            Err(unsent) if unsent.is_invalid => return Err(failed(Cause::Content, unsent.why)),
-            Err(unsent) => return Err(failed(Cause::Outage, unsent.why)),
+            Err(unsent) => {
+                let cause = if unsent.is_invalid {
+                    Cause::Content
+                } else {
+                    Cause::Outage
+                };
+                return Err(failed(cause, unsent.why).with_answer(&unsent.explanation));
+            }
         }
     }
     Ok(sent)
@@ -98,6 +104,28 @@ fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMess
     messages
 }
 
+/// The tags of a record that begin with `group_by_tag`.
+fn group_tags<'a>(
+    doc: &'a Subscription,
+    record: &'a SequencedRecord,
+) -> impl Iterator<Item = &'a [u8]> {
+    let prefix = doc.settings.group_by_tag.as_deref();
+    let tags = record.headers.iter().filter(|header| header.name == TAG);
+    tags.map(|header| &*header.value).filter(move |tag| {
+        prefix.is_some_and(|prefix| tag.starts_with(prefix.as_bytes())) && !due::is_reserved(tag)
+    })
+}
+
+/// Whether an event belongs to several groups. Its message can have only the first.
+pub(super) fn has_several_groups(doc: &Subscription, event: &Event) -> bool {
+    let Event::Change(_, record) = event else {
+        return false;
+    };
+    let mut tags = group_tags(doc, record);
+    let first = tags.next();
+    tags.any(|tag| Some(tag) != first)
+}
+
 /// The chosen tag of an event or else its stream, as a hash if SQS would not take it.
 fn group_of(doc: &Subscription, event: &Event) -> String {
     let group = match event {
@@ -107,19 +135,9 @@ fn group_of(doc: &Subscription, event: &Event) -> String {
             .as_deref()
             .unwrap_or("expired")
             .as_bytes(),
-        Event::Change(event, record) => {
-            let mut tags = record
-                .headers
-                .iter()
-                .filter(|header| header.name == TAG)
-                .map(|header| &*header.value);
-            let chosen = doc
-                .settings
-                .group_by_tag
-                .as_ref()
-                .and_then(|start| tags.find(|tag| tag.starts_with(start.as_bytes())));
-            chosen.unwrap_or(event.stream.as_str().as_bytes())
-        }
+        Event::Change(event, record) => group_tags(doc, record)
+            .next()
+            .unwrap_or(event.stream.as_str().as_bytes()),
     };
     if group.len() <= GROUP_BYTES_MAX && group.iter().all(u8::is_ascii_graphic) {
         String::from_utf8_lossy(group).into_owned()

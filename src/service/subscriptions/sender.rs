@@ -156,6 +156,8 @@ impl Sender {
         if let Some((base, scanned)) = &mut idle
             && let work = scan(&self.source, scanned).await?
             && let Some(next) = self.idle_until(scanned, work)?
+            // A timer that is due needs the current tail, because another process may have appended an earlier one.
+            && next != Next::After(Duration::ZERO)
             && self.needs_no_commit(base, scanned)?
         {
             self.idle = idle;
@@ -306,7 +308,12 @@ impl Sender {
             _ => self.source.tail()?,
         };
         let server_end = self.source.subscriptions.shared.calls_end.get().copied();
-        let sent = Attempt::run(&self.source, doc, due, self.process_end.or(server_end)).await;
+        let end = self.process_end.or(server_end);
+        let (sent, warnings) = Attempt::run(&self.source, doc, due, end).await;
+        let known_warnings = doc.progress.warnings.unwrap_or_default();
+        for warning in warnings.new_since(known_warnings).messages() {
+            tracing::warn!(container = %doc.container, subscription = %doc.name, "{warning}");
+        }
         self.has_reached_tail = doc.stream.is_some()
             && matches!(due, Due::Before(_))
             && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
@@ -327,7 +334,12 @@ impl Sender {
         let subscriptions = &self.source.subscriptions;
         let record = |current| {
             let now_ms = subscriptions.context.now_ms();
-            std::future::ready(Ok(sent.record(doc, current, now_ms)))
+            let mut next = sent.record(doc, current, now_ms);
+            // A new query has cleared the warnings about the events of the former one.
+            if next.settings.query == doc.settings.query {
+                next.progress.warn(warnings);
+            }
+            std::future::ready(Ok(next))
         };
         let stored = Documents(subscriptions).change(&self.entry, record).await?;
         if !stored.settings.has_receiver_of(&doc.settings) {

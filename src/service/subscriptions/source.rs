@@ -1,6 +1,7 @@
 //! The feed or stream that a subscription follows.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt;
 
@@ -10,8 +11,9 @@ use crate::service::feed::Feed;
 use crate::service::lifecycle::live_version;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::storage::format::subscription::Topic;
-use crate::types::{id::Incarnation, name::StreamName};
+use crate::storage::format::{basin::BasinRecord, subscription::Topic};
+use crate::types::id::Incarnation;
+use crate::types::name::{ContainerName, StreamName};
 
 /// The active feed of a container, or one incarnation of a stream.
 #[derive(Clone)]
@@ -24,10 +26,13 @@ pub(super) struct Source {
     pub(super) id: Incarnation,
     /// Why the feed lacks acknowledged changes after [`Source::collected`].
     pub(super) failure: Option<ServiceError>,
+    /// When the last successful load of the stream began. Clones share this time.
+    loaded_at_ms: Arc<AtomicU64>,
 }
 
 impl Source {
     pub(super) async fn open(subscriptions: &Subscriptions, topic: &Topic) -> Result<Option<Self>> {
+        let began_ms = subscriptions.context.now_ms();
         let new = |stream, id, feed| Self {
             subscriptions: subscriptions.clone(),
             topic: topic.clone(),
@@ -35,6 +40,7 @@ impl Source {
             stream,
             id,
             failure: None,
+            loaded_at_ms: Arc::new(AtomicU64::new(began_ms)),
         };
         let Some(hash) = &topic.stream else {
             let feed = subscriptions.feeds.open_feed(&topic.container).await?;
@@ -80,9 +86,40 @@ impl Source {
 
     /// Loads what other processes have collected. Yields the tail.
     pub(super) async fn refresh(&self) -> Result<u64> {
+        let began_ms = self.subscriptions.context.now_ms();
         let loaded = self.stream.refresh().await;
         loaded.map_err(|error| self.failed(error))?;
+        self.loaded_at_ms.store(began_ms, Ordering::Release);
         self.tail()
+    }
+
+    /// A time before which every acknowledged append to the followed stream lies below [`Source::tail`].
+    pub(super) fn loaded_at_ms(&self) -> u64 {
+        self.loaded_at_ms.load(Ordering::Acquire)
+    }
+
+    /// Whether the followed stream belongs to a basin whose record was lost, and whose name another basin has now.
+    ///
+    /// Appends under that name no longer reach the stream. Deliveries do not ask this, because it costs a request.
+    pub(super) async fn is_of_lost_basin(&self) -> Result<bool> {
+        let (ContainerName::Basin(name), None) = (&self.topic.container, &self.feed) else {
+            return Ok(false);
+        };
+        let containers = &self.subscriptions.containers;
+        let current = containers.load_existing::<BasinRecord>(name).await?;
+        Ok(current.is_some_and(|basin| basin.header.incarnation != self.stream.identity.container))
+    }
+
+    /// Fails if the subscriptions of this source get no new events, because of [`Source::is_of_lost_basin`].
+    pub(super) async fn check_basin(&self) -> Result<()> {
+        if !Box::pin(self.is_of_lost_basin()).await? {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "the subscription follows the stream `{}` of a lost basin, whose name another basin has now, so new events do not reach it: \
+             run `leat repair`, and subscribe again to follow the new stream",
+            self.stream.identity.name
+        )))
     }
 
     /// The tail, as far as this process knows.

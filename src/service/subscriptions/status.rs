@@ -68,9 +68,13 @@ impl Status {
             .as_ref()
             .filter(|error| !error.is_unfinished())
             .map(ToString::to_string);
+        let basin = match source.check_basin().await {
+            Err(error) if !error.is_invalid() && !error.is_damage() => return Err(error),
+            checked => checked,
+        };
         // The retention may have been shortened since the delay was set.
-        let health = Delay::new(source, &doc.settings)
-            .check()
+        let health = basin
+            .and(Delay::new(source, &doc.settings).check())
             .and(timers::check_health(source, &doc));
         let blocked = blocked.or(health.err().map(|error| error.to_string()));
         let (work, problem) = match scan(source, &mut scanned).await {

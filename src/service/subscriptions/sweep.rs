@@ -14,7 +14,7 @@ use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::lag_ms;
 use crate::service::subscriptions::timers::check_health;
 use crate::service::subscriptions::work::Work;
-use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Progress, Topic};
+use crate::storage::format::subscription::{Delivery, ENTRIES, Entry, Phase, Progress, Topic};
 use crate::storage::key;
 use crate::store::list_all;
 use crate::types::{error::describe, name::ContainerName, time::Deadline};
@@ -128,6 +128,11 @@ async fn visit_topic(
             failures = Found::failure(&error, &format!("the feed of {container}")).failures;
             source.refresh().await?;
         }
+        // Such subscriptions have no lag, so no other alarm would tell.
+        if let Err(error) = source.check_basin().await {
+            let what = format!("the subscriptions of {container}");
+            failures += Found::failure(&error, &what).failures;
+        }
     } else {
         let record = match (&topic.stream, container) {
             (Some(hash), _) => key::manifest(hash),
@@ -191,6 +196,18 @@ async fn visit(
     next.progress
         .batches
         .forget_answer_before(source.collection_epoch());
+    let mut failures = 0;
+    let mut report = |error: Error| {
+        let what = format!("subscription `{}` of {}", entry.name, entry.container);
+        failures += Found::failure(&error, &what).failures;
+    };
+    if next.progress.erasures.is_none() && next.settings.delivery() == Delivery::Events {
+        let parking = subscriptions.parking();
+        match Box::pin(parking.erase_overlooked_answers(&entry.container)).await {
+            Ok(()) => next.progress.erasures = Some(0),
+            Err(error) => report(error),
+        }
+    }
     let parked_events = next.progress.batches.parked.len();
     if next.progress.is_paused {
         if next != base.doc {
@@ -198,6 +215,7 @@ async fn visit(
         }
         return Ok(Found {
             parked_events,
+            failures,
             ..Found::default()
         });
     }
@@ -221,10 +239,9 @@ async fn visit(
         || next.progress.batches.to_resend().is_some()
         || scanned.progress.position < source.tail()?;
     // Such timers are late or lost without any lag, so no other alarm would tell.
-    let failures = check_health(source, &scanned).err().map_or(0, |error| {
-        let what = format!("subscription `{}` of {}", entry.name, entry.container);
-        Found::failure(&error, &what).failures
-    });
+    if let Err(error) = check_health(source, &scanned) {
+        report(error);
+    }
     Ok(Found {
         lag_ms: lag_ms(source, &scanned, work.since_ms()).await,
         parked_events,

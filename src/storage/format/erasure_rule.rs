@@ -9,9 +9,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::storage::cas::header::DocumentHeader;
+use crate::storage::feed_role::parked_name;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::erased::Form;
 use crate::storage::format::erasure::{Erasure, Extent, Origin, Part};
+use crate::storage::format::parked_answer::without_answer;
 use crate::storage::format::{index::Ref, manifest::Manifest};
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::event::History;
@@ -187,6 +189,39 @@ impl Rule {
         Candidates::Matching(items.into_iter().collect())
     }
 
+    /// Whether the rule applies to the stream of parked events, in which it also removes the answers of receivers.
+    pub(crate) fn removes_answers(&self, form: Form) -> bool {
+        let name = match &self.copies {
+            Some(part) => &part.identity().name,
+            None => &self.name,
+        };
+        form == Form::Copies && *name == parked_name()
+    }
+
+    /// Whether the rule changes a record of the store: it erases the record, or removes the answer of a receiver from it.
+    pub(crate) fn changes(&self, form: Form, record: &SequencedRecord) -> bool {
+        self.apply(form, record).is_some() || self.remove_answer(form, record, u64::MAX).is_some()
+    }
+
+    /// The copy of a parked event without the answer of its receiver, if it has an answer from before the erasure.
+    fn remove_answer(
+        &self,
+        form: Form,
+        record: &SequencedRecord,
+        arrival_ms: u64,
+    ) -> Option<SequencedRecord> {
+        let left = without_answer(record).filter(|_| self.removes_answers(form))?;
+        let has_arrived = |until_ms: Option<u64>| until_ms.is_some_and(|ms| arrival_ms <= ms);
+        let is_older_by_position = match &self.copies {
+            Some(part) => record.seq_num < part.earlier_end,
+            None => self.extent.contains(record.seq_num, record.timestamp),
+        };
+        let is_older = is_older_by_position
+            || has_arrived(self.until_ms)
+            || has_arrived(self.earlier_until_ms);
+        is_older.then_some(left)
+    }
+
     /// The erased record, if the rule selects it and it is not erased yet.
     pub(crate) fn apply(&self, form: Form, record: &SequencedRecord) -> Option<SequencedRecord> {
         self.selects(form, record)
@@ -335,6 +370,12 @@ impl ChunkEraser {
         }
     }
 
+    /// The copy of a parked event without the answer of its receiver, if a rule removes that answer.
+    fn remove_answer(&self, record: &SequencedRecord, arrival_ms: u64) -> Option<SequencedRecord> {
+        let mut rules = self.rules.iter();
+        rules.find_map(|rule| rule.remove_answer(self.form, record, arrival_ms))
+    }
+
     /// Rewrites a chunk of this incarnation. The new one has only the records that the ref names.
     pub(crate) fn rewrite(
         &self,
@@ -355,6 +396,8 @@ impl ChunkEraser {
                 had_placeholder |= self.form.matches_every_query(&record);
                 record = left;
                 erased.push(seq_num);
+            } else if let Some(left) = self.remove_answer(&record, arrival_ms) {
+                record = left;
             }
             writer.continue_at(arrival_ms);
             writer.push(timestamp, &record.headers, &record.body);

@@ -30,6 +30,7 @@ pub mod manifest;
 pub mod manifest_limits;
 mod manifest_stored;
 mod marker_use;
+pub(crate) mod parked_answer;
 pub(crate) mod placeholder;
 pub mod producers;
 pub(crate) mod query;

@@ -1,6 +1,9 @@
 //! The due time of an event.
 
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use leat::types::time::Clock;
 use serde_json::{Value, json};
 
 use super::{page, post, server};
@@ -21,7 +24,7 @@ async fn a_due_time_is_rounded_up_and_outlives_a_repeat_and_an_erasure() {
         ("c", json!("1969-07-20T20:17:00Z"), json!(0)),
         ("d", Value::Null, Value::Null),
     ] {
-        for due_at in [given, json!(DUE_MS + 5_000)] {
+        for due_at in [given, stored.clone()] {
             let event = json!({"type": "due", "tags": [id], "id": id, "data": 1, "due_at": due_at});
             post(&client, json!({"events": [event]})).await.is(200);
         }
@@ -39,6 +42,44 @@ async fn a_due_time_is_rounded_up_and_outlives_a_repeat_and_an_erasure() {
             assert_eq!(events[1], Value::Null);
         }
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_retry_keeps_the_first_due_time_unless_its_timer_would_be_lost() {
+    const HOUR_MS: u64 = 3_600_000;
+    let client = server().await;
+    let in_hours = |hours: u64| json!(Clock::system().now_ms() + hours * HOUR_MS);
+    let append = async |id: &str, due_at: Value| {
+        let timer = json!({"type": "due", "id": "second", "due_at": due_at});
+        post(
+            &client,
+            json!({"events": [{"type": "signed", "id": id}, timer]}),
+        )
+        .await
+    };
+    let first = in_hours(1);
+    append("a", first.clone()).await.is(200);
+    append("without", Value::Null).await.is(200);
+    let stored = page(&client, "").await["events"].take();
+
+    tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
+    let retry = append("a", in_hours(1)).await.is(200).json();
+    assert_eq!(retry, json!({"first": 0, "last": 1}));
+    for other in [in_hours(0), in_hours(8)] {
+        let warning = append("a", other).await.is(200).json()["warning"].take();
+        assert!(warning.as_str().unwrap().contains("the stored time stays"));
+    }
+    for (id, due_at) in [("a", Value::Null), ("without", in_hours(1))] {
+        let refused = append(id, due_at).await;
+        refused.refused(409, "id_in_use", "only one of the two requests");
+    }
+
+    // The timer has fired, and its reaction sets the next one.
+    tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
+    let next = append("a", in_hours(1)).await;
+    next.refused(409, "id_in_use", "each timer of a series its own id");
+    assert_eq!(append("a", first).await.is(200).json(), retry);
+    assert_eq!(page(&client, "").await["events"], stored);
 }
 
 #[apply(simulated_test!)]

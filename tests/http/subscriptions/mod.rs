@@ -11,6 +11,7 @@ mod failures;
 mod format;
 mod histories;
 mod lifecycle;
+mod lost_basins;
 mod progress;
 mod queries;
 mod receivers;
@@ -43,6 +44,8 @@ use crate::timed::Timed;
 
 const ROOT: &str = "root-token-of-this-test";
 const OF_BASIN: &str = "/v1/basins/test-basin/subscriptions";
+/// What the receiver `looks up` has read elsewhere, and quotes when it refuses a bad event.
+const QUOTED: &str = "ann@example.com";
 const DURABLE: &str = "/v1/stream/__ds/subscriptions";
 
 /// Receivers whose URLs say what they do.
@@ -91,6 +94,9 @@ impl Webhooks for Receivers {
             ("filters", _) if is_bad => (403, Bytes::new()),
             ("picky", _) if is_bad => (500, "no such order".into()),
             ("quotes", _) if is_bad => (400, "unknown address: poison".into()),
+            ("looks up" | "looks up slow", _) if is_bad => {
+                (400, format!("unknown address: {QUOTED}").into())
+            }
             ("naive", _) if String::from_utf8_lossy(&call.body).contains("expired") => {
                 (500, Bytes::new())
             }

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use axum::Router;
+use http::{HeaderMap, HeaderValue};
 use leat::api::{ApiOptions, router};
 use leat::service::{Options, Service};
 use leat::store::Operation;
@@ -73,13 +74,17 @@ struct Queue {
     failures: Arc<Mutex<VecDeque<&'static str>>>,
     /// Positions of the events that it has taken.
     positions: Arc<Mutex<Vec<Value>>>,
+    /// The trace headers of all requests.
+    traces: Arc<Mutex<Vec<HeaderValue>>>,
 }
 
 impl Queue {
-    fn answer(&self, request: &str) -> String {
+    fn answer(&self, headers: &HeaderMap, request: &str) -> String {
+        let trace = headers.get("x-amzn-trace-id").cloned();
+        self.traces.lock().extend(trace);
         let request: Value = serde_json::from_str(request).unwrap();
         if let Some(code) = self.failures.lock().pop_front() {
-            return json!({"Successful": [], "Failed": [{"Id": "0", "SenderFault": true, "Code": code}]})
+            return json!({"Successful": [], "Failed": [{"Id": "0", "SenderFault": true, "Code": code, "Message": "it says so"}]})
                 .to_string();
         }
         let batch: Value =
@@ -91,12 +96,14 @@ impl Queue {
             .to_string()
     }
 
-    /// Starts the queue `jobs`. Returns the options of a server that may send to it.
+    /// Starts the queues `jobs` and `jobs.fifo`. Returns the options of a server that may send to them.
     async fn start(&self, server: ServerOptions) -> ServerOptions {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let queue = self.clone();
-        let app = Router::new().fallback(async move |request: String| queue.answer(&request));
+        let app = Router::new().fallback(async move |headers: HeaderMap, request: String| {
+            queue.answer(&headers, &request)
+        });
         tokio::spawn(axum::serve(listener, app).into_future());
         let variables = [
             ("AWS_ENDPOINT_URL", &*endpoint),
@@ -108,7 +115,7 @@ impl Queue {
             server.variables(&variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         server.flag(
             "--subscription-queues",
-            &format!("{endpoint}/000000000000/jobs"),
+            &format!("{endpoint}/000000000000/jobs,{endpoint}/000000000000/jobs.fifo"),
         )
     }
 }
@@ -153,6 +160,67 @@ async fn an_event_that_a_queue_calls_invalid_is_parked_but_not_one_that_it_throt
         column(&column(&parked["parked"], "event"), "body"),
         json!(["invalid"])
     );
+    // The text of SQS counts as the answer of a receiver.
+    let reason = "cannot send to the queue: InvalidMessageContents: it says so";
+    assert_eq!(parked["parked"][0]["reason"], reason);
+    let shown = client.get(SUBSCRIPTION).send().await.is(200).json();
+    assert_eq!(
+        shown["last_error"]["message"],
+        "cannot send to the queue: KMS.ThrottlingException"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_lacks_the_trace_of_the_function_that_sends_it() {
+    let queue = Queue::default();
+    // With these variables, the SDK of AWS adds the trace to each request.
+    let variables = [
+        ("AWS_LAMBDA_FUNCTION_NAME", "delivery"),
+        ("_X_AMZN_TRACE_ID", "Root=1-0-0;Lineage=15:0a1b2c3d:0"),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let options = queue.start(ServerOptions::on("memory:")).await;
+    let server = options.variables(&variables).start();
+    let client = Client::with_basin_on(&server, "test-basin").await;
+    subscribe(&client).await;
+    client.append_bodies("a", &["1"]).await;
+    eventually("the event arrives", async || {
+        !queue.positions.lock().is_empty()
+    })
+    .await;
+    assert_eq!(*queue.traces.lock(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_warns_of_an_event_with_two_groups_for_a_fifo_queue() {
+    let queue = Queue::default();
+    let server = queue.start(ServerOptions::on("memory:")).await.start();
+    let client = Client::with_basin_on(&server, "test-basin").await;
+    client.stream("a").await;
+    let settings =
+        json!({"queue": "jobs.fifo", "stream": "a", "batch_events": 1, "group_by_tag": "account:"});
+    let create = client.put(SUBSCRIPTION).json(&settings);
+    create.send().await.is(201);
+    let show = async || client.get(SUBSCRIPTION).send().await.is(200).json();
+    for (next, tags, warning) in [
+        (1, ["account:ann", "branch:1"], None),
+        (
+            2,
+            ["account:ann", "account:bob"],
+            Some("event 1 has several"),
+        ),
+    ] {
+        let append = client.post("/streams/a/events");
+        let events = json!({"events": [{"type": "booked", "tags": tags}]});
+        append.json(&events).send().await.is(200);
+        eventually("the event is sent", async || {
+            show().await["position"] == next
+        })
+        .await;
+        let shown = show().await;
+        let start = shown["warnings"][0].as_str().map(|text| &text[..19]);
+        assert_eq!(start, warning, "{shown}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leat::api::ApiOptions;
 use leat::service::{Options, Service};
 use leat::store::list_all;
 use leat::types::time::{Clock, Deadline, rfc3339};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use super::queries::min_writer;
 use super::restores::{restore, save};
 use super::{Setup, assert_has, wait};
-use crate::{faulty::Faulty, timed::Timed};
+use crate::{faulty::Faulty, support::client::Client, timed::Timed};
 
 const HOUR: i64 = 60 * 60;
 const DAY: i64 = 24 * HOUR;
@@ -196,6 +197,64 @@ async fn an_answer_counts_in_the_order_of_the_batch() {
             json!({"status": "active", "parked_events": parked}),
         );
     }
+}
+
+#[apply(simulated_test!)]
+async fn timers_that_are_appended_during_an_outage_keep_the_order_of_their_times() {
+    // The failing event is a timer that the clock has found, or one that was overdue on arrival.
+    for failing_second in [2, -10] {
+        let timers = Timers::subscribed("503").await;
+        timers.append("t", &[80, failing_second]).await;
+        wait(10).await;
+        timers.append("t", &[60]).await;
+        timers.append("t", &[90, 40]).await;
+        wait(120).await;
+        timers.leat.change(json!({"url": "ok"})).await;
+        assert_eq!(flat(timers.until(140, "ok").await), [1, 4, 2, 0, 3]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_server_looks_for_earlier_timers_of_other_processes_before_it_sends_one() {
+    let timers = Timers::subscribed("ok").await;
+    timers.append("t", &[30]).await;
+    wait(5).await;
+    // Like an import, this process asks for no delivery.
+    let other = Client::embedded(timers.leat.store.clone(), ApiOptions::default());
+    let events = [20, 10].map(|second| json!({"type": "t", "due_at": timers.ms(second)}));
+    let append = other.post("/streams/a/events");
+    append.json(&json!({"events": events})).send().await.is(200);
+    assert_eq!(flat(timers.until(31, "ok").await), [2, 1, 0]);
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_without_when_warns_that_it_has_sent_a_timer_early() {
+    let timers = Timers::new().await;
+    let leat = &timers.leat;
+    let settings = json!({"url": "ok", "stream": "a"});
+    leat.of_basin("PUT", "s", settings).await.is(201);
+    timers.subscribe("timers", json!({"url": "due"})).await;
+    timers.append("t", &[-10]).await;
+    assert_eq!(timers.until(2, "ok").await, json!([[0]]));
+    assert_eq!(leat.show("s").await["warnings"], Value::Null);
+    timers.append("t", &[10, -10]).await;
+    assert_eq!(timers.until(20, "ok").await, json!([[1, 2]]));
+    let shown = leat.show("s").await;
+    let warning = shown["warnings"][0].as_str().unwrap();
+    assert!(warning.starts_with("event 1 is a timer"), "{warning}");
+    assert_eq!(shown["status"], "active");
+    assert_eq!(leat.show("timers").await["warnings"], Value::Null);
+    let shown = leat.change(json!({"query": [{"types": ["other"]}]})).await;
+    assert_eq!(shown["warnings"], Value::Null);
+}
+
+#[apply(simulated_test!)]
+async fn a_clock_that_is_set_back_sends_the_timers_that_fell_due_during_a_move() {
+    let timers = Timers::new().await;
+    timers.append("t", &[-HOUR, -60, -120, 30]).await;
+    timers.subscribe("s", json!({"url": "ok"})).await;
+    timers.leat.change(json!({"clock": timers.ms(-600)})).await;
+    assert_eq!(flat(timers.until(30, "ok").await), [2, 1, 3]);
 }
 
 #[apply(simulated_test!)]

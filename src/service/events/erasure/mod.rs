@@ -28,13 +28,15 @@ use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
 use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, ContainerName, StreamName};
-use crate::types::query::Query;
+use crate::types::query::{Query, QueryItem};
 use crate::types::time::Deadline;
 
 /// Time after which the sweeper continues an erasure that its client has left.
 const SWEEP_AFTER_MS: u64 = 5 * 60 * 1_000;
 /// Longest time for reading the records at the positions of a request.
 const READ_TIME_MAX: Duration = Duration::from_secs(20);
+/// The type in the query of an erasure that only removes the answers of receivers. No event has it.
+const ANSWERS_ONLY: &str = "$leat-answers-of-receivers";
 
 /// Erases records. A call works for a few seconds, and its repetition continues.
 #[derive(Clone, Copy, Debug)]
@@ -119,7 +121,13 @@ impl<'a> Erasures<'a> {
             return Err(Error::other_history());
         }
         check_selector(&request.selector, name, &version.doc)?;
-        Ok(self.plan(container, &stream, &version.doc, &request.selector))
+        Ok(plan(
+            self.context,
+            container,
+            &stream,
+            &version.doc,
+            &request.selector,
+        ))
     }
 
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
@@ -159,7 +167,13 @@ impl<'a> Erasures<'a> {
             return Err(refusal);
         }
 
-        let mut erasure = self.plan(container, &stream, &manifest, &request.selector);
+        let mut erasure = plan(
+            self.context,
+            container,
+            &stream,
+            &manifest,
+            &request.selector,
+        );
         // A stream that was created since the deletion keeps its records.
         let end = if is_live { 0 } else { u64::MAX };
         erasure.origin.tail = end;
@@ -228,38 +242,6 @@ impl<'a> Erasures<'a> {
         Ok((stream, version))
     }
 
-    /// Plans the erasure of the selected records of a manifest. The plan has no fingerprints yet.
-    fn plan(
-        self,
-        container: &ContainerName,
-        stream: &Stream,
-        version: &Manifest,
-        selector: &Selector,
-    ) -> Erasure {
-        let origin = Origin {
-            created_at_ms: version.created_at_ms,
-            shown_as: shown_as(version),
-            tail: version.log.next_seq_num,
-            last_timestamp: version.log.last_timestamp,
-            has_copies: Form::of(version).has_copies(),
-            is_feed: version.is_feed(),
-            history: Some(version.header.history().0),
-        };
-        let query = if let Selector::Query(query) = selector {
-            Some(query)
-        } else {
-            None
-        };
-        let own = Part::new(&stream.identity, version);
-        let mut erasure = Erasure::new(container, origin, own, query);
-        if let Selector::Positions(positions) = selector {
-            erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
-        }
-        // The clock of a writer may be ahead.
-        erasure.started_ms = self.context.now_ms().max(version.log.last_arrival_ms);
-        erasure
-    }
-
     /// Continues the unfinished erasure of the same request, or else begins this one.
     async fn run(self, mut erasure: Erasure) -> Result<Erased> {
         let store = self.context.store();
@@ -287,24 +269,7 @@ impl<'a> Erasures<'a> {
 
         self.add_fingerprints(&mut erasure).await?;
         Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
-        let mut stored = StoredErasure::new(erasure);
-
-        // The due marker and the stored erasure come before any change of a stream (I-38).
-        let step = Stopwatch::start(self.context.engine.clock());
-        let due_ms = key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS);
-        stored.schedule(store, due_ms).await?;
-        if step.is_overdue() {
-            return Err(storage::Error::Expired { key: stored.key }.into());
-        }
-        stored
-            .save(store)
-            .await
-            .map_err(|error| interrupted(error.into()))?;
-        stages
-            .advance_stored(&mut stored, deadline)
-            .await
-            .map_err(interrupted)?;
-        Ok(stored.doc.progress())
+        begin(stages, erasure, deadline).await
     }
 
     /// Whether a repeated request may select records that were appended after its first erasure had begun.
@@ -363,6 +328,88 @@ impl<'a> Erasures<'a> {
         let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(deadline)).await;
         done.map_err(|error| stream_error(&stream.identity.name, error))
     }
+}
+
+/// Removes the answers of receivers from this version of a basin's parked events, and from its subscriptions.
+///
+/// This is an erasure whose query selects no event, so that the cleanup and the backups treat the answers as erased content.
+pub(in crate::service) async fn erase_answers(
+    context: &Context,
+    feeds: &Feeds,
+    container: &ContainerName,
+    parked: &Stream,
+    version: &Manifest,
+) -> Result<()> {
+    let nothing = QueryItem {
+        types: vec![ANSWERS_ONLY.to_owned()],
+        ..QueryItem::default()
+    };
+    let selector = Selector::Query([nothing].into_iter().collect());
+    let erasure = plan(context, container, parked, version, &selector);
+    let stages = Stages {
+        context,
+        feeds,
+        mode: Mode::Erase,
+    };
+    // If the time is too short, the sweeper continues it.
+    let deadline = Deadline::after(context.deadline().remaining() / 2);
+    Box::pin(begin(stages, erasure, deadline)).await.map(drop)
+}
+
+/// Plans the erasure of the selected records of a manifest. The plan has no fingerprints yet.
+fn plan(
+    context: &Context,
+    container: &ContainerName,
+    stream: &Stream,
+    version: &Manifest,
+    selector: &Selector,
+) -> Erasure {
+    let origin = Origin {
+        created_at_ms: version.created_at_ms,
+        shown_as: shown_as(version),
+        tail: version.log.next_seq_num,
+        last_timestamp: version.log.last_timestamp,
+        has_copies: Form::of(version).has_copies(),
+        is_feed: version.is_feed(),
+        history: Some(version.header.history().0),
+    };
+    let query = if let Selector::Query(query) = selector {
+        Some(query)
+    } else {
+        None
+    };
+    let own = Part::new(&stream.identity, version);
+    let mut erasure = Erasure::new(container, origin, own, query);
+    if let Selector::Positions(positions) = selector {
+        erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
+    }
+    // The clock of a writer may be ahead.
+    erasure.started_ms = context.now_ms().max(version.log.last_arrival_ms);
+    erasure
+}
+
+/// Stores a new erasure, and advances it until the deadline.
+async fn begin(stages: Stages<'_>, erasure: Erasure, deadline: Deadline) -> Result<Erased> {
+    let context = stages.context;
+    let store = context.store();
+    let mut stored = StoredErasure::new(erasure);
+
+    // The due marker and the stored erasure come before any change of a stream (I-38).
+    let step = Stopwatch::start(context.engine.clock());
+    let due_ms = key::due_not_before(context.now_ms() + SWEEP_AFTER_MS);
+    stored.schedule(store, due_ms).await?;
+    if step.is_overdue() {
+        return Err(storage::Error::Expired { key: stored.key }.into());
+    }
+    stored
+        .save(store)
+        .await
+        .map_err(|error| interrupted(error.into()))?;
+    stages
+        .advance_stored(&mut stored, deadline)
+        .await
+        .map_err(interrupted)?;
+    Ok(stored.doc.progress())
 }
 
 /// Fails if a repair has brought back another stream of the name since an erasure was planned. That repair may have looked for

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt, TryStreamExt};
+
 use crate::engine::{self, Eraser, ManifestVersion, Task};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
@@ -16,8 +18,13 @@ use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
 use crate::storage::format::{
     erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest,
 };
+use crate::storage::format::{parked_answer, subscription::Entry};
 use crate::storage::lost_stream::{LostStream, catalog_entries};
-use crate::types::{id::ObjectId, record::FencingToken, stream::ListRequest, time::Deadline};
+use crate::storage::subscriptions;
+use crate::types::{name::ContainerName, stream::ListRequest, time::Deadline};
+
+/// Subscriptions that an erasure loads and changes at the same time.
+const SUBSCRIPTIONS_AT_ONCE: usize = 16;
 
 /// Whether records are changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +142,12 @@ impl Stages<'_> {
                 }
             }
             let next = match erasure.stage() {
-                Stage::Records if !erasure.origin.is_copied() => Stage::Parked,
+                Stage::Records if !erasure.origin.is_copied() => {
+                    if erasure.own().identity().name == parked_name() {
+                        Box::pin(self.fence_parking(erasure)).await?;
+                    }
+                    Stage::Parked
+                }
                 Stage::Records => {
                     Box::pin(self.add_feeds(erasure)).await?;
                     Stage::Feeds
@@ -223,9 +235,24 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// Adds a part for the stream with parked events. That stream first gets another fencing token,
-    /// so that no event that was read before its erasure can still be parked.
+    /// Adds a part for the stream with parked events, once nothing from before the erasure can be added to that stream.
     async fn add_parked(self, erasure: &mut Erasure) -> Result<()> {
+        match self.fence_parking(erasure).await? {
+            Some(parked) => self.add_copies(erasure, &parked).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Makes sure that no event and no answer of a receiver from before the erasure can still be parked. Returns the stream with
+    /// parked events, if it exists.
+    ///
+    /// The subscriptions forget their answers, and then that stream gets another fencing token. A sender loads the token before it
+    /// reads the event and the answer, so it either sees the erasure or is fenced.
+    async fn fence_parking(self, erasure: &Erasure) -> Result<Option<Identity>> {
+        // The cleanup comes a day later, and must leave the answers of that day.
+        if self.mode == Mode::Erase && erasure.finished_ms.is_none() {
+            Box::pin(self.tell_subscriptions(&erasure.container())).await?;
+        }
         let parked = Identity {
             name: parked_name(),
             ..erasure.own().identity()
@@ -235,19 +262,38 @@ impl Stages<'_> {
                 return None;
             }
             let mut next = now.next();
-            next.log.fencing_token =
-                FencingToken::new(ObjectId::fresh().to_string()).expect("an id is short enough");
+            next.log.fencing_token = parked_answer::new_fencing_token();
             Some(next)
         };
         match self.context.engine.stream(&parked).update(fence).await {
-            Ok(_) => self.add_copies(erasure, &parked).await,
+            Ok(_) => Ok(Some(parked)),
             Err(engine::Error::NoStream) => {
                 // No event is parked, unless the stream has only lost its manifest.
                 load_unless_lost(self.context, &parked).await?;
-                Ok(())
+                Ok(None)
             }
             Err(error) => Err(stream_error(&parked.name, error)),
         }
+    }
+
+    /// Lets all subscriptions of a basin forget the answers of their receivers. Those of a bucket keep none.
+    async fn tell_subscriptions(self, container: &ContainerName) -> Result<()> {
+        let ContainerName::Basin(_) = container else {
+            return Ok(());
+        };
+        let store = self.context.store();
+        let latency = self.context.engine.latency();
+        let entries = subscriptions::entries(store, container).await?;
+        let tell = |entry: Entry| async move {
+            let deadline = self.context.deadline();
+            let told = subscriptions::note_erasure(store, latency, &entry, deadline).await?;
+            told.ok_or_else(|| Error::TransactionConflict(entry.name.to_string()))
+        };
+        futures::stream::iter(entries)
+            .map(tell)
+            .buffer_unordered(SUBSCRIPTIONS_AT_ONCE)
+            .try_collect()
+            .await
     }
 
     /// The current version of a stream, if its records are copies.

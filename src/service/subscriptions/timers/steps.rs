@@ -1,4 +1,8 @@
 //! The two steps that advance a subscription of timers: arrivals and clock.
+//!
+//! The step of arrivals reads new events by position, and the clock sends the timers among them by time. A timer that the clock
+//! has passed before the arrivals reach it is sent on arrival, out of order. So the clock stops at the *horizon*, the time up to
+//! which the arrivals have seen all appends (I-50). Only a timer that was overdue at its append can then lie below the clock.
 
 use std::time::Duration;
 
@@ -62,8 +66,34 @@ impl<'a> Steps<'a> {
         if work.since_ms().is_none() {
             work = self.scan_clock().await?.or_earlier(work);
         }
-        self.progress.timers_mut().tick(self.now_ms);
+        let horizon_ms = self.horizon_ms().await?;
+        self.progress.timers_mut().tick(horizon_ms);
         Ok(work)
+    }
+
+    /// The time up to which the clock may advance: every event that was appended before it lies below the position.
+    async fn horizon_ms(&mut self) -> Result<u64> {
+        let source = self.search.source;
+        let known_ms = self.now_ms.min(source.loaded_at_ms());
+        let version = source.version()?;
+        let position = self.progress.position;
+        if position >= version.doc.log.next_seq_num {
+            return Ok(known_ms);
+        }
+        // If the event is gone or unreadable, the clock waits until the arrivals have passed or reported it.
+        let arrival_ms = Box::pin(source.stream.arrival_ms(&version.doc, position)).await;
+        Ok(known_ms.min(arrival_ms.ok().flatten().unwrap_or(0)))
+    }
+
+    /// Whether the clock may send the timers that are due at this time.
+    async fn may_send(&mut self, due_ms: u64) -> Result<bool> {
+        if due_ms > self.now_ms {
+            return Ok(false);
+        }
+        // A batch of the clock is retried first, even if an append from just before it has appeared since.
+        let is_retry = self.progress.wake.is_some()
+            && self.progress.next_timer().map(Cursor::due_ms) == Some(due_ms);
+        Ok(is_retry || due_ms <= self.horizon_ms().await?)
     }
 
     /// Moves the position to the first event that the clock will not find.
@@ -119,7 +149,7 @@ impl<'a> Steps<'a> {
         let deadline = Deadline::after(TIME_MAX);
         for _ in 0..READS_MAX {
             match self.next_in_agenda() {
-                Work::Delayed { due_ms } if due_ms <= self.now_ms => {
+                Work::Delayed { due_ms } if self.may_send(due_ms).await? => {
                     let due = self.find_due(due_ms, 1).await?;
                     let timers = self.progress.timers_mut();
                     if let Some(first) = due.found.keys().next() {
@@ -185,8 +215,9 @@ impl<'a> Steps<'a> {
     /// The timers of the next batch, after a scan has found the clock at one that is due.
     pub(in crate::service::subscriptions) async fn due_timers(mut self) -> Result<DueTimers> {
         let count = self.progress.batches.events_max(self.batch_events);
-        // The time of this process may have been set back since the scan.
-        let until_ms = self.now_ms.max(self.progress.timers_mut().clock.due_ms());
+        // The scan has allowed the second of the clock, even if the time of this process was set back since.
+        let horizon_ms = self.horizon_ms().await?;
+        let until_ms = horizon_ms.max(self.progress.timers_mut().clock.due_ms());
         self.find_due(until_ms, usize::try_from(count).unwrap_or(1))
             .await
     }

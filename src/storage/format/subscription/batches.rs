@@ -171,12 +171,19 @@ impl Batches {
         refusals
     }
 
-    /// Forgets an answer that may quote what was erased since. `collection_epoch` is that of the feed or stream.
-    pub(crate) fn forget_answer_before(&mut self, collection_epoch: u64) {
-        if let Some(failed) = &mut self.failed
-            && failed.collection_epoch < collection_epoch
-        {
+    /// Forgets the text with which the receiver has answered the failed batch.
+    pub(crate) fn forget_answer(&mut self) {
+        if let Some(failed) = &mut self.failed {
             failed.answer.clear();
+        }
+    }
+
+    /// Forgets an answer from before the feed or stream had this collection epoch. That covers the erasures that have not reached
+    /// the subscription: unfinished ones, and those of releases up to 0.1.7.
+    pub(crate) fn forget_answer_before(&mut self, collection_epoch: u64) {
+        let failed = self.failed.as_ref();
+        if failed.is_some_and(|failed| failed.collection_epoch < collection_epoch) {
+            self.forget_answer();
         }
     }
 

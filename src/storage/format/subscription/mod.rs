@@ -19,6 +19,7 @@ mod batches;
 mod progress;
 mod settings;
 mod timers;
+mod warnings;
 
 use bytes::Bytes;
 use data_encoding::BASE32_DNSSEC;
@@ -28,6 +29,7 @@ pub(crate) use batches::{Cause, FailedBatch, PARKED_MAX, Parked};
 pub(crate) use progress::{Failure, Link, NAMED_STREAMS_MAX, Phase, Progress, retry_pause_ms};
 pub(crate) use settings::{Delivery, Settings};
 pub(crate) use timers::{Agenda, Cursor, Step, Timers};
+pub(crate) use warnings::Warnings;
 
 use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
 use crate::storage::format::manifest::Manifest;
@@ -291,9 +293,11 @@ impl Subscription {
         self.progress.lost_from.or(is_beyond_tail.then_some(tail))
     }
 
-    /// The document for a backup.
+    /// The document for a backup. It lacks the answer of the receiver, which a later erasure could not reach there.
     pub(crate) fn encode_saved(&self) -> Bytes {
-        self.encode_as(if self.settings.has_timers {
+        let mut saved = self.clone();
+        saved.progress.batches.forget_answer();
+        saved.encode_as(if self.settings.has_timers {
             SAVED_TIMERS_KIND
         } else {
             KIND
@@ -407,6 +411,15 @@ mod tests {
         assert!(doc.settings.has_event_format);
         assert_eq!(doc.settings.delay_ms, Some(900_000));
         assert_eq!(doc.header.min_writer, frame::DELAYING_WRITER);
+        assert_eq!(doc.encode(), frozen[..]);
+    }
+
+    #[test]
+    fn the_frozen_example_with_a_warning_and_an_erasure_is_read_and_written() {
+        let frozen = include_bytes!("../../../../tests/fixtures/subscription-7-warnings.bin");
+        let doc = Subscription::decode_any(&Bytes::from_static(frozen)).unwrap();
+        assert_eq!(doc.progress.erasures, Some(1));
+        assert_eq!(doc.progress.warnings.unwrap().early_timer, Some(0));
         assert_eq!(doc.encode(), frozen[..]);
     }
 

@@ -6,6 +6,7 @@ use prost::{Enumeration, Message};
 
 use crate::storage::format::subscription::batches::Batches;
 use crate::storage::format::subscription::timers::{Cursor, Step, Timers};
+use crate::storage::format::subscription::warnings::Warnings;
 use crate::types::feed::FeedEvent;
 use crate::types::id::{random_below, random_hex};
 
@@ -152,9 +153,36 @@ pub(crate) struct Progress {
     pub(crate) scanned_from: Option<u64>,
     #[prost(message, optional, tag = "15")]
     pub(crate) timers: Option<Timers>,
+    /// How many erasures in the basin have met an answer of the receiver, or a running call. An answer is kept only while this
+    /// number stays the same. `None` if a release up to 0.1.7 has written the document, whose erasures left parked answers behind.
+    #[prost(uint64, optional, tag = "16")]
+    pub(crate) erasures: Option<u64>,
+    /// Releases up to 0.1.7 drop the warnings.
+    #[prost(message, optional, tag = "17")]
+    pub(crate) warnings: Option<Warnings>,
 }
 
 impl Progress {
+    /// Whether the document has an answer of the receiver, or a running call may add one.
+    pub(crate) fn may_have_answer(&self) -> bool {
+        let failed = self.batches.failed.as_ref();
+        failed.is_some_and(|failed| !failed.answer.is_empty())
+            || self.wake.as_ref().is_some_and(|wake| !wake.has_failed)
+    }
+
+    /// Records an erasure in the basin. The receiver may have quoted the erased events, also in a call that still runs.
+    pub(crate) fn note_erasure(&mut self) {
+        self.batches.forget_answer();
+        self.erasures = Some(self.erasures.unwrap_or(0) + 1);
+    }
+
+    /// Adds the warnings about a delivery.
+    pub(crate) fn warn(&mut self, warnings: Warnings) {
+        if warnings != Warnings::default() {
+            self.warnings = Some(warnings.or(self.warnings.unwrap_or_default()));
+        }
+    }
+
     /// For a subscription of timers only.
     pub(crate) fn timers_mut(&mut self) -> &mut Timers {
         self.timers.as_mut().expect("the subscription has timers")
@@ -292,6 +320,7 @@ impl Progress {
     /// Continues with another query, which may select other events between the positions of the last batch.
     pub(crate) fn select_again(&mut self) {
         self.restart_at(self.scanned_from.unwrap_or(self.position));
+        self.warnings = None;
     }
 
     /// Forgets the batch that is being sent or has failed. A running call keeps its lease, but under another id, so its answer

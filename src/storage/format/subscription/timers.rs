@@ -140,10 +140,10 @@ impl Timers {
         self.agenda.seconds.retain(|second| *second >= to.second);
     }
 
-    /// Advances to now, or to the first second that needs a search.
-    pub(crate) fn tick(&mut self, now_ms: u64) {
+    /// Advances the clock past this time, or to the first second that needs a search.
+    pub(crate) fn tick(&mut self, until_ms: u64) {
         let next = Cursor::start_of(self.agenda.next_second());
-        self.advance(Cursor::after_due(now_ms).min(next));
+        self.advance(Cursor::after_due(until_ms).min(next));
     }
 
     /// Lets the other step go first, so that a backlog of one does not stop the other.

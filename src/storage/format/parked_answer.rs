@@ -1,0 +1,47 @@
+//! The answer of a receiver in the copy of a parked event (*pure*).
+//!
+//! The last header of a copy says why the event was parked: Leat's own message, and after a colon the start of the receiver's
+//! answer. A reaction can read and quote any event, so nobody can tell which erasure concerns an answer. Therefore each erasure in
+//! a basin removes all answers that are older (I-51).
+//!
+//! Each erasure also gives the stream of parked events a new fencing token. Releases up to 0.1.7 did that without removing the
+//! answers, so the form of the token shows whether such an erasure was the last one.
+
+use bytes::Bytes;
+use memchr::memmem;
+
+use crate::storage::format::manifest::Manifest;
+use crate::types::id::ObjectId;
+use crate::types::record::{FencingToken, SequencedRecord};
+
+/// Name of the header with the reason.
+pub(crate) const REASON: &str = "parked-reason";
+const SEPARATOR: &str = ": ";
+/// Start of the fencing token of an erasure that removes answers.
+const TOKEN_PREFIX: &str = "v2-";
+
+/// The reason that consists of Leat's message and the receiver's answer.
+pub(crate) fn reason_with_answer(message: &str, answer: &str) -> String {
+    format!("{message}{SEPARATOR}{answer}")
+}
+
+/// The copy with only the first part of its reason. `None` if the record has no reason, or no answer in it.
+pub(crate) fn without_answer(copy: &SequencedRecord) -> Option<SequencedRecord> {
+    let reason = copy.headers.last().filter(|last| last.name == REASON)?;
+    let message_bytes = memmem::find(&reason.value, SEPARATOR.as_bytes())?;
+    let mut left = copy.clone();
+    left.headers.last_mut()?.value = Bytes::copy_from_slice(reason.value.get(..message_bytes)?);
+    Some(left)
+}
+
+/// The fencing token that an erasure gives to the stream of parked events.
+pub(crate) fn new_fencing_token() -> FencingToken {
+    FencingToken::new(format!("{TOKEN_PREFIX}{}", ObjectId::fresh()))
+        .expect("an id is short enough")
+}
+
+/// Whether the stream of parked events may have answers from before an erasure, because an earlier release has run that erasure.
+pub(crate) fn has_overlooked_answers(parked: &Manifest) -> bool {
+    let token = parked.log.fencing_token.as_str();
+    !token.is_empty() && !token.starts_with(TOKEN_PREFIX)
+}
