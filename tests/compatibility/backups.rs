@@ -3,7 +3,7 @@
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 
 use crate::feeds::assert_busy_feed;
-use crate::fixture::{BASIN, EVENTS_BASIN, Recorded};
+use crate::fixture::{BASIN, EVENTS_BASIN, Recorded, TIMERS_BASIN, WALLETS_BASIN};
 use crate::support::client::records;
 use crate::upgrade::{DAY_MS, Upgraded, assert_contains, in_memory, later_releases};
 
@@ -31,18 +31,16 @@ pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
         .unwrap();
     let report = restore.run(Expired::Remove, Mode::Apply).await.unwrap();
     // The basin with events has one of each.
-    let count = 3 + u64::from(
-        store
-            .fixture
-            .answers
-            .iter()
-            .any(|answer| answer.basin == EVENTS_BASIN),
-    );
-    // The basin with wallets has a subscription, but no feed.
-    let delayed = u64::from(store.fixture.limited.is_some());
+    let count_of = |basin: &str| {
+        let mut answers = store.fixture.answers.iter();
+        u64::from(answers.any(|answer| answer.basin == basin))
+    };
+    let count = 3 + count_of(EVENTS_BASIN);
+    // These basins have a subscription, but no feed.
+    let without_feed = count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN);
     assert_eq!(
         (report.feeds, report.subscriptions, report.problems.count),
-        (count, count + delayed, 0),
+        (count, count + without_feed, 0),
         "{report}"
     );
     assert_eq!(new.problems().await, [""; 0]);

@@ -38,18 +38,6 @@ async fn book(client: &Client, seat: u64) -> Answer {
         .await
 }
 
-/// Keys of the objects that contain the data of an event.
-async fn holders(store: &Upgraded, position: u64) -> Vec<String> {
-    let mut keys = Vec::new();
-    for key in store.keys("").await {
-        let object = store.store.get(&key).await.unwrap().unwrap();
-        if String::from_utf8_lossy(&object.bytes).contains(&note(position)) {
-            keys.push(key);
-        }
-    }
-    keys
-}
-
 /// Asserts that of two neighbours only the first is erased, and that both still hold their seats.
 async fn assert_is_erased(store: &Upgraded) {
     let client = store.client();
@@ -65,7 +53,7 @@ async fn assert_is_erased(store: &Upgraded) {
         );
     }
     book(&client, ERASED).await.is(412);
-    assert_eq!(holders(store, ERASED).await, [""; 0]);
+    assert_eq!(store.holders(&note(ERASED)).await, [""; 0]);
 }
 
 #[apply(simulated_test!)]
@@ -93,7 +81,7 @@ async fn queries_conditions_and_ids_cover_the_events_of_the_release_and_new_ones
 async fn a_query_uses_the_segments_of_the_release_instead_of_reading_all_events() {
     for release in releases_with_events() {
         let store = Upgraded::open(release).await;
-        for key in holders(&store, 0).await {
+        for key in store.holders(&note(0)).await {
             store.store.delete(&key).await.unwrap();
         }
         let client = store.client();

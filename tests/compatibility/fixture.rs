@@ -33,6 +33,11 @@ pub(crate) const BALANCE: &str = "/v1/streams/wallets/events?tag=wallet:ann&stat
 pub(crate) const OWN_BALANCE: &str = "/v1/streams/wallets/events?state=balance-1";
 /// The subscription that sends the deposits as events, a day after their arrival.
 pub(crate) const DELAYED: &str = "/v1/basins/wallets-basin/subscriptions/delayed";
+/// Basin with the stream `contracts`: an erased event that had [`ADDRESS`], a parked timer, and timers for two days and one day later.
+pub(crate) const TIMERS_BASIN: &str = "timers-basin";
+/// The subscription of those timers. Its receiver has quoted [`ADDRESS`] before the erasure, when it refused the first timer.
+pub(crate) const RENEWALS: &str = "/v1/basins/timers-basin/subscriptions/renewals";
+pub(crate) const ADDRESS: &str = "ann@example.com";
 /// Subscription that wakes a worker for the bucket `chats`.
 pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";
 /// Each is also the name of a basin that uses it.

@@ -28,5 +28,6 @@ mod library;
 mod library_67c712e;
 mod record;
 mod templates;
+mod timers;
 mod upgrade;
 mod wallets;

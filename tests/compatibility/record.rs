@@ -8,6 +8,7 @@ use leat::store::{self, S3Options, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
+use crate::fixture::{ADDRESS, RENEWALS, TIMERS_BASIN};
 use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
@@ -30,6 +31,8 @@ const WITHOUT_STATES: [&str; 2] = [WITHOUT_EVENTS, "b62a749"];
 const WITHOUT_MARKS: [&str; 3] = [WITHOUT_EVENTS, "b62a749", "ac5da25"];
 /// The later releases whose states end at each erasure.
 const WITHOUT_LASTING_STATES: [&str; 4] = [WITHOUT_EVENTS, "b62a749", "ac5da25", "f79ee431"];
+/// The only later release with lasting states that has no timers.
+const LAST_WITHOUT_TIMERS: &str = "37e94525";
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -132,6 +135,9 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
         }
         if !WITHOUT_LASTING_STATES.contains(&release) {
             recorder.erase_beside_states().await;
+            if release != LAST_WITHOUT_TIMERS {
+                recorder.write_timers().await;
+            }
         }
         recorder.write_feeds().await;
         recorder.write_busy_basin().await;
@@ -529,6 +535,39 @@ impl Recorder {
         .await;
     }
 
+    /// Leaves two waiting timers, and a parked one whose receiver has quoted an event that was erased afterwards.
+    async fn write_timers(&self) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/renewals", listener.local_addr().unwrap());
+        let refuse = async || (http::StatusCode::BAD_REQUEST, format!("unknown: {ADDRESS}"));
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(refuse)).into_future());
+        self.create_basin(TIMERS_BASIN, None).await;
+        let call = |method, path| in_basin(self.client.root(method, path), TIMERS_BASIN);
+        let append = async |events: Value| {
+            let body = json!({"events": events});
+            send(call("POST", "/v1/streams/contracts/events").json(&body)).await
+        };
+        append(json!([{"type": "registered", "data": ADDRESS}])).await;
+        let subscription = json!({"url": url, "stream": "contracts", "when": "due", "query": [{"types": ["due"]}], "park_after": 1});
+        send(call("PUT", RENEWALS).json(&subscription)).await;
+        let now_ms = Clock::system().now_ms();
+        let timer =
+            |days: u64| json!({"type": "due", "data": days, "due_at": now_ms + days * DAY_MS});
+        append(json!([0, 2, 1].map(timer))).await;
+        let parked = format!("{RENEWALS}/parked");
+        eventually("the first timer is parked", async || {
+            let listed = send(self.client.root("GET", &parked)).await;
+            listed.contains(ADDRESS)
+        })
+        .await;
+        eventually("the erasure is complete", async || {
+            let erase = call("POST", "/v1/streams/contracts/erase");
+            let erased = send(erase.json(&json!({"positions": [0]}))).await;
+            erased.contains(r#""is_complete":true"#)
+        })
+        .await;
+    }
+
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.
     async fn write_feeds(&mut self) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -655,6 +694,10 @@ impl Recorder {
             {
                 // A read of a feed would collect its changes.
                 if stream["name"] == "$all" {
+                    continue;
+                }
+                // Later releases remove the answer of the receiver from this copy.
+                if basin == TIMERS_BASIN && stream["name"] == "$leat-parked" {
                     continue;
                 }
                 let path = format!("/v1{}", records(stream["name"].as_str().unwrap()));

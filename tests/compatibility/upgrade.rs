@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 12] = [
+const RELEASES: [&str; 14] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -34,6 +34,8 @@ const RELEASES: [&str; 12] = [
     "f79ee431-folder",
     "37e94525",
     "37e94525-folder",
+    "d4960d93",
+    "d4960d93-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -60,6 +62,11 @@ pub(crate) fn releases_with_marks() -> &'static [&'static str] {
 /// The fixtures that also have a state that has outlived an erasure.
 pub(crate) fn releases_with_lasting_states() -> &'static [&'static str] {
     &RELEASES[10..]
+}
+
+/// The fixtures that also have timers, and a parked event with the answer of its receiver.
+pub(crate) fn releases_with_timers() -> &'static [&'static str] {
+    &RELEASES[12..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
@@ -204,6 +211,18 @@ impl Upgraded {
             .into_iter()
             .map(|listed| listed.key)
             .collect()
+    }
+
+    /// Keys of the objects that contain a text.
+    pub(crate) async fn holders(&self, text: &str) -> Vec<String> {
+        let mut keys = Vec::new();
+        for key in self.keys("").await {
+            let object = self.store.get(&key).await.unwrap().unwrap();
+            if String::from_utf8_lossy(&object.bytes).contains(text) {
+                keys.push(key);
+            }
+        }
+        keys
     }
 
     async fn assert_same_answers(&self) {

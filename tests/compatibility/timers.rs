@@ -1,0 +1,60 @@
+//! Today's code sends the timers of each release that has them, and removes the answers that its erasures have left.
+
+use leat::backup::{Backup, Copies, Expired, Mode, Selection};
+use serde_json::{Value, json};
+
+use crate::feeds::deliver;
+use crate::fixture::{ADDRESS, RENEWALS, TIMERS_BASIN};
+use crate::timed::Timed;
+use crate::upgrade::{DAY_MS, Upgraded, releases_with_timers};
+
+async fn parked_reason(store: &Upgraded) -> Value {
+    let list = store.client().root("GET", &format!("{RENEWALS}/parked"));
+    list.send().await.is(200).json()["parked"][0]["reason"].take()
+}
+
+#[apply(simulated_test!)]
+async fn the_waiting_timers_come_at_their_times_also_after_a_restore() {
+    for release in releases_with_timers() {
+        let (store, backup) = crate::backups::open(release).await;
+        let restored = crate::backups::restore(&store, &backup).await;
+        let resume = restored.client().root("PATCH", RENEWALS);
+        resume.json(&json!({"paused": false})).send().await.is(200);
+        // Both stores have the same clock.
+        for expected in [
+            json!([]),
+            json!([["renewals", 3, 1]]),
+            json!([["renewals", 2, 2]]),
+        ] {
+            assert_eq!(deliver(&store, TIMERS_BASIN).await, expected);
+            assert_eq!(deliver(&restored, TIMERS_BASIN).await, expected);
+            store.clock.advance_ms(DAY_MS + 1_000);
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_answer_that_an_erasure_of_the_release_has_left_is_hidden_and_leaves_with_the_sweeps() {
+    for release in releases_with_timers() {
+        let (store, backup) = crate::backups::open(release).await;
+        // In a restored store, the erasure counts as cleaned up, as does an old one.
+        let restored = crate::backups::restore(&store, &backup).await;
+        for store in [restored, store] {
+            let reason = "the receiver answered with status 400";
+            assert!(!store.holders(ADDRESS).await.is_empty());
+            assert_eq!(parked_reason(&store).await, reason);
+            store.sweep(2 * DAY_MS).await;
+            assert_eq!(store.holders(ADDRESS).await, [""; 0]);
+            assert_eq!(parked_reason(&store).await, reason);
+
+            let backup = Backup::new(Timed::by(&store.clock));
+            let service = store.service();
+            backup.save(&service, None, Copies::Changes).await.unwrap();
+            let new = store.empty().await;
+            let restore = backup.restore(&new.service(), Selection::Store, None).await;
+            let restore = restore.unwrap();
+            restore.run(Expired::Remove, Mode::Apply).await.unwrap();
+            assert_eq!(new.holders(ADDRESS).await, [""; 0]);
+        }
+    }
+}
