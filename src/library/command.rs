@@ -48,6 +48,8 @@ struct Approval {
 pub(super) struct Command<'a, S> {
     stream: &'a Stream,
     model: &'a Model<S>,
+    /// The items of the queries of all parts.
+    items: Vec<QueryItem>,
     id: Option<CommandId>,
     foldings: Vec<Folding<'a>>,
     deadline: Deadline,
@@ -62,9 +64,11 @@ impl<'a, S> Command<'a, S> {
         let deadline = Deadline::after(RETRY_TIME_MAX);
         let parts = model.parts.iter();
         let foldings = parts.map(|part| Folding::new(stream, part, deadline));
+        let items = model.parts.iter().flat_map(|part| part.query.items());
         Ok(Self {
             stream,
             model,
+            items: items.cloned().collect(),
             id,
             foldings: foldings.collect::<Result<_>>()?,
             deadline,
@@ -138,9 +142,9 @@ impl<'a, S> Command<'a, S> {
             before: None,
         };
         if let Some(id) = self.id.as_ref().filter(|id| id.has_input()) {
-            let earlier = id.find(self.stream, max_age).await?;
-            if let Some(same) = earlier.filter(|earlier| id.has_input_of(earlier)) {
-                return Ok(Attempt::Appended(same.appended));
+            if let Some(earlier) = id.find(self.stream, &self.items, max_age).await? {
+                drop(turn);
+                return Ok(Attempt::Appended(self.repeat(&earlier, decide).await?));
             }
             // The search has just loaded the stream, so the next reads need not ask the store again.
             bounds.max_age = AGE_AFTER_WAIT;
@@ -148,12 +152,9 @@ impl<'a, S> Command<'a, S> {
         let parts = self.fold(bounds).await;
         // The search comes last, so that it covers all events of the states. A repeat does not need those.
         if let Some(id) = &self.id
-            && let Some(earlier) = id.find(self.stream, bounds.max_age).await?
+            && let Some(earlier) = id.find(self.stream, &self.items, bounds.max_age).await?
         {
             drop(turn);
-            if id.has_input_of(&earlier) {
-                return Ok(Attempt::Appended(earlier.appended));
-            }
             return Ok(Attempt::Appended(self.repeat(&earlier, decide).await?));
         }
         let mut parts = parts?;
@@ -214,7 +215,7 @@ impl<'a, S> Command<'a, S> {
         let events = self.with_own_tag(decided);
         let provisional = Provisional {
             position: next_position(parts),
-            timestamp: self.stream.leat.service().engine().clock().now_ms(),
+            timestamp: self.now_ms(),
         };
         let mut items = self
             .model
@@ -229,23 +230,24 @@ impl<'a, S> Command<'a, S> {
 
     /// Gives the events the tag of this command, if it has an id, and no tag of another one unless the model asks for it.
     fn with_own_tag(&self, decided: Vec<NewEvent>) -> Vec<NewEvent> {
-        let parts = self.model.parts.iter();
-        let items: Vec<_> = parts.flat_map(|part| part.query.items()).cloned().collect();
         let events = decided
             .into_iter()
-            .map(|event| without_copied_tags(event, &items));
+            .map(|event| without_copied_tags(event, &self.items));
         match &self.id {
             Some(id) => events.map(|event| id.tag(event)).collect(),
             None => events.collect(),
         }
     }
 
-    /// Checks that the decision, on the state from before the earlier command, has the events of that command.
+    /// Checks that the decision, on the state from before the earlier command, has the events of that command. An equal input can spare that.
     async fn repeat<E>(
         &self,
         earlier: &Earlier,
         decide: &mut impl FnMut(&S) -> Decided<E>,
     ) -> std::result::Result<Appended, AppendError> {
+        if let Some(appended) = earlier.recognise(self.now_ms()) {
+            return Ok(appended);
+        }
         let position = earlier.appended.first;
         let bounds = Bounds {
             max_age: Duration::ZERO,
@@ -259,11 +261,13 @@ impl<'a, S> Command<'a, S> {
             return Err(Declined::OtherHistory.into());
         }
         let state = self.model.state_of(&json_of(&parts))?;
-        if decide(&state).is_ok_and(|events| earlier.has_stored(&self.with_own_tag(events))) {
-            Ok(earlier.appended)
-        } else {
-            Err(Declined::IdInUse { position }.into())
-        }
+        let decided = decide(&state).ok().map(|events| self.with_own_tag(events));
+        let confirmed = decided.and_then(|events| earlier.confirm(&events, self.now_ms()));
+        confirmed.ok_or(AppendError::Declined(Declined::IdInUse { position }))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.stream.leat.service().engine().clock().now_ms()
     }
 
     /// Appends the events of a decision on these parts.

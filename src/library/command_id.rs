@@ -2,6 +2,10 @@
 //!
 //! Programs copy the tags of an event into new events and queries, and may have tags that begin with `command:` themselves. So an
 //! event names the tag of its command in its metadata. Reads remove that mark, and remember the tag. The other clients do the same.
+//!
+//! The general way to recognise a retry is to decide on the state from before the stored command, and to compare the events. An equal
+//! hash of the input spares that fold. But two callers can send the same id and input, each for an entity that comes from their
+//! login. So the hash suffices only if the call also names exactly the tags of the stored events.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{LazyLock, Once};
@@ -13,6 +17,7 @@ use serde_json::Value;
 
 use crate::library::{CommandInput, Stream};
 use crate::service::{Error, Result};
+use crate::types::due::{DueComparison, DueTime};
 use crate::types::event::{Appended, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{Query, QueryItem};
@@ -36,11 +41,28 @@ struct Remembered {
 pub(super) struct CommandId {
     tag: String,
     input_hash: Option<String>,
+    /// The tags that the fields of the input name.
+    input_tags: BTreeSet<String>,
+}
+
+/// How the input of an earlier command compares with that of the current call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InputMatch {
+    Same,
+    Other,
+    /// One of them has no hash. An erased event has lost its hash.
+    Unknown,
 }
 
 /// A command that has stored events under an id.
 pub(super) struct Earlier {
+    tag: String,
     events: Vec<StoredEvent>,
+    input: InputMatch,
+    /// Whether the call has the same input, names a tag of the events, and reads no entity that those lack.
+    is_same_request: bool,
+    /// Whether the queries or the input of the call name each tag of the events.
+    are_all_tags_named: bool,
     /// The result of a repeat.
     pub(super) appended: Appended,
 }
@@ -55,6 +77,7 @@ impl CommandId {
         Ok(Self {
             tag: format!("{PREFIX}{id}"),
             input_hash: input.map(|input| input.hash(id)),
+            input_tags: input.map(CommandInput::tags).unwrap_or_default(),
         })
     }
 
@@ -62,20 +85,28 @@ impl CommandId {
         self.input_hash.is_some()
     }
 
-    /// Whether the earlier command is known to have had the same name and input. An erased event has lost its hash.
-    pub(super) fn has_input_of(&self, earlier: &Earlier) -> bool {
+    fn compare_input(&self, events: &[StoredEvent]) -> InputMatch {
         let Some(hash) = &self.input_hash else {
-            return false;
+            return InputMatch::Unknown;
+        };
+        let has_any_hash = |event: &StoredEvent| {
+            let mut metadata = event.metadata.iter();
+            metadata.any(|header| header.name == INPUT_HASH)
         };
         let has_hash = |event: &StoredEvent| {
             let mut metadata = event.metadata.iter();
             metadata.any(|header| header.name == INPUT_HASH && header.value == hash)
         };
-        let events = &earlier.events;
-        events.iter().any(has_hash)
-            && events
-                .iter()
-                .all(|event| event.is_erased || has_hash(event))
+        if !events.iter().any(has_any_hash) {
+            InputMatch::Unknown
+        } else if events
+            .iter()
+            .all(|event| event.is_erased || has_hash(event))
+        {
+            InputMatch::Same
+        } else {
+            InputMatch::Other
+        }
     }
 
     /// Matches the events of the command.
@@ -95,7 +126,13 @@ impl CommandId {
     }
 
     /// The first append with the tag. A later one can have it too, if an earlier release has copied the tags of an event.
-    pub(super) async fn find(&self, stream: &Stream, max_age: Duration) -> Result<Option<Earlier>> {
+    /// `items` are those of all queries of the current call.
+    pub(super) async fn find(
+        &self,
+        stream: &Stream,
+        items: &[QueryItem],
+        max_age: Duration,
+    ) -> Result<Option<Earlier>> {
         let read = EventRead::from(self.item()).with_max_age(max_age);
         let service = stream.leat.open_service()?.events();
         let mut reader = service.read(&stream.target, read).boxed().await?;
@@ -127,30 +164,128 @@ impl CommandId {
             history: last_page.history,
             retention_secs: last_page.retention_secs,
         };
-        Ok(Some(Earlier { events, appended }))
+        Ok(Some(self.compare_with(events, appended, items)))
+    }
+
+    /// Compares the input and the queries of the current call with the events of an earlier command. An erasure keeps their tags.
+    fn compare_with(
+        &self,
+        events: Vec<StoredEvent>,
+        appended: Appended,
+        items: &[QueryItem],
+    ) -> Earlier {
+        let stored_tags: BTreeSet<&String> = events
+            .iter()
+            .flat_map(|event| &event.tags)
+            .filter(|tag| **tag != self.tag)
+            .collect();
+        let query_tags: BTreeSet<&String> = items.iter().flat_map(|item| &item.tags).collect();
+        let is_named = |tag: &String| query_tags.contains(tag) || self.input_tags.contains(tag);
+        let is_known = |tag: &String| stored_tags.contains(tag) || self.input_tags.contains(tag);
+        let is_any_tag_named = stored_tags.iter().copied().any(is_named);
+        let are_all_tags_named = stored_tags.iter().copied().all(is_named);
+        let has_same_entities = is_any_tag_named && query_tags.iter().copied().all(is_known);
+        let input = self.compare_input(&events);
+        Earlier {
+            tag: self.tag.clone(),
+            events,
+            input,
+            is_same_request: input == InputMatch::Same && has_same_entities,
+            are_all_tags_named,
+            appended,
+        }
     }
 }
 
 impl Earlier {
-    /// Whether the types, tags and data are equal. Ids and metadata can differ between attempts.
-    pub(super) fn has_stored(&self, decided: &[NewEvent]) -> bool {
-        let is_same = |(decided, stored)| is_same_event(decided, stored);
-        decided.len() == self.events.len() && decided.iter().zip(&self.events).all(is_same)
+    /// Returns the stored positions if the call is a duplicate that needs no decision.
+    pub(super) fn recognise(&self, now_ms: u64) -> Option<Appended> {
+        if !(self.is_same_request && self.are_all_tags_named) {
+            return None;
+        }
+        self.warn_of_fired_timer(now_ms);
+        Some(self.appended)
+    }
+
+    /// Returns the stored positions if the decided events make the call a duplicate. Ids and metadata can differ between attempts.
+    pub(super) fn confirm(&self, decided: &[NewEvent], now_ms: u64) -> Option<Appended> {
+        let pairs = || decided.iter().zip(&self.events);
+        if decided.len() != self.events.len()
+            || !pairs().all(|(new, stored)| has_same_type_and_tags(new, stored))
+        {
+            return None;
+        }
+        if !pairs().all(|(new, stored)| has_same_data(new, stored)) {
+            if !self.is_same_request {
+                return None;
+            }
+            tracing::warn!(
+                tag = %self.tag,
+                position = self.appended.first,
+                "a command has the id, input and tags of a stored one, but other data, which is not stored: if it is another command, give it another id, or put all that tells it apart into the input"
+            );
+        }
+        if self.input == InputMatch::Same {
+            self.warn_of_fired_timer(now_ms);
+            return Some(self.appended);
+        }
+        for (new, stored) in pairs() {
+            let new_due = new.due_at.map(rounded_up);
+            let stored_due = stored.due_at.map(rounded_up);
+            if self.input == InputMatch::Other && new_due != stored_due {
+                return None;
+            }
+            match DueComparison::of(stored_due, new_due, stored.timestamp, now_ms) {
+                DueComparison::Retry => {}
+                DueComparison::Doubtful => {
+                    tracing::warn!(
+                        tag = %self.tag,
+                        position = stored.position,
+                        stored_due_at = ?stored.due_at,
+                        new_due_at = ?new.due_at,
+                        "a command has the id of a stored one, but another due time: the stored time stays"
+                    );
+                }
+                DueComparison::OtherTimer => return None,
+            }
+        }
+        Some(self.appended)
+    }
+
+    /// A series of timers would end without a sign if each of its commands had the same id and input.
+    fn warn_of_fired_timer(&self, now_ms: u64) {
+        let first_due = self.events.iter().filter_map(|event| event.due_at).min();
+        if let Some(due_at) = first_due.filter(|due_at| *due_at <= now_ms) {
+            tracing::warn!(
+                tag = %self.tag,
+                position = self.appended.first,
+                due_at,
+                "a command has the id and input of a stored one whose timer has fired, and sets no new timer: the next timer of a series needs an id of its own"
+            );
+        }
     }
 }
 
-fn is_same_event(decided: &NewEvent, stored: &StoredEvent) -> bool {
+fn rounded_up(due_at_ms: u64) -> DueTime {
+    DueTime::from_second(due_at_ms.div_ceil(1_000))
+}
+
+fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {
     let tags = BTreeSet::from_iter(&decided.tags);
     let mut stored_tags = BTreeSet::from_iter(&stored.tags);
     // Release 0.1.4 has put the tag first, and has stored the tags of other commands that a decision had copied.
     if stored.tags.first() == decided.tags.last() {
         stored_tags.retain(|tag| tags.contains(tag) || !tag.starts_with(PREFIX));
     }
+    stored.event_type.as_ref() == Some(&decided.event_type) && tags == stored_tags
+}
+
+/// An erased event has no data to compare.
+fn has_same_data(decided: &NewEvent, stored: &StoredEvent) -> bool {
     let json = |data: &[u8]| serde_json::from_slice::<Value>(data).ok();
-    let has_same_data = stored.is_erased
+    stored.is_erased
         || decided.data == stored.data
-        || json(&decided.data).is_some_and(|value| Some(value) == json(&stored.data));
-    stored.event_type.as_ref() == Some(&decided.event_type) && tags == stored_tags && has_same_data
+        || json(&decided.data).is_some_and(|value| Some(value) == json(&stored.data))
 }
 
 /// Takes the mark out of an event that was read. Any writer can set it, so it counts only for tags of commands.

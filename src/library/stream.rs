@@ -288,8 +288,9 @@ impl Stream {
         command.decide(decide).await
     }
 
-    /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a repeat without a fold or a decision.
-    /// So the input must have all that the caller has chosen.
+    /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a repeat without a fold or a decision,
+    /// if the model's queries and the input name exactly the tags of the stored events. `{"order": 7}` names `order:7`. The input must
+    /// have all that the caller has chosen, and also the caller if only the data of the events has it.
     ///
     /// ```
     /// # use leat::{AppendError, BasinConfig, CommandInput, Leat, Model, NewEvent, QueryItem};

@@ -13,7 +13,8 @@ use fastrand::Rng;
 use futures::FutureExt;
 use leat::store::{Operation, memory};
 use leat::{
-    AppendError, BasinConfig, Erase, Error, Leat, Model, NewEvent, Query, QueryItem, Stream,
+    AppendError, BasinConfig, CommandInput, Declined, Erase, Error, Leat, Model, NewEvent, Query,
+    QueryItem, Stream,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -175,6 +176,8 @@ enum Outcome {
     /// The call has returned these states, or has refused on them.
     Saw(Amounts),
     Stored,
+    /// The call has stored its event, but a later call with its id and input has got a wrong result.
+    Misjudged(&'static str),
     Failed(AppendError),
     Dropped,
 }
@@ -258,7 +261,12 @@ impl Call {
             Ok::<_, AppendError>(Vec::from_iter(event))
         };
         let id = format!("random-{}", self.number);
-        let appended = if self.random.f64() < 0.2 {
+        let input = CommandInput::new("change", serde_json::json!({"call": self.number}))?;
+        let kind = self.random.f64();
+        let has_input = kind < 0.2;
+        let appended = if has_input {
+            Box::pin(stream.decide_with_input(&id, &input, &model, decide)).await?
+        } else if kind < 0.35 {
             stream.decide_once(&id, &model, decide).await?
         } else {
             stream.decide(&model, decide).await?
@@ -266,9 +274,48 @@ impl Call {
         let Some(appended) = appended else {
             return Ok(Outcome::Saw(seen));
         };
-        let mut progress = self.progress.lock();
-        progress.acknowledged_events = progress.acknowledged_events.max(appended.last as usize + 1);
+        self.acknowledge(appended.last);
+        if has_input {
+            return Ok(Box::pin(self.send_again(&id, &input, appended.first)).await);
+        }
         Ok(Outcome::Stored)
+    }
+
+    fn acknowledge(&self, position: u64) {
+        let mut progress = self.progress.lock();
+        progress.acknowledged_events = progress.acknowledged_events.max(position as usize + 1);
+    }
+
+    /// Sends the id and input of a stored command again: as a retry, and for the entity `c` in the place of the first that it changes.
+    async fn send_again(&self, id: &str, input: &CommandInput, position: u64) -> Outcome {
+        let replaced = ENTITIES[self.plan.changes[0].0];
+        for entity in [replaced, "c"] {
+            let rename = |tag: &str| String::from(if tag == replaced { entity } else { tag });
+            // The stock has a query by type, which is the same for both callers.
+            let item_of = |&read: &usize| match read {
+                STOCK => QueryItem::of_type("ordered"),
+                _ => QueryItem::tag(rename(ENTITIES[read])),
+            };
+            let query: Query = self.plan.entities.iter().map(item_of).collect();
+            let model = Model::new("again", query, 0_u64, |count, _| *count += 1);
+            let mut event = self.plan.event(self.number);
+            event.tags = event.tags.iter().map(|tag| rename(tag.as_str())).collect();
+            let decide = |_: &u64| Ok::<_, AppendError>(vec![event.clone()]);
+            let stream = &self.process.stream;
+            let is_retry = entity == replaced;
+            match stream.decide_with_input(id, input, &model, decide).await {
+                Ok(appended)
+                    if !is_retry || appended.map(|stored| stored.first) != Some(position) =>
+                {
+                    return Outcome::Misjudged("a call with its id gets a wrong position");
+                }
+                Err(AppendError::Declined(Declined::IdInUse { .. })) if is_retry => {
+                    return Outcome::Misjudged("its retry is refused");
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Outcome::Stored
     }
 }
 
@@ -372,6 +419,7 @@ impl History {
             Outcome::Failed(AppendError::Error(Error::Invalid(_))) if !is_refusable => {
                 return Some("its model has stopped");
             }
+            Outcome::Misjudged(finding) => return Some(*finding),
             Outcome::Stored => 1..=1,
             Outcome::Dropped | Outcome::Failed(AppendError::Error(Error::Indefinite { .. })) => {
                 0..=1

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leat::{
-    AppendError, BasinConfig, Declined, Erase, Error, Leat, Model, NewEvent, Query, QueryItem,
-    Record, StoredEvent, Stream,
+    AppendError, BasinConfig, CommandInput, Declined, Erase, Error, Leat, Model, NewEvent, Query,
+    QueryItem, Record, StoredEvent, Stream,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -211,9 +211,13 @@ impl<S> Call<S> {
             let events = is_enough.then(|| events_of(step));
             Ok::<_, AppendError>(events.unwrap_or_default())
         };
-        let appended = match step["commandId"].as_str() {
-            Some(id) => stream.decide_once(id, &self.model, decide).await?,
-            None => stream.decide(&self.model, decide).await?,
+        let appended = match (step["commandId"].as_str(), step.get("input")) {
+            (Some(id), Some(input)) => {
+                let input = CommandInput::new("command", input.clone())?;
+                Box::pin(stream.decide_with_input(id, &input, &self.model, decide)).await?
+            }
+            (Some(id), None) => stream.decide_once(id, &self.model, decide).await?,
+            (None, _) => stream.decide(&self.model, decide).await?,
         };
         let outcome = match appended {
             Some(appended) if appended.is_repeat => "repeat",
@@ -259,6 +263,7 @@ fn events_of(step: &Value) -> Vec<NewEvent> {
         let mut event = NewEvent::new(text(&given["type"]), data);
         event.tags = parse(&given["tags"]);
         event.id = parse(&given["id"]);
+        event.due_at = parse(&given["dueAt"]);
         event
     };
     list(&step["events"]).iter().map(event_of).collect()
