@@ -318,8 +318,9 @@ class EventStream(Handlers):
         that command. It must then return the same types, tags and data, or the call fails with `id_in_use`.
 
         `input` is what the caller has asked for, as JSON, a dataclass or a Pydantic model. A repeat with the same
-        `command_id`, `command_name` and `input` needs no fold and no decision. The events keep a hash of these three,
-        so an input with personal data needs the secret `input_key`.
+        `command_id`, `command_name` and `input` needs no fold and no decision, if the queries and the input name
+        exactly the tags of the stored events. `{"order": 7}` names `order:7`. Include the caller if only the data of
+        the events has it. The events keep a hash of the input, so one with personal data needs the secret `input_key`.
 
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.

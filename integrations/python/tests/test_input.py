@@ -1,7 +1,7 @@
 """Commands with an input, and the requests with which commands begin."""
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NoReturn
 from unittest import TestCase
@@ -17,12 +17,16 @@ from leat_events.commands.input_hash import canonical
 from leat_events.http.connections import Response
 
 VECTORS = json.loads((Path(__file__).parents[2] / "scenarios/vectors/input-hashes.json").read_text())
-ORDER: dict[str, Any] = {"command_id": "c1", "command_name": "order", "input": {"id": str(UUID(int=1)), "seats": 2}}
+ORDER: dict[str, Any] = {
+    "command_id": "c1",
+    "command_name": "order",
+    "input": {"id": str(UUID(int=1)), "number": [1, 2]},
+}
 
 
 @dataclass
 class Ticket:
-    seats: int
+    number: list[int]
     id: UUID
 
 
@@ -31,11 +35,11 @@ class Login(BaseModel):
 
 
 def total(name: str = "total") -> Model[int]:
-    return Model(name, [{"types": ["added"]}], 0, lambda total, event: total + event.data)
+    return Model(name, [{"tags": ["total"]}], 0, lambda total, event: total + event.data)
 
 
 def add(*numbers: int) -> list[Event]:
-    return [Event("added", [f"number:{number}"], number) for number in numbers]
+    return [Event("added", ["total", f"number:{number}"], number) for number in numbers]
 
 
 def unreachable(*_: object) -> NoReturn:
@@ -46,9 +50,9 @@ def unreachable(*_: object) -> NoReturn:
 class Repeats(ClientCase):
     def test_a_repeat_with_the_same_input_needs_no_fold_and_no_decision(self) -> None:
         self.stream.decide(total(), lambda _: add(1, 2), **ORDER)
-        changed = Model("changed", [{"types": ["added"]}], 0, unreachable)
+        changed = Model("changed", [{"tags": ["total"]}], 0, unreachable)
         with recorded_requests() as requests:
-            repeat = self.stream.decide(changed, unreachable, **ORDER | {"input": Ticket(2, UUID(int=1))})
+            repeat = self.stream.decide(changed, unreachable, **ORDER | {"input": Ticket([1, 2], UUID(int=1))})
             with reads_alone():
                 self.assertEqual(self.stream.decide(changed, unreachable, **ORDER), repeat)
         self.assertEqual((repeat, repeat.is_repeat, methods(requests)), (Appended(0, 1), True, ["POST", "GET"]))
@@ -60,6 +64,15 @@ class Repeats(ClientCase):
         for options in [*(ORDER | change for change in changes), {"command_id": "c1"}, {"command_id": "c2"}]:
             self.assert_fails("id_in_use", self.stream.decide, total(), lambda _: add(2), **options)
             self.assertTrue(self.stream.decide(total(), lambda _: add(1), **options).is_repeat)
+
+    def test_a_tag_that_the_call_does_not_name_is_compared_and_other_data_then_gives_a_warning(self) -> None:
+        first = self.stream.decide(total(), lambda _: add(3), **ORDER)
+        self.assert_fails("id_in_use", self.stream.decide, total(), lambda _: add(4), **ORDER)
+        with self.assertNoLogs("leat_events"):
+            self.assertEqual(self.stream.decide(total(), lambda _: add(3), **ORDER), first)
+        with self.assertLogs("leat_events") as logs:
+            self.assertEqual(self.stream.decide(total(), lambda _: [replace(*add(3), data=4)], **ORDER), first)
+        self.assertRegex(logs.output[0], "'c1' .* but other data")
 
     def test_the_hash_counts_until_the_last_event_of_its_command_is_erased(self) -> None:
         first = self.stream.decide(total(), lambda _: add(1, 2), **ORDER)

@@ -247,24 +247,48 @@ class World:
         if appended := await self.perform(stream.decide, models, chosen, **options):
             call.copies = (1,)
             if "input" in options:
-                self.tasks.append(asyncio.create_task(self.repeat(options, appended.first)))
+                self.tasks.append(asyncio.create_task(self.repeat(call, options, appended.first)))
+                self.tasks.append(asyncio.create_task(self.send_for_other_entity(call, options)))
         else:
             has_existed = any(self.states(call, moment) == seen[-1] for moment in self.moments_of(call))
             self.check(has_existed, f"call {number} is refused on {seen[-1]}, which has not existed during it")
 
-    async def repeat(self, options, position):
-        """Another deployment sends the same command, or another one with its id. Its decision has no events."""
-        await asyncio.sleep(self.random.uniform(0, 0.5))
-        stream, folds, *_ = self.open()
+    async def repeat(self, call, options, position):
+        """Another deployment sends the same command, or another one with its id, whose decision has no events."""
         change = self.random.choice([{}, {}, {"command_name": "other"}, {"input": []}])
-        fact = f"call {options['command_id']} is sent again with {change}"
+        tags = [fold.tag for fold in call.folds]
+        outcome = await self.send_again(tags, [] if change else [call.event], options | change)
+        may_fail = outcome != "id_in_use" or change
+        is_right = not change and outcome == position if isinstance(outcome, int) else may_fail
+        self.check(is_right, f"call {options['command_id']} is sent again with {change}, and gets {outcome}")
+
+    async def send_for_other_entity(self, call, options):
+        """Another caller sends the same id, name and input, but has the entity `c` in the place of one of the call's.
+
+        The other models are shared, and the stock has a query by type, which is the same for both callers.
+        """
+        replaced = self.random.choice(call.folds).tag
+        tags = [fold.tag for fold in call.folds if fold.tag != replaced]
+        reads_only_shared = tags and replaced in call.event.tags and self.chance(0.5)
+        if not reads_only_shared:
+            tags.append("stock" if replaced == "stock" else "c")
+        data = call.event.data | {"amounts": call.event.data["amounts"] | {"c": 1}}
+        event = replace(call.event, tags=["c" if tag == replaced else tag for tag in call.event.tags], data=data)
+        outcome = await self.send_again(tags, [event], options)
+        fact = f"call {options['command_id']} for c instead of {replaced} gets {outcome}"
+        self.check(not isinstance(outcome, int), fact)
+
+    async def send_again(self, tags, events, options):
+        """A new deployment decides on the models of these tags. Returns the first position, or the code of an error."""
+        await asyncio.sleep(self.random.uniform(0, 0.5))
+        stream, folds, version, _ = self.open()
+        models = {fold.tag: fold.model for fold in folds} | {"c": Model("c", [{"tags": ["c"]}], 0, max)}
+        decided = [replace(event, data=rescaled(1, version)(event.data)) for event in events]
         try:
-            appended = await self.perform(stream.decide, folds[-1].model, lambda _: [], **options | change)
+            appended = await self.perform(stream.decide, [models[tag] for tag in tags], lambda *_: decided, **options)
         except LeatError as error:
-            may_be_in_use = change or position in self.moments[-1].erased
-            self.check(error.code != "id_in_use" or may_be_in_use, f"{fact}, and fails with {error}")
-        else:
-            self.check(not change and appended.first == position, f"{fact}, and gets {appended}")
+            return error.code
+        return appended.first
 
     async def send(self, message):
         """A request can still arrive when its call has given up."""

@@ -12,6 +12,7 @@ from pages import reads_alone
 from support import WAIT_SECONDS, ClientCase, everywhere, needs_leat
 
 from leat_events import Event, LeatError, Model, capacity
+from leat_events.events.due_time import moment_of
 from leat_events.http.api import Api
 
 SCENARIOS = json.loads(Path(__file__).parents[2].joinpath("scenarios/models.json").read_text("utf-8"))
@@ -36,6 +37,12 @@ def carts(state, event):
     else:
         state["open"]["cents"] += event.data
     return state
+
+
+def event_of(description):
+    fields = dict(description)
+    due_ms = fields.pop("dueAt", None)
+    return Event(**fields, due_at=None if due_ms is None else moment_of(due_ms))
 
 
 def model_of(description):
@@ -145,7 +152,7 @@ class Scenarios(ClientCase):
         return self.clients[name]
 
     def do_append(self, client, step):
-        events = [Event(**event) for event in step["events"]] * step.get("times", 1)
+        events = [event_of(event) for event in step["events"]] * step.get("times", 1)
         for first in range(0, len(events), 1_000):
             client.append(events[first : first + 1_000])
 
@@ -183,10 +190,11 @@ class Scenarios(ClientCase):
                 with ThreadPoolExecutor(1) as other:
                     other.submit(self.run_steps, step.get("meanwhile", [])).result()
             is_allowed = "needs" not in step or sum(states) >= step["needs"]
-            return [Event(**event) for event in step["events"] if is_allowed]
+            return [event_of(event) for event in step["events"] if is_allowed]
 
         models = [model_of(self.scenario["models"][name]) for name in step["models"]]
-        appended = client.decide(models, decision, command_id=step.get("commandId"))
+        options = {"command_name": "command", "input": step["input"]} if "input" in step else {}
+        appended = client.decide(models, decision, command_id=step.get("commandId"), **options)
         return {"saw": saw, "outcome": "refused" if not appended else "repeat" if appended.is_repeat else "stored"}
 
 

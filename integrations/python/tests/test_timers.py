@@ -1,10 +1,13 @@
 """Events with a due time, and the subscriptions that send them then."""
 
+import json
 import logging
 import time
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
+from itertools import product
+from pathlib import Path
 from threading import Thread
 from unittest import TestCase
 from unittest.mock import patch
@@ -20,6 +23,7 @@ URL = "http://127.0.0.1:9/"
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
 LATER = datetime(2150, 1, 1, tzinfo=UTC)
+DUE_TIMES = json.loads((Path(__file__).parents[2] / "scenarios/vectors/due-times.json").read_text())
 
 
 @dataclass
@@ -33,6 +37,60 @@ def timer(due_at, tags=("a",), **fields):
 
 def times_in(stream):
     return [event.due_at for event in stream.read().events]
+
+
+class Retries(TestCase):
+    def open(self, **options):
+        self.store = MemoryStore()
+        self.stream = EventStream(self.store, "unit-tests", "events", **options)
+        self.stream.set_up()
+        created = self.store.now()
+        self.start = created.replace(microsecond=0) + HOUR
+        self.store.advance(self.start - created)
+
+    def send(self, kind, seconds, **options):
+        due_at = None if seconds is None else self.start + timedelta(seconds=seconds)
+        data = {"at": None}
+        if kind == "append":
+            return self.stream.append([timer(due_at, id="once", data=data)])
+        model = Model("none", [{"tags": ["a"]}], 0, lambda *_: 0)
+        return self.stream.decide(model, lambda _: [timer(due_at, data=data)], command_id=kind, **options)
+
+    def outcome_of(self, kind, seconds):
+        with patch("logging.Logger.warning") as warn:
+            try:
+                self.send(kind, seconds)
+            except LeatError as error:
+                return error.code
+        return "warning" if warn.called else "duplicate"
+
+    def test_another_due_time_is_a_duplicate_a_warning_or_a_conflict_by_the_clock_of_the_store(self):
+        for vector, kind in product(DUE_TIMES, ["append", "command"]):
+            self.open()
+            self.send(kind, vector["stored"])
+            self.store.advance(vector["now"])
+            outcomes = [self.outcome_of(kind, vector["new"]) for _ in range(2)]
+            self.assertEqual((outcomes, len(times_in(self.stream))), ([vector["outcome"]] * 2, 1), (kind, vector))
+
+    def test_a_series_of_timers_with_one_id_fails_or_warns_also_when_the_store_delivers_it_late(self):
+        self.open(events=event_type("set", Alarm))
+        with_input = {"command_name": "plan", "input": {}}
+        self.stream.subscribe("series", url=URL, when="due")
+        self.send("append", 60)
+        self.send("command", 60)
+        self.send("with input", 60, **with_input)
+        with self.assertNoLogs("leat_events"):
+            self.assertTrue(self.send("with input", 7_200, **with_input).is_repeat)
+
+        def plan_next(*_):
+            for kind in ["append", "command"]:
+                self.assertRaisesRegex(LeatError, "Z, and the new one is .*Z. .* id of its own", self.send, kind, 120)
+            self.send("with input", 120, **with_input)
+
+        self.store.advance(24 * HOUR)
+        with self.assertLogs("leat_events") as logs:
+            self.store.deliver("series", plan_next)
+        self.assertRegex(logs.output[0], "sets no new one")
 
 
 class Fields(ClientCase):

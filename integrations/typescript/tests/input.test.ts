@@ -74,13 +74,27 @@ test("with another input, name or key, or with none, the events are compared", a
   }
 });
 
+test("a tag that the call does not name is compared, and other data then gives a warning", async (context) => {
+  const { stream } = await setUp();
+  const warn = context.mock.method(console, "warn", () => {});
+  const join = (student: string, data: number) => () => [{ type: "added" as const, tags: [TAG, student], data }];
+  const first = await stream.decide(sum, join("ann", 1), ORDER);
+  for (const subject of [sum, MINE] as (typeof sum)[]) {
+    await assert.rejects(stream.decide(subject, join("bob", 1), ORDER), { code: "id_in_use" });
+    assert.deepEqual([await stream.decide(subject, join("ann", 1), ORDER), warn.mock.callCount()], [first, 0]);
+    assert.deepEqual(await stream.decide(subject, join("ann", 2), ORDER), first);
+    assert.match(warn.mock.calls[0]?.arguments[0], /"c1" .* but other data/);
+    warn.mock.resetCalls();
+  }
+});
+
 test("the hash counts until the last event of its command is erased", async () => {
   const { stream } = await setUp();
-  const events = ["a", "b"].map((tag) => ({ type: "added" as const, tags: [TAG, tag], data: 1 }));
+  const events = ["show:opera", "seats:2"].map((tag) => ({ type: "added" as const, tags: [TAG, tag], data: 1 }));
   const first = await stream.decide(sum, () => events, ORDER);
-  await stream.erase([{ tags: ["a"] }]);
+  await stream.erase([{ tags: ["show:opera"] }]);
   assert.deepEqual(await stream.decide(sum, unreachable, ORDER), first);
-  await stream.erase([{ tags: ["b"] }]);
+  await stream.erase([{ tags: ["seats:2"] }]);
   await assert.rejects(
     stream.decide(sum, () => added(1), ORDER),
     { code: "id_in_use" },

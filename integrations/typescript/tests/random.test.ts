@@ -235,26 +235,62 @@ class World {
     const withInput = id && simulation.chance(0.6) ? { ...id, commandName: "change", input: call.events } : undefined;
     const appended = await stream.decide(call.models, decision, { ...id, ...withInput, signal });
     call.outcome = appended ? "stored" : "not stored";
-    if (appended && withInput) simulation.after(simulation.below(500), () => this.#repeat(withInput, appended.first));
+    if (appended && withInput) {
+      simulation.after(simulation.below(500), () => this.#repeat(call, withInput, appended.first));
+      simulation.after(simulation.below(500), () => this.#sendForOtherEntity(call, withInput));
+    }
     if (appended) return;
     const hasExisted = this.#momentsOf(call).some((moment) => isDeepStrictEqual(this.#fold(call.models, moment), seen));
     this.#check(hasExisted, `call ${number} is refused on ${JSON.stringify(seen)}, which has not existed during it`);
   }
 
-  /** Another deployment sends the same command, or another one with its id. Its decision has no events. */
-  async #repeat(options: DecideOptions, position: number): Promise<void> {
-    const { stream, models } = this.#open();
+  /** Another deployment sends the same command, or another one with its id, whose decision has no events. */
+  async #repeat(call: Call, options: DecideOptions, position: number): Promise<void> {
+    const client = this.#open();
     const change = [{ commandName: "other" }, { input: [] }][this.#simulation.below(4)];
-    const outcome = await stream
-      .decide(models.stock!, () => [], { ...options, ...change })
-      .then(
-        (appended) => appended?.first,
-        (error: LeatError) => error.code,
-      );
-    const mayBeInUse = change !== undefined || this.#moments.at(-1)!.erased.has(position);
+    const models = Object.keys(call.models).map((key) => client.models[key]!);
+    const outcome = await this.#sendAgain(client, models, change ? [] : call.events, { ...options, ...change });
     const isRight =
-      typeof outcome === "string" ? outcome !== "id_in_use" || mayBeInUse : !change && outcome === position;
+      typeof outcome === "string" ? outcome !== "id_in_use" || change !== undefined : !change && outcome === position;
     this.#check(isRight, `call ${options.commandId} is sent again with ${JSON.stringify(change)}, and gets ${outcome}`);
+  }
+
+  /**
+   * Another caller sends the same id, name and input, but has the entity `c` in the place of one of the call's. The
+   * other models are shared, and a query by type is the same for both callers.
+   */
+  async #sendForOtherEntity(call: Call, options: DecideOptions): Promise<void> {
+    const client = this.#open();
+    const keys = Object.keys(call.models);
+    const replaced = keys[this.#simulation.below(keys.length)]!;
+    const rename = (tags: readonly string[] = []) => tags.map((tag) => (tag === replaced ? "c" : tag));
+    const event = call.events[0]!;
+    const data = { ...event.data, amounts: { ...event.data.amounts, c: 1 } };
+    const readsOnlyShared = keys.length > 1 && event.tags!.includes(replaced) && this.#simulation.chance(0.5);
+    const models = keys
+      .filter((key) => !readsOnlyShared || key !== replaced)
+      .map((key) => client.models[key]!)
+      .map((model) => ({ ...model, query: model.query.map((item) => ({ ...item, tags: rename(item.tags) })) }));
+    const outcome = await this.#sendAgain(client, models, [{ ...event, tags: rename(event.tags), data }], options);
+    this.#check(typeof outcome === "string", `call ${options.commandId} for c instead of ${replaced} gets ${outcome}`);
+  }
+
+  /** Decides on the models, or on their queries. Returns the first position, or the code of the error. */
+  #sendAgain(
+    { stream, version }: Client,
+    models: Models[string][],
+    events: NewEvent<Change>[],
+    options: DecideOptions,
+  ): Promise<number | string | undefined> {
+    const decision = () => events.map((event) => ({ ...event, data: scaled(event.data, version === 2 ? 100 : 1) }));
+    const query = models.flatMap((model) => model.query);
+    const sent = this.#simulation.chance(0.3)
+      ? stream.decide(query, decision, options)
+      : stream.decide(Object.fromEntries(models.entries()), decision, options);
+    return sent.then(
+      (appended) => appended?.first,
+      (error: LeatError) => error.code,
+    );
   }
 
   /** Delays a request and its answer, and loses some of both. Pages are short, so that folds need several. */

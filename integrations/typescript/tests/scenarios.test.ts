@@ -32,6 +32,7 @@ type Step = {
   model: string;
   models: string[];
   commandId?: string;
+  input?: object;
   needs?: number;
   meanwhile?: Step[];
   afterFirstPage?: Step[];
@@ -159,7 +160,8 @@ async function play(scenario: Scenario): Promise<void> {
           const sum = Object.values(states).reduce((one, other) => one + other);
           return sum >= (step.needs ?? -Infinity) ? step.events : [];
         };
-        const result = await client.decide(models, decision, { commandId: step.commandId, signal });
+        const input = step.input && { commandName: "command", input: step.input };
+        const result = await client.decide(models, decision, { commandId: step.commandId, ...input, signal });
         return { saw, outcome: !result ? "refused" : result.isRepeat ? "repeat" : "stored" };
       }
     }

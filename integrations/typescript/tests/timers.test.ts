@@ -2,12 +2,13 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { BadEventError, defineEvents, EventStream, UnavailableError } from "leat-events";
-import type { DueTime, StoredEvent, SubscribeOptions } from "leat-events";
+import type { DueTime, LeatError, StoredEvent, SubscribeOptions } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { gate, memory, range, setUp, testOfLeat } from "./support.js";
 
@@ -86,6 +87,58 @@ test("a repeat keeps the first time, and a model gets that time also on trial", 
   }
   assert.deepEqual(timesIn(await stream.read()), [LATER_MS, LATER_MS]);
   assert.equal(await stream.state(model), 2 * LATER_MS);
+});
+
+test("another due time is a duplicate, a warning or a conflict, by the clock of the store", async (context) => {
+  type Vector = { stored: number | null; now: number; new: number | null; outcome: string };
+  const file = new URL("../../../scenarios/vectors/due-times.json", import.meta.url);
+  const warn = context.mock.method(console, "warn", () => {});
+  for (const vector of JSON.parse(readFileSync(file, "utf8")) as Vector[]) {
+    for (const kind of ["append", "command"]) {
+      const store = new MemoryStore();
+      const stream = store.open();
+      const createdMs = store.now().getTime();
+      const startMs = createdMs - (createdMs % 1_000) + HOUR_MS;
+      store.advance(startMs - createdMs);
+      const send = (seconds: number | null) => {
+        const event = timer(seconds === null ? undefined : startMs + 1_000 * seconds);
+        if (kind === "append") return stream.append([{ ...event, id: "once" }]);
+        return stream.decide([], () => [event], { commandId: "once" });
+      };
+      await send(vector.stored);
+      store.advance(1_000 * vector.now);
+      const outcome = () => (warn.mock.callCount() > 0 ? "warning" : "duplicate");
+      for (const attempt of range(2)) {
+        warn.mock.resetCalls();
+        const seen = await send(vector.new).then(outcome, (error: LeatError) => error.code);
+        assert.equal(seen, vector.outcome, JSON.stringify({ kind, attempt, ...vector }));
+      }
+      assert.equal((await stream.read()).events.length, 1);
+    }
+  }
+});
+
+test("a series of timers with one id fails or warns, also when the store delivers it late", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  const { store, inHours, subscribe } = inMemory();
+  const stream = store.open({ events: defineEvents({ added: {} }) });
+  const model = { name: "none", query: [{ tags: ["a"] }], initial: 0, apply: () => 0 };
+  const plan = (hours: number, options: object) => stream.decide(model, () => [inHours(hours)], options);
+  const withInput = { commandId: "with", commandName: "plan", input: {} };
+  await subscribe();
+  await stream.append([{ ...inHours(1), id: "series" }]);
+  await plan(1, { commandId: "without" });
+  await plan(1, withInput);
+  assert.deepEqual([(await plan(2, withInput))?.isRepeat, warn.mock.callCount()], [true, 0]);
+  store.advance(24 * HOUR_MS);
+  await store.deliver(async () => {
+    const failure = { code: "id_in_use", message: /:\d\dZ, and the new one is .*Z\. .* an id of its own/ };
+    await assert.rejects(stream.append([{ ...inHours(2), id: "series" }]), failure);
+    await assert.rejects(plan(2, { commandId: "without" }), failure);
+    await plan(2, withInput);
+    return new Response();
+  });
+  assert.match(warn.mock.calls[0]?.arguments[0], /sets no new one/);
 });
 
 test("a declaration gives a time to an event that has none", async () => {

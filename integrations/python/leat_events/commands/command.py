@@ -15,7 +15,7 @@ from ..events.routes import Routes, condition_of, count_up_to
 from ..models.fold import Folded
 from ..models.model import Model
 from ..models.states import Bounds, Planned, States
-from .repeats import CommandId, Search, repeat_of
+from .repeats import CommandId, EarlierCommand, Search
 from .trial import Conflict, try_events
 
 Decision = Callable[..., Sequence[Event]]
@@ -66,6 +66,7 @@ class Command:
         self._states = states
         self._turns = turns
         self._identities = [states.identify(model) for model in models]
+        self._query = [item for identity in self._identities for item in identity.model.query]
         self._turn_names = {one.query_json + one.model.name for one in self._identities}
         # Whether the condition can miss events that change a state.
         self._is_narrowed = any(model.is_narrowed for model in models)
@@ -142,7 +143,7 @@ class Command:
         answers = await self._routes.first_pages(reads, self._waited, max_age_ms)
         searched = answers.pop(0) if self._id else None
         plans = [plan._replace(answer=answer) for plan, answer in zip(plans, answers, strict=True)]
-        if self._id and (searched or self._id.input_hash):
+        if self._id and (searched or self._id.input):
             search = await self._id.search(waited=self._waited, max_age_ms=max_age_ms, answer=searched)
             states = [] if search.earlier else [await self._states.run(plan) for plan in plans]
             return states, search
@@ -201,9 +202,8 @@ class Command:
         finally:
             self._is_deciding = False
             DECIDING.reset(outer)
-        query = [item for identity in self._identities for item in identity.model.query]
         events = prepared(
-            check_events(decided, "The result of a decision"), query, self._routes.declarations, self._metadata
+            check_events(decided, "The result of a decision"), self._query, self._routes.declarations, self._metadata
         )
         return [self._id.tagged(event) for event in events] if self._id else events
 
@@ -220,16 +220,17 @@ class Command:
     async def _repeat(self, search: Search) -> Appended:
         """Decides on the states from before the earlier command, and compares the events."""
         assert self._id, "only a command with an id searches"
-        if search.has_same_input:
-            return repeat_of(search.earlier)
+        earlier = EarlierCommand(self._routes, self._id, search, self._query)
+        if recognised := earlier.recognise():
+            return recognised
         bounds = Bounds(self._waited, before=search.earlier[0].position)
         states = [await self._states.read(identity, bounds) for identity in self._identities]
         self._check_one_history(states, [search.cursor])
         try:
             decided = await self._call_decision(states)
         except Exception as refusal:
-            raise self._id.in_use(search.earlier) from refusal
-        return self._id.confirm(decided, search.earlier)
+            raise earlier.other_events() from refusal
+        return earlier.confirm(decided)
 
     async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Appended:
         events, has_own_id, conflicts = approval

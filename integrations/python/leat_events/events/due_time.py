@@ -1,12 +1,25 @@
-"""Checks the time of a timer, and converts it to and from the milliseconds that Leat stores."""
+"""Checks the time of a timer, converts it to and from milliseconds, and compares the times of a retry."""
 
+import math
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from typing import Literal, NamedTuple
+
+from ..common.types import Event, StoredEvent
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # Leat takes a smaller number for seconds, or for a duration. It allows 0.
 EARLIEST = EPOCH + timedelta(milliseconds=10**11)
 LATEST = datetime(2200, 1, 1, tzinfo=UTC)
 EXAMPLE = "a datetime with a time zone, such as datetime.now(UTC) + timedelta(days=1)"
+# Allows for the clock of the caller, and for the time that its first request took.
+RETRY_SLACK_MS = 60_000
+
+
+class DueTimeDifference(NamedTuple):
+    kind: Literal["conflict", "warning"]
+    """A conflict fails with `id_in_use`. With a warning, the request is a duplicate that keeps the stored time."""
+    message: str
 
 
 def due_ms_of(moment: datetime, event_type: str) -> int:
@@ -24,3 +37,48 @@ def due_ms_of(moment: datetime, event_type: str) -> int:
 
 def moment_of(time_ms: int) -> datetime:
     return EPOCH + timedelta(milliseconds=time_ms)
+
+
+def rounded_up(time_ms: int) -> int:
+    return 1_000 * math.ceil(time_ms / 1_000)
+
+
+def due_ms_in(event: Event) -> int | None:
+    return None if event.due_at is None else due_ms_of(event.due_at, event.type)
+
+
+def describe_due_time(time_ms: int | None) -> str:
+    return "missing" if time_ms is None else f"{moment_of(time_ms):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def has_other_due_time(sent: Sequence[Event], stored: Sequence[StoredEvent]) -> bool:
+    return list(map(due_ms_in, sent)) != list(map(due_ms_in, stored))
+
+
+def compare_due_times(sent: Sequence[Event], stored: Sequence[StoredEvent], now_ms: int) -> DueTimeDifference | None:
+    """Compares the due times of a request with those of the stored events that it otherwise repeats, as Leat does."""
+    rounded_ms = rounded_up(now_ms)
+    compared = [compare_due_time(event, earlier, rounded_ms) for event, earlier in zip(sent, stored, strict=True)]
+    differences = [difference for difference in compared if difference]
+    conflicts = [difference for difference in differences if difference.kind == "conflict"]
+    return next(iter(conflicts or differences), None)
+
+
+def compare_due_time(sent: Event, stored: StoredEvent, now_ms: int) -> DueTimeDifference | None:
+    new_ms = due_ms_in(sent)
+    stored_ms = due_ms_in(stored)
+    if new_ms == stored_ms:
+        return None
+    fact = f"the stored due time is {describe_due_time(stored_ms)}, and the new one is {describe_due_time(new_ms)}"
+    if new_ms is None or stored_ms is None:
+        return DueTimeDifference("conflict", fact)
+    has_fired = stored_ms <= now_ms
+    if has_fired and now_ms < new_ms:
+        effect = "The stored time has passed, and the new timer would never fire"
+        remedy = "The next timer of a series needs an id of its own, and a retry should send the same time"
+        return DueTimeDifference("conflict", f"{fact}. {effect}. {remedy}")
+    # A retry that computes `now + 1 h` again is later by at most the age of the stored event.
+    age_ms = max(0, rounded_up(now_ms - stored.timestamp))
+    if not has_fired and -RETRY_SLACK_MS <= new_ms - stored_ms <= age_ms + RETRY_SLACK_MS:
+        return None
+    return DueTimeDifference("warning", f"{fact}. The stored time stays")

@@ -1,5 +1,6 @@
 """The requests for one stream of events, and checks of their answers."""
 
+import json
 import logging
 import math
 import threading
@@ -200,10 +201,14 @@ class Routes:
         fact = f"Events of {self.name!r} have been erased or have expired during each attempt to read them"
         return LeatError(f"{fact}. Repeat the call when that has ended, or raise the timeout", code="other_edition")
 
-    def warn_once(self, kind: str, message: str) -> None:
-        if self._warnings and kind not in self._warned:
-            self._warned.add(kind)
+    def warn(self, message: str) -> None:
+        if self._warnings:
             self._warnings.warning("%s", message)
+
+    def warn_once(self, kind: str, message: str) -> None:
+        if kind not in self._warned:
+            self._warned.add(kind)
+            self.warn(message)
 
     def accepted(
         self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None
@@ -246,17 +251,20 @@ class Routes:
                 return await self._send(pending, may_be_stored=False, waited=waited)
         except LeatError as error:
             if error.code == "id_in_use" and any(isinstance(event.type, StoredName) for event in events):
-                raise self._id_in_use(error) from None
+                raise self._id_in_use(error, events) from None
             items = condition["fail_if_events_match"] if condition else []
             explain_denial(error, [*(event.type for event in events), *types_in(items)])
             raise
 
-    def _id_in_use(self, error: LeatError) -> LeatError:
+    def _id_in_use(self, error: LeatError, events: Sequence[Event]) -> LeatError:
         """Leat advises another id, because it compares the stored form of events."""
+        place = f"position {error.position} of {self.name!r}"
+        fact = f"The event at {place} has the id of the first event, but its append has another stored form"
+        # Only the message of Leat tells whether a due time is the difference.
+        opening = str(error) if any(event.due_at for event in events) else fact
         message = (
-            f"The event at position {error.position} of {self.name!r} has the id of the first event, but its append "
-            "has another stored form. If another deployment has written it with another version, name or tag, this "
-            "call is a repeat, and must keep its id. A command_id recognises such repeats"
+            f"{opening}. If another deployment has written it with another version, name or tag, this call is a "
+            "repeat, and must keep its id. A command_id recognises such repeats"
         )
         return LeatError(message, error.status, error.answer)
 
@@ -280,9 +288,15 @@ class Routes:
                 cause = f"The call was ended by {type(interruption).__name__}"
                 self._unknown_outcome(pending, cause).attach_to(interruption)
             raise
+        is_repeat = headers.get("leat-repeat") == "true"
         if warning := receipt.get("warning"):
-            self.warn_once("retention", f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}")
-        return Appended(receipt["first"], receipt["last"], pending.has_own_id and headers.get("leat-repeat") == "true")
+            message = f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}"
+            # Each warning about a duplicate names another due time that was dropped.
+            if is_repeat and any("due_at" in event for event in json.loads(pending.body)["events"]):
+                self.warn(message)
+            else:
+                self.warn_once("retention", message)
+        return Appended(receipt["first"], receipt["last"], pending.has_own_id and is_repeat)
 
     def _unknown_outcome(self, pending: PendingAppend, cause: str) -> UnknownOutcomeError:
         message = f"The append to {self.name!r} may or may not be stored. {cause}"

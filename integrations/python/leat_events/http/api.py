@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from email.utils import mktime_tz, parsedate_tz
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlsplit
 from weakref import WeakSet
@@ -98,6 +99,7 @@ class Api:
         self._parse = parse
         self.namespace: str | None = None
         """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
+        self._last_date = ""
         self._was_closed = False
         self._has_warned = False
         self._closed_in: Hashable = None
@@ -109,6 +111,12 @@ class Api:
     def is_closed(self) -> bool:
         """A test client runs the lifespan of an application once in each of several event loops."""
         return self._was_closed and not self.runtime.has_ended(self._closed_in)
+
+    @property
+    def store_time_ms(self) -> int:
+        """The time of the store at its latest response, in whole seconds. Without that header, it is the local time."""
+        date = parsedate_tz(self._last_date)
+        return int(1_000 * (mktime_tz(date) if date else time.time()))
 
     def open(self) -> None:
         self._was_closed = False
@@ -250,6 +258,7 @@ class Api:
 
     def _answer_of(self, request: Request, response: Response) -> Answer:
         status, text, headers, _ = response
+        self._last_date = headers.get("date", "")
         if status == 429:
             THROTTLING.note()
         if 300 <= status < 400 and "location" in headers:

@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
+from email.utils import formatdate
 from functools import cached_property
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -147,8 +148,8 @@ class MemoryStore:
         path = [unquote(segment) for segment in address.path.removeprefix("/v1/").split("/")]
         parameters = dict(parse_qsl(address.query))
         given = json.loads(body or "{}")
-        headers: dict[str, str] = {}
         with self._lock:
+            headers = {"date": formatdate(self._clock.request_ms // 1_000, usegmt=True)}
             try:
                 match method, path:
                     case "POST", ["streams", name, "events"]:
@@ -166,8 +167,7 @@ class MemoryStore:
             return Response(200, json.dumps(answer, separators=(",", ":")), headers)
 
     def _append(self, stream: MemoryStream, body: Json, headers: dict[str, str]) -> Json:
-        arrival_ms, timestamp = self._clock.stamp()
-        answer, is_repeat = stream.append(body, timestamp=timestamp, arrival_ms=arrival_ms)
+        answer, is_repeat = stream.append(body, self._clock)
         if is_repeat:
             headers["leat-repeat"] = "true"
         self._wake_followers()

@@ -8,11 +8,13 @@ from os import urandom
 from typing import NamedTuple
 
 from ..common.types import Event, Query, StoredEvent
+from ..events.due_time import compare_due_times
 from ..events.event_json import encode_event, is_same_event
 from ..events.queries import matches
 from ..events.read import LARGE_PAGE_EVENTS
 from ..events.routes import count_up_to
 from ..http.api import RECORDS_MAX, Json, compact
+from .clock import Clock
 from .erasures import Erasures
 from .limits import (
     BATCH_BYTES_MAX,
@@ -72,7 +74,7 @@ class MemoryStream:
                 return batch, True
         return batch, False
 
-    def append(self, body: Json, *, timestamp: int, arrival_ms: int) -> tuple[Json, bool]:
+    def append(self, body: Json, clock: Clock) -> tuple[Json, bool]:
         """Returns the answer, and whether the append is a repeat."""
         check_count(len(body["events"]), 1, RECORDS_MAX, "the events of an append")
         events = [checked_event(given) for given in body["events"]]
@@ -84,9 +86,9 @@ class MemoryStream:
         self.check_cursor(condition.get("after"), condition.get("history"))
         later = self.events[count_up_to(condition.get("after")) :]
         if earlier := next((event for event in later if event.id == events[0].id), None):
-            self._check_repeat(events, earlier)
-            return {"first": earlier.position, "last": earlier.position + len(events) - 1}, True
+            return self._repeat(events, earlier, clock.request_ms), True
         check_condition(items, later)
+        arrival_ms, timestamp = clock.stamp()
         first = len(self.events)
         for position, event in enumerate(events, first):
             self.events.append(StoredEvent(**vars(event), position=position, timestamp=timestamp))
@@ -192,14 +194,20 @@ class MemoryStream:
                 409, "beyond_end", f"`after` is {after}, but the stream has only {len(self.events)} positions"
             )
 
-    def _check_repeat(self, events: Sequence[Event], first: StoredEvent) -> None:
+    def _repeat(self, events: Sequence[Event], first: StoredEvent, now_ms: int) -> Json:
         following = self.events[first.position : first.position + len(events)]
         stored = [event for event in following if event.timestamp == first.timestamp]
         has_same_ids = [event.id for event in events] == [event.id for event in stored]
+        fact = f"the event at position {first.position} has the `id` of the first event"
         if not has_same_ids or not all(map(is_same_event, events, stored)):
-            fact = f"the event at position {first.position} has the `id` of the first event"
-            message = f"{fact}, but its append had other events"
-            raise RefusalError(409, "id_in_use", message, position=first.position)
+            raise RefusalError(409, "id_in_use", f"{fact}, but its append had other events", position=first.position)
+        difference = compare_due_times(events, stored, now_ms)
+        if difference and difference.kind == "conflict":
+            raise RefusalError(409, "id_in_use", f"{fact}, but {difference.message}", position=first.position)
+        receipt: Json = {"first": first.position, "last": first.position + len(events) - 1}
+        if difference:
+            receipt["warning"] = f"{fact}, but {difference.message}"
+        return receipt
 
 
 def check_condition(items: Sequence[Json], events: Iterable[StoredEvent]) -> None:

@@ -85,6 +85,11 @@ export class Command {
     return this.#models.some(({ conflictsWith }) => conflictsWith !== undefined);
   }
 
+  /** The items of all models. */
+  get #query(): Query {
+    return this.#models.flatMap((model) => model.query);
+  }
+
   async #attempt(): Promise<Appended | undefined> {
     const { connection, turns } = this.#client;
     const keys = this.#models.map(({ name, query }) => canonicalQuery(query) + name);
@@ -173,11 +178,12 @@ export class Command {
   /** Decides on the states from before the earlier command. Its condition has allowed what it has not seen of them. */
   async #repeat(turn: Turn, earlier: EarlierCommand, cursor: Cursor): Promise<Appended> {
     turn.end();
-    if (earlier.withSameInput) return earlier.withSameInput;
+    const recognised = earlier.recognise(this.#query);
+    if (recognised) return recognised;
     const options = { ...this.#limits, before: earlier.first };
     const states = await all(this.#models.map(async (model) => this.#client.states.read(model, options)));
     this.#checkOneHistory([{ cursor }, ...states]);
-    return earlier.confirm(this.#callDecision(states), this.#call.signal);
+    return earlier.confirm(this.#query, this.#callDecision(states), this.#call.signal);
   }
 
   async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Appended> {
@@ -208,8 +214,7 @@ export class Command {
   #callDecision(states: Folded[]): Promise<readonly NewEvent[]> {
     const values = states.map((folded) => folded.state());
     const entries = this.#fields?.map((field, index) => [field, values[index]]);
-    const query = this.#models.flatMap((model) => model.query);
-    return this.#call.decideOn(entries ? Object.fromEntries(entries) : values[0], query);
+    return this.#call.decideOn(entries ? Object.fromEntries(entries) : values[0], this.#query);
   }
 }
 

@@ -13,7 +13,7 @@ import type { Found } from "../events/found.js";
 import { isModel } from "../models/model.js";
 import { Command } from "./command.js";
 import type { Call, CommandClient } from "./command.js";
-import { hashOfInput } from "./input.js";
+import { inputOfCall } from "./input.js";
 import { CommandId } from "./repeats.js";
 
 /** `subject` is a query, a model, or an object of models. */
@@ -26,7 +26,7 @@ export async function decide(
   const { writer } = client;
   const { commandId, signal } = options;
   const metadata = writer.metadataOfCall();
-  const hashing = hashOfInput(options);
+  const hashing = inputOfCall(options);
   const id = commandId === undefined ? undefined : new CommandId(client, commandId, hashing && (await hashing));
   const decideOn = async (input: unknown, query: Query) => {
     const decided = await untilAborted(decision(input as never), signal);
@@ -59,17 +59,19 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
     const answer = reader.page(boundary, known.cursor, options);
     const firstPage = await answer.catch(adviseModel);
     // A repeat with an input does not need the rest of a long read.
-    const search = id?.inputHash && firstPage.has_more ? await id.search({ signal }) : undefined;
-    if (search?.earlier?.withSameInput) return search.earlier.withSameInput;
+    const search = id?.input && firstPage.has_more ? await id.search({ signal }) : undefined;
+    const searched = search?.earlier?.recognise(query);
+    if (searched) return searched;
     const { events, cursor } = await readAll(reader, boundary, known.cursor, { ...options, answer }).catch(adviseModel);
     const earlier = id?.findIn(events);
-    if (earlier?.withSameInput) return earlier.withSameInput;
+    const recognised = earlier?.recognise(query);
+    if (recognised) return recognised;
     for (const event of events) declarations.unmark(event);
     known = { events: known.events.concat(events), cursor };
     if (earlier) {
       // The condition of the earlier command has ensured that it has seen exactly these events.
       const before = inputOf(known.events.filter(({ position }) => position < earlier.first));
-      return earlier.confirm(decideOn(before, query), signal);
+      return earlier.confirm(query, decideOn(before, query), signal);
     }
     const decided = await decideOn(inputOf(known.events), query);
     if (decided.length === 0) return undefined;

@@ -1,28 +1,24 @@
-// Recognises repeated commands, and reports repeats.
+// Tells the retry of a command from another command with the same id.
+//
+// The general way is to decide on the states from before the stored command, and to compare the events. An equal hash
+// of the input spares that fold. But two callers can send the same id and input, each for an entity that comes from
+// their login. So the hash suffices only if the call also names exactly the tags of the stored events.
 
-import type { AnyEvent, Appended, Cursor, NewEvent, QueryItem, StoredEvent } from "../common/types.js";
+import type { AnyEvent, Appended, Cursor, NewEvent, Query, QueryItem, StoredEvent } from "../common/types.js";
 import { LeatError } from "../errors.js";
 import { appended } from "../events/append.js";
 import type { Client } from "../events/client.js";
 import { COMMAND_PREFIX, INPUT_HASH, withCommandTag } from "../events/command-tag.js";
 import { canonicalData } from "../events/data.js";
+import { compareDueTimes, describeDueTime, hasOtherDueTime } from "../events/due-time.js";
+import type { StoredDueTime } from "../events/due-time.js";
 import { readAll } from "../events/long-read.js";
 import { START } from "../events/pages.js";
-import type { FirstRead, PageOptions, Reader } from "../events/pages.js";
-import type { Declarations } from "../events/stored-form.js";
+import type { FirstRead, PageOptions } from "../events/pages.js";
 import { isAbort } from "../http/connection.js";
+import type { Input } from "./input.js";
 
-type Stored = StoredEvent & { erased?: true };
-
-/** A command that has stored events under an id. */
-export type EarlierCommand = {
-  /** The position of its first event. */
-  first: number;
-  /** Its positions, if it had the same input. Such a repeat needs no decision. */
-  withSameInput: Appended | undefined;
-  /** Returns its positions if the decision has the same events, and fails with `id_in_use` otherwise. */
-  confirm(decided: Promise<readonly NewEvent[]>, signal: AbortSignal | undefined): Promise<Appended>;
-};
+type Stored = StoredEvent & StoredDueTime & { erased?: true };
 
 /** The result of a search for the id of a command. */
 type Search = { earlier: EarlierCommand | undefined; cursor: Cursor };
@@ -34,24 +30,18 @@ type Search = { earlier: EarlierCommand | undefined; cursor: Cursor };
 export class CommandId {
   /** Matches the events of the command. */
   readonly item: QueryItem;
-  readonly inputHash: string | undefined;
-  readonly #id: string;
-  readonly #reader: Reader;
-  readonly #tag: string;
-  readonly #streamName: string;
-  readonly #declarations: Declarations;
+  readonly input: Input | undefined;
+  readonly tag: string;
+  readonly #client: Client;
 
-  constructor({ declarations, options, reader }: Client, id: string, inputHash: string | undefined) {
+  constructor(client: Client, id: string, input: Input | undefined) {
     if (typeof id !== "string" || id === "") {
       throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
     }
-    this.inputHash = inputHash;
-    this.#id = id;
-    this.#reader = reader;
-    this.#tag = COMMAND_PREFIX + id;
-    this.#streamName = JSON.stringify(options.stream);
-    this.#declarations = declarations;
-    this.item = { tags: [this.#tag] };
+    this.input = input;
+    this.tag = COMMAND_PREFIX + id;
+    this.item = { tags: [this.tag] };
+    this.#client = client;
   }
 
   /** The first request of `search`. */
@@ -61,35 +51,86 @@ export class CommandId {
 
   /** Each model knows whether it may miss events that are gone, so this read does not ask. */
   async search(options: PageOptions, after = START): Promise<Search> {
-    const found = await readAll(this.#reader, [this.item], after, { ...options, mayBeginLate: true, keepsMarks: true });
+    const { reader } = this.#client;
+    const found = await readAll(reader, [this.item], after, { ...options, mayBeginLate: true, keepsMarks: true });
     return { earlier: this.findIn(found.events), cursor: found.cursor };
   }
 
   tagged<E extends AnyEvent>(events: readonly NewEvent<E>[]): NewEvent<E>[] {
-    const hash = this.inputHash && { [INPUT_HASH]: this.inputHash };
-    return events.map((event) => withCommandTag({ ...event, metadata: { ...event.metadata, ...hash } }, this.#tag));
+    const hash = this.input && { [INPUT_HASH]: this.input.hash };
+    return events.map((event) => withCommandTag({ ...event, metadata: { ...event.metadata, ...hash } }, this.tag));
   }
 
   /** The command that has used the id, if it is among these events. They must still have their marks. */
   findIn(events: readonly Stored[]): EarlierCommand | undefined {
-    const stored = eventsOfCommand(events, this.#tag);
-    const first = stored[0]?.position;
-    if (first === undefined) return undefined;
-    const positions = appended(first, first + stored.length - 1, "repeat");
-    const confirm = async (decision: Promise<readonly NewEvent[]>, signal: AbortSignal | undefined) => {
-      const decided = await decision.catch((cause: unknown) => {
-        throw isAbort(cause, signal) ? cause : this.#inUse(first, { cause });
-      });
-      if (!this.#areSame(decided, stored)) throw this.#inUse(first);
-      return positions;
-    };
-    return { first, withSameInput: this.#hasSameInput(stored) ? positions : undefined, confirm };
+    const stored = eventsOfCommand(events, this.tag);
+    return stored.length > 0 ? new EarlierCommand(this.#client, this, stored) : undefined;
+  }
+}
+
+/** A command that has stored events under the id of the current call. */
+export class EarlierCommand {
+  /** The position of its first event. */
+  readonly first: number;
+  readonly #client: Client;
+  readonly #id: CommandId;
+  readonly #stored: readonly Stored[];
+  /** The tags of its events, without that of the command. An erasure keeps them. */
+  readonly #tags: string[];
+  readonly #input: "same" | "other" | "unknown";
+
+  constructor(client: Client, id: CommandId, stored: readonly Stored[]) {
+    this.first = stored[0]!.position;
+    this.#client = client;
+    this.#id = id;
+    this.#stored = stored;
+    this.#tags = stored.flatMap(({ tags }) => tags).filter((tag) => tag !== id.tag);
+    this.#input = compareInputs(id.input, stored);
   }
 
-  /** An erasure removes the hash with the other metadata. */
-  #hasSameInput(stored: readonly Stored[]): boolean {
-    const hashes = stored.filter(({ erased }) => !erased).map(({ metadata }) => metadata?.[INPUT_HASH]);
-    return this.inputHash !== undefined && hashes.length > 0 && hashes.every((hash) => hash === this.inputHash);
+  /** Returns its positions if a call with this query is a duplicate that needs no decision. */
+  recognise(query: Query): Appended | undefined {
+    const named = this.#namedTags(query);
+    const isCertain = this.#isSameRequest(query) && this.#tags.every((tag) => named.has(tag));
+    if (!isCertain) return undefined;
+    this.#warnAboutFiredTimer();
+    return this.#positions;
+  }
+
+  /** Returns its positions if the decision has the same events, and fails with `id_in_use` otherwise. */
+  async confirm(
+    query: Query,
+    decision: Promise<readonly NewEvent[]>,
+    signal: AbortSignal | undefined,
+  ): Promise<Appended> {
+    const decided = await decision.catch((cause: unknown) => {
+      throw isAbort(cause, signal) ? cause : this.#otherEvents({ cause });
+    });
+    if (!this.#areSame(decided, this.#stored)) {
+      if (!this.#isSameRequest(query) || !this.#differOnlyInData(decided)) throw this.#otherEvents();
+      const advice = "If it is another command, give it another id, or put all that tells it apart into the input.";
+      this.#warn(`This call has the same input and tags, but other data, which is not stored. ${advice}`);
+    }
+    if (this.#input === "same") this.#warnAboutFiredTimer();
+    else this.#checkDueTimes(decided);
+    return this.#positions;
+  }
+
+  get #positions(): Appended {
+    return appended(this.first, this.first + this.#stored.length - 1, "repeat");
+  }
+
+  #namedTags(query: Query): Set<string> {
+    return new Set([...tagsOfQuery(query), ...(this.#id.input?.tags ?? [])]);
+  }
+
+  /** Whether the call has the same input, names a tag of the stored events, and reads no entity that those lack. */
+  #isSameRequest(query: Query): boolean {
+    const named = this.#namedTags(query);
+    const known = new Set([...this.#tags, ...(this.#id.input?.tags ?? [])]);
+    const hasSameEntities =
+      this.#tags.some((tag) => named.has(tag)) && tagsOfQuery(query).every((tag) => known.has(tag));
+    return this.#input === "same" && hasSameEntities;
   }
 
   /**
@@ -97,26 +138,72 @@ export class CommandId {
    * data to compare.
    */
   #areSame(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
+    const { declarations } = this.#client;
     const isStored = (event: NewEvent, index: number) => {
       const earlier = withoutCopies(stored[index]!, event);
-      return this.#declarations.has(event.type)
-        ? this.#declarations.isRepeat(event, earlier)
-        : isSameEvent(event, earlier);
+      return declarations.has(event.type) ? declarations.isRepeat(event, earlier) : isSameEvent(event, earlier);
     };
     return decided.length === stored.length && decided.every(isStored);
   }
 
-  #inUse(position: number, details: { cause?: unknown } = {}): LeatError {
-    const fact =
-      `The commandId ${JSON.stringify(this.#id)} has stored events at position ${position} ` +
-      `of ${this.#streamName}, and this call does not decide the same.`;
+  #differOnlyInData(decided: readonly NewEvent[]): boolean {
+    const withoutData = this.#stored.map((event): Stored => ({ ...event, erased: true }));
+    const hasSameTags = (event: NewEvent, index: number) => tagsOf(event) === tagsOf(withoutData[index]!);
+    return this.#areSame(decided, withoutData) && decided.every(hasSameTags);
+  }
+
+  #checkDueTimes(decided: readonly (NewEvent & StoredDueTime)[]): void {
+    if (this.#input === "other" && hasOtherDueTime(decided, this.#stored)) {
+      throw this.#inUse("This call has another input and another due time. Another command needs another id.");
+    }
+    const difference = compareDueTimes(decided, this.#stored, this.#client.connection.storeTimeMs);
+    if (difference?.kind === "conflict") throw this.#inUse(`This call is no retry, because ${difference.message}.`);
+    if (difference) this.#warn(`This call counts as a retry, although ${difference.message}.`);
+  }
+
+  /** A series of timers would end without a sign if each of its commands had the same id and input. */
+  #warnAboutFiredTimer(): void {
+    const nowMs = this.#client.connection.storeTimeMs;
+    const fired = this.#stored.find(({ due_at }) => due_at !== undefined && due_at <= nowMs);
+    if (!fired) return;
+    const fact = `Its timer was due at ${describeDueTime(fired.due_at)}, and this call with the same input sets no new one.`;
+    this.#warn(`${fact} The next timer of a series needs a commandId of its own.`);
+  }
+
+  #otherEvents(details: { cause?: unknown } = {}): LeatError {
+    const lacksHash = this.#id.input && this.#input !== "same";
+    const hint = lacksHash ? " Those events have no hash of this commandName, input and inputKey." : "";
     const remedy =
       "Another command needs another id. " +
       "If this is a repeat, its events are stored. Keep the id, and keep the time and random values out of the " +
       "tags and data of its events.";
-    const hint = this.inputHash ? " Those events have no hash of this commandName, input and inputKey." : "";
-    return new LeatError("id_in_use", `${fact}${hint} ${remedy}`, { ...details, position });
+    return this.#inUse(`This call does not decide the same.${hint} ${remedy}`, details);
   }
+
+  #inUse(reason: string, details: { cause?: unknown } = {}): LeatError {
+    return new LeatError("id_in_use", `${this.#describe()} ${reason}`, { ...details, position: this.first });
+  }
+
+  /** Each warning is about another request that may be dropped, so none is left out. */
+  #warn(reason: string): void {
+    console.warn(`${this.#describe()} ${reason}`);
+  }
+
+  #describe(): string {
+    const id = JSON.stringify(this.#id.tag.slice(COMMAND_PREFIX.length));
+    return `The commandId ${id} has stored events at position ${this.first} of ${JSON.stringify(this.#client.options.stream)}.`;
+  }
+}
+
+/** An erasure removes the hash with the other metadata. */
+function compareInputs(input: Input | undefined, stored: readonly Stored[]): "same" | "other" | "unknown" {
+  const hashes = stored.filter(({ erased }) => !erased).map(({ metadata }) => metadata?.[INPUT_HASH]);
+  if (!input || hashes.every((hash) => hash === undefined)) return "unknown";
+  return hashes.every((hash) => hash === input.hash) ? "same" : "other";
+}
+
+function tagsOfQuery(query: Query): string[] {
+  return query.flatMap(({ tags }) => tags ?? []);
 }
 
 /**

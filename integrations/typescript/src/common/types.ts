@@ -197,7 +197,8 @@ export type DecideOptions = {
   commandId?: string;
   /**
    * What the caller has asked for, as JSON. A repeat with the same `commandId`, `commandName` and `input` needs no fold
-   * and no decision.
+   * and no decision, if the queries and the input name exactly the tags of the stored events. `{ order: 7 }` names
+   * `order:7`. Include the caller if only the data of the events has it.
    */
   input?: unknown;
   /** The kind of command, such as "order". `input` needs it. */

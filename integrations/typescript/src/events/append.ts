@@ -8,6 +8,7 @@ import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { COMMAND_KEYS, withoutCopiedTags } from "./command-tag.js";
+import type { StoredDueTime } from "./due-time.js";
 import { checkMetadata } from "./options.js";
 import { checkCursor } from "./pages.js";
 import { VERSION_KEY } from "./stored-form.js";
@@ -82,9 +83,14 @@ export class Writer {
         throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : this.#explain(error, events, query);
       });
       const { first, last, warning } = receipt;
-      const name = JSON.stringify(stream);
-      if (warning) this.#warnings.once("retention", `Leat warns about the stream ${name}: ${warning}`);
-      return appended(first, last, hasOwnId && headers.get("leat-repeat") === "true" ? "repeat" : "new");
+      const isRepeat = headers.get("leat-repeat") === "true";
+      if (warning) {
+        const message = `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`;
+        // Each warning about a duplicate names another due time that was dropped.
+        if (isRepeat && events.some(isTimer)) console.warn(message);
+        else this.#warnings.once("retention", message);
+      }
+      return appended(first, last, hasOwnId && isRepeat ? "repeat" : "new");
     };
     return send(limits);
   }
@@ -121,12 +127,18 @@ export class Writer {
       const explained = explainOldRelease(error, "due_at", "store a timer", "0.1.7");
       return this.#declarations.explainDenial(explained, [...query, { types: events.map(({ type }) => type) }]);
     }
-    const { status, position } = error as LeatError;
+    const { status, position, message } = error as LeatError;
     const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;
     const cause = "If a release with other declarations has made this append, its events are stored already.";
     const remedy = "Keep the id, and read that event to compare it. A commandId recognises such repeats.";
-    return new LeatError("id_in_use", `${fact} ${cause} ${remedy}`, { status, position });
+    // Only the message of Leat tells whether a due time is the difference.
+    const opening = events.some(isTimer) ? `${message}.` : fact;
+    return new LeatError("id_in_use", `${opening} ${cause} ${remedy}`, { status, position });
   }
+}
+
+function isTimer(event: NewEvent & StoredDueTime): boolean {
+  return event.due_at !== undefined;
 }
 
 export function withFirstId(events: readonly NewEvent[]): Identified {

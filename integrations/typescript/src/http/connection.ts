@@ -55,6 +55,7 @@ export class Connection {
   readonly #headersOfLargePage: Headers;
   readonly #outages: OutageWarning;
   readonly #fetch: NonNullable<Options["fetch"]>;
+  #lastDate: string | null = null;
 
   constructor(options: Options<"deliver">) {
     const { url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch } = options;
@@ -76,6 +77,11 @@ export class Connection {
     this.timeoutMs = timeoutMs;
     // Browsers refuse `fetch` as a method of another object.
     this.#fetch = (url, init) => (ownFetch ?? fetch)(url, init);
+  }
+
+  /** The time of the store at its latest response, in whole seconds. If a browser hides it, this is the local time. */
+  get storeTimeMs(): number {
+    return Date.parse(this.#lastDate ?? "") || Date.now();
   }
 
   /** Sends a request, and repeats it while it fails with a temporary error. `onFailure` sees each failed attempt. */
@@ -140,6 +146,7 @@ export class Connection {
 
   #answerOf<Body>(request: Request, [response, text]: Exchanged): Answer<Body> {
     const { ok, status, headers } = response;
+    this.#lastDate = headers.get("date");
     if (isRedirect(status)) {
       const target = withoutQuery(headers.get("location") ?? "another address");
       const fact = `${this.#url} has answered ${status}, a redirect to ${target}, which a write cannot follow.`;

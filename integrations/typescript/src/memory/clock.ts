@@ -12,13 +12,18 @@ export class Clock {
     return this.#nowMs;
   }
 
+  /** The time at which a request arrives. During a call, that is the time of the call. */
+  get requestMs(): number {
+    return this.#callMs ?? this.#nowMs;
+  }
+
   advance(durationMs: number): void {
     this.#nowMs += durationMs;
   }
 
   /** Dates an append. Its delays count from `arrivalMs`. */
   stamp(): { arrivalMs: number; timestamp: number } {
-    this.#lastArrivalMs = Math.max(this.#lastArrivalMs, this.#callMs ?? this.#nowMs);
+    this.#lastArrivalMs = Math.max(this.#lastArrivalMs, this.requestMs);
     // The clock stands still, but clients tell appends apart by their timestamps.
     this.#lastTimestamp = Math.max(this.#lastArrivalMs, this.#lastTimestamp + 1);
     return { arrivalMs: this.#lastArrivalMs, timestamp: this.#lastTimestamp };
@@ -26,7 +31,7 @@ export class Clock {
 
   /** Returns a timestamp that no append so far exceeds, and that all later ones will exceed. */
   reserveTimestamp(): number {
-    this.#lastTimestamp = Math.max(this.#lastTimestamp, this.#callMs ?? this.#nowMs);
+    this.#lastTimestamp = Math.max(this.#lastTimestamp, this.requestMs);
     return this.#lastTimestamp;
   }
 

@@ -41,7 +41,9 @@ export class MemoryStore {
     try {
       const json: unknown = body == null ? null : attempt(() => JSON.parse(String(body)));
       if (json === undefined) throw malformed("the body is not JSON");
-      return await this.#routes.answer({ method, path, parameters, body: json, signal: signal ?? undefined });
+      const response = await this.#routes.answer({ method, path, parameters, body: json, signal: signal ?? undefined });
+      response.headers.set("date", new Date(this.#clock.requestMs).toUTCString());
+      return response;
     } catch (error) {
       if (error instanceof Refusal) return Response.json(error.body, { status: error.status });
       throw error;

@@ -3,6 +3,7 @@
 import { isSameEvent } from "../commands/repeats.js";
 import { utf8 } from "../common/bytes.js";
 import type { Query } from "../common/types.js";
+import { compareDueTimes } from "../events/due-time.js";
 import type { Page } from "../events/pages.js";
 import { matchesEverything, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
@@ -19,6 +20,7 @@ const LARGE_PAGE_BYTES_MAX = 4 << 20;
 
 export type Stored = Event & { position: number; timestamp: number; erased?: true };
 export type Entry = { event: Stored; bytes: number; arrivalMs: number };
+type Receipt = { first: number; last: number; isRepeat: boolean; warning?: string };
 
 export type Read = {
   query: Query;
@@ -54,7 +56,7 @@ export class Log {
     return this.#entries.slice(from, to).filter(({ event }) => matchesQuery(query, event));
   }
 
-  append(body: unknown, clock: Clock): { first: number; last: number; isRepeat: boolean } {
+  append(body: unknown, clock: Clock): Receipt {
     const given = fieldsOf(body, { events: "list", condition: "any" });
     const condition = fieldsOf(given.condition ?? {}, {
       fail_if_events_match: "list",
@@ -71,7 +73,7 @@ export class Log {
     const from = (condition.after ?? -1) + 1;
 
     const earlier = id === undefined ? undefined : this.matching([], from).find(({ event }) => event.id === id);
-    if (earlier) return this.#repeat(events, earlier.event);
+    if (earlier) return this.#repeat(events, earlier.event, clock.requestMs);
     if (given.condition != null) this.#checkCondition(items, from);
 
     const first = this.tail;
@@ -221,18 +223,20 @@ export class Log {
     throw new Refusal(412, "condition_failed", `the event at position ${position} matches the condition`, { position });
   }
 
-  #repeat(events: Event[], { position, timestamp }: Stored): { first: number; last: number; isRepeat: boolean } {
+  #repeat(events: Event[], { position, timestamp }: Stored, nowMs: number): Receipt {
+    const stored = this.#entries.slice(position, position + events.length).map(({ event }) => event);
     const isStored = (event: Event, index: number) => {
-      const stored = this.#entries[position + index]?.event;
-      return stored?.timestamp === timestamp && stored.id === event.id && isSameEvent(event, stored);
+      const earlier = stored[index];
+      return earlier?.timestamp === timestamp && earlier.id === event.id && isSameEvent(event, earlier);
     };
-    if (events.every(isStored)) return { first: position, last: position + events.length - 1, isRepeat: true };
-    throw new Refusal(
-      409,
-      "id_in_use",
-      `the event at position ${position} has the \`id\` of the first event, but its append had other events`,
-      { position },
-    );
+    const explain = (reason: string) =>
+      `the event at position ${position} has the \`id\` of the first event, but ${reason}`;
+    if (!events.every(isStored))
+      throw new Refusal(409, "id_in_use", explain("its append had other events"), { position });
+    const difference = compareDueTimes(events, stored, nowMs);
+    if (difference?.kind === "conflict") throw new Refusal(409, "id_in_use", explain(difference.message), { position });
+    const warning = difference && explain(difference.message);
+    return { first: position, last: position + events.length - 1, isRepeat: true, warning };
   }
 
   #nextChange(waitMs: number, signal: AbortSignal | undefined): Promise<void> {

@@ -78,8 +78,8 @@ export class Routes {
         this.#log(basin, name);
         return Response.json({ retention_policy: { infinite: {} } });
       case "POST streams/*/events": {
-        const { isRepeat, ...positions } = this.#log(basin, name).append(body, this.#clock);
-        return Response.json(positions, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
+        const { isRepeat, ...receipt } = this.#log(basin, name).append(body, this.#clock);
+        return Response.json(receipt, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
       }
       case "PUT streams/*/state":
         this.#log(basin, name).saveState(body);
