@@ -261,9 +261,10 @@ impl<'a, S> Command<'a, S> {
             return Err(Declined::OtherHistory.into());
         }
         let state = self.model.state_of(&json_of(&parts))?;
-        let decided = decide(&state).ok().map(|events| self.with_own_tag(events));
-        let confirmed = decided.and_then(|events| earlier.confirm(&events, self.now_ms()));
-        confirmed.ok_or(AppendError::Declined(Declined::IdInUse { position }))
+        let Ok(decided) = decide(&state) else {
+            return Err(Declined::IdInUse { position }.into());
+        };
+        Ok(earlier.confirm(&self.with_own_tag(decided), self.now_ms())?)
     }
 
     fn now_ms(&self) -> u64 {

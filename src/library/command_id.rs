@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::library::{CommandInput, Stream};
 use crate::service::{Error, Result};
 use crate::types::due::{DueComparison, DueTime};
-use crate::types::event::{Appended, EventRead, NewEvent, StoredEvent};
+use crate::types::event::{Appended, Declined, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{Query, QueryItem};
 
@@ -208,48 +208,71 @@ impl Earlier {
     }
 
     /// Returns the stored positions if the decided events make the call a duplicate. Ids and metadata can differ between attempts.
-    pub(super) fn confirm(&self, decided: &[NewEvent], now_ms: u64) -> Option<Appended> {
+    pub(super) fn confirm(
+        &self,
+        decided: &[NewEvent],
+        now_ms: u64,
+    ) -> std::result::Result<Appended, Declined> {
+        let position = self.appended.first;
         let pairs = || decided.iter().zip(&self.events);
         if decided.len() != self.events.len()
             || !pairs().all(|(new, stored)| has_same_type_and_tags(new, stored))
         {
-            return None;
+            return Err(Declined::IdInUse { position });
         }
         if !pairs().all(|(new, stored)| has_same_data(new, stored)) {
             if !self.is_same_request {
-                return None;
+                return Err(Declined::IdInUse { position });
             }
             tracing::warn!(
                 tag = %self.tag,
-                position = self.appended.first,
+                position,
                 "a command has the id, input and tags of a stored one, but other data, which is not stored: if it is another command, give it another id, or put all that tells it apart into the input"
             );
         }
         if self.input == InputMatch::Same {
             self.warn_of_fired_timer(now_ms);
-            return Some(self.appended);
+            return Ok(self.appended);
         }
-        for (new, stored) in pairs() {
+        self.confirm_due_times(decided, now_ms)
+    }
+
+    /// Compares the due times as an append with an id does. With another input, they must be equal.
+    fn confirm_due_times(
+        &self,
+        decided: &[NewEvent],
+        now_ms: u64,
+    ) -> std::result::Result<Appended, Declined> {
+        let position = self.appended.first;
+        let mut due_times = DueComparison::Retry;
+        for (new, stored) in decided.iter().zip(&self.events) {
             let new_due = new.due_at.map(rounded_up);
             let stored_due = stored.due_at.map(rounded_up);
             if self.input == InputMatch::Other && new_due != stored_due {
-                return None;
+                return Err(Declined::IdInUse { position });
             }
-            match DueComparison::of(stored_due, new_due, stored.timestamp, now_ms) {
-                DueComparison::Retry => {}
-                DueComparison::Doubtful => {
-                    tracing::warn!(
-                        tag = %self.tag,
-                        position = stored.position,
-                        stored_due_at = ?stored.due_at,
-                        new_due_at = ?new.due_at,
-                        "a command has the id of a stored one, but another due time: the stored time stays"
-                    );
-                }
-                DueComparison::OtherTimer => return None,
-            }
+            due_times = due_times.max(DueComparison::of(
+                stored_due,
+                new_due,
+                stored.timestamp,
+                now_ms,
+            ));
         }
-        Some(self.appended)
+        match due_times {
+            DueComparison::Retry => Ok(self.appended),
+            DueComparison::Doubtful => {
+                tracing::warn!(
+                    tag = %self.tag,
+                    position,
+                    "a command with another due time counts as a retry, so the stored time stays"
+                );
+                Ok(Appended {
+                    has_other_due_time: true,
+                    ..self.appended
+                })
+            }
+            DueComparison::OtherTimer => Err(Declined::OtherTimer { position }),
+        }
     }
 
     /// A series of timers would end without a sign if each of its commands had the same id and input.

@@ -271,7 +271,9 @@ fn events_of(step: &Value) -> Vec<NewEvent> {
 
 fn code_of(error: &AppendError) -> &'static str {
     match error {
-        AppendError::Declined(Declined::IdInUse { .. }) => "id_in_use",
+        AppendError::Declined(Declined::IdInUse { .. } | Declined::OtherTimer { .. }) => {
+            "id_in_use"
+        }
         AppendError::Error(Error::Invalid(why)) if why.contains("trimmed") => "events_gone",
         AppendError::Error(Error::Invalid(_)) => "bad_model",
         _ => "unexpected",
