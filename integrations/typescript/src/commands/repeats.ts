@@ -166,8 +166,9 @@ export class EarlierCommand {
     const nowMs = this.#client.connection.storeTimeMs;
     const fired = this.#stored.find(({ due_at }) => due_at !== undefined && due_at <= nowMs);
     if (!fired) return;
-    const fact = `Its timer was due at ${describeDueTime(fired.due_at)}, and this call with the same input sets no new one.`;
-    this.#warn(`${fact} The next timer of a series needs a commandId of its own.`);
+    const fact = `Its timer was due at ${describeDueTime(fired.due_at)}`;
+    const advice = "The next timer of a series needs a commandId of its own.";
+    this.#warn(`${fact}, and this call with the same input sets no new one. ${advice}`);
   }
 
   #otherEvents(details: { cause?: unknown } = {}): LeatError {
@@ -191,7 +192,8 @@ export class EarlierCommand {
 
   #describe(): string {
     const id = JSON.stringify(this.#id.tag.slice(COMMAND_PREFIX.length));
-    return `The commandId ${id} has stored events at position ${this.first} of ${JSON.stringify(this.#client.options.stream)}.`;
+    const stream = JSON.stringify(this.#client.options.stream);
+    return `The commandId ${id} has stored events at position ${this.first} of ${stream}.`;
   }
 }
 

@@ -1,4 +1,4 @@
-// Checks the time of a timer, converts between `dueAt` and the stored field `due_at`, and compares the times of a retry.
+// Checks the time of a timer, converts between `dueAt` and the stored field `due_at`, and compares those of a retry.
 
 import type { NewEvent } from "../common/types.js";
 
@@ -65,7 +65,9 @@ export function compareDueTimes(
   stored: readonly StoredTimer[],
   nowMs: number,
 ): DueTimeDifference | undefined {
-  const differences = stored.flatMap((event, index) => compareDueTime(sent[index]?.due_at, event, roundedUp(nowMs)) ?? []);
+  const differences = stored.flatMap(
+    (event, index) => compareDueTime(sent[index]?.due_at, event, roundedUp(nowMs)) ?? [],
+  );
   return differences.find(({ kind }) => kind === "conflict") ?? differences[0];
 }
 

@@ -231,8 +231,9 @@ export class Log {
     };
     const explain = (reason: string) =>
       `the event at position ${position} has the \`id\` of the first event, but ${reason}`;
-    if (!events.every(isStored))
+    if (!events.every(isStored)) {
       throw new Refusal(409, "id_in_use", explain("its append had other events"), { position });
+    }
     const difference = compareDueTimes(events, stored, nowMs);
     if (difference?.kind === "conflict") throw new Refusal(409, "id_in_use", explain(difference.message), { position });
     const warning = difference && explain(difference.message);
