@@ -1,7 +1,6 @@
 """What the shop does by itself: it mails tickets and reminders, and cancels unpaid orders."""
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import NamedTuple
@@ -25,6 +24,7 @@ from events import (
     Reminded,
     ReminderDue,
 )
+from mail_errors import codes_of, is_refused_address
 from reminders import list_guests
 
 MAIL_TIMEOUT_SECONDS = 10
@@ -37,7 +37,7 @@ class Mail(NamedTuple):
 
 
 SendMail = Callable[[Mail], Awaitable[None]]
-"""The message of its error begins with the reply code of SMTP, if the mail server has sent one."""
+"""It raises the errors of smtplib, or errors whose message is the reply of the mail server."""
 
 
 async def subscribe(shop: AsyncEventStream, receiver: str, pay_within: timedelta = timedelta(minutes=15)) -> None:
@@ -83,18 +83,14 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
             async with asyncio.timeout(seconds):
                 await send_mail(Mail(registration.data.email, text, key))
         except Exception as error:
-            if is_refused_address(error):
-                # The refusal would quote the address in the log, which an erasure cannot reach.
-                raise BadEventError(f"the address of {receipt.customer} is refused") from None
-            raise UnavailableError("the mail service has failed") from error
+            # The error may quote the address, and an erasure cannot reach a log. So only its codes are passed on.
+            codes = codes_of(error)
+            if is_refused_address(error, registration.data.email):
+                raise BadEventError(f"the address of {receipt.customer} is refused ({codes})") from None
+            raise UnavailableError(f"the mail service has failed ({codes})") from None
         await shop.append([SHOP.event(receipt, id=key)])
 
     async def end_deadline(event: StoredEvent[Ordered], _: ReactionContext) -> None:
         await cancel_if_unpaid(shop, event.data.order)
 
     return {"mails": mail_ticket, "deadlines": end_deadline, "reminders": remind}
-
-
-def is_refused_address(error: Exception) -> bool:
-    """The codes 550 to 553 say that a mailbox is unknown, full or misspelt."""
-    return re.match(r"55[0-3]\b", str(error)) is not None

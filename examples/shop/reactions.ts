@@ -1,14 +1,16 @@
 // What the shop does by itself: it mails tickets and reminders, and cancels unpaid orders.
 
+import { once } from "node:events";
 import { BadEventError, UnavailableError } from "leat-events";
 import type { Reactions, Target } from "leat-events";
 import { cancelIfUnpaid } from "./commands.ts";
 import type { Sale, Shop, ShopEvent, Start } from "./events.ts";
+import { codesOf, isRefusedAddress } from "./mail-errors.ts";
 import { listGuests } from "./reminders.ts";
 
 const MAIL_TIMEOUT_MS = 10_000;
 
-/** The message of its error begins with the reply code of SMTP, if the mail server has sent one. */
+/** It throws the errors of Nodemailer, or errors whose message is the reply of the mail server. */
 export type SendMail = (mail: { to: string; text: string; idempotencyKey: string; signal?: AbortSignal }) => unknown;
 
 /** A text, and the event that says that it was sent. */
@@ -59,16 +61,19 @@ async function send(shop: Shop, { text, receipt }: Letter, sendMail: SendMail, c
   const timeout = AbortSignal.timeout(MAIL_TIMEOUT_MS);
   const signal = call ? AbortSignal.any([call, timeout]) : timeout;
   try {
-    await sendMail({ to: event.data.email, text, idempotencyKey: id, signal });
-  } catch (cause) {
-    // The refusal would quote the address in the log, which an erasure cannot reach.
-    if (isRefusedAddress(cause)) throw new BadEventError(`the address of ${data.customer} is refused`);
-    throw new UnavailableError("the mail service has failed", { cause });
+    await untilAborted(signal, () => sendMail({ to: event.data.email, text, idempotencyKey: id, signal }));
+  } catch (error) {
+    // The error may quote the address, and an erasure cannot reach a log. So only its codes are passed on.
+    const codes = codesOf(error);
+    if (isRefusedAddress(error)) throw new BadEventError(`the address of ${data.customer} is refused (${codes})`);
+    throw new UnavailableError(`the mail service has failed (${codes})`);
   }
   await shop.append([receipt]);
 }
 
-/** The codes 550 to 553 say that a mailbox is unknown, full or misspelt. */
-function isRefusedAddress(error: unknown): boolean {
-  return error instanceof Error && /^55[0-3]\b/.test(error.message);
+/** Stops waiting for an action that ignores the signal, as Nodemailer does. */
+async function untilAborted(signal: AbortSignal, action: () => unknown): Promise<void> {
+  signal.throwIfAborted();
+  const aborted = once(signal, "abort");
+  await Promise.race([action(), aborted.then(() => signal.throwIfAborted())]);
 }
