@@ -2,6 +2,7 @@
 
 import { GetSecretValueCommand, SecretsManagerClient } from "@aws-sdk/client-secrets-manager";
 import { createApp } from "./app.ts";
+import type { App } from "./app.ts";
 
 type FunctionUrlEvent = {
   rawPath: string;
@@ -15,8 +16,13 @@ type FunctionUrlEvent = {
 const PAGE_INTERVAL_MS = 2_000;
 
 const { LEAT_URL, LEAT_TOKEN_SECRET } = process.env;
-const secret = await new SecretsManagerClient().send(new GetSecretValueCommand({ SecretId: LEAT_TOKEN_SECRET }));
-const app = createApp(LEAT_URL!, secret.SecretString!, PAGE_INTERVAL_MS);
+const secretsManager = new SecretsManagerClient();
+let app: App | undefined;
+
+async function openApp(): Promise<App> {
+  const secret = await secretsManager.send(new GetSecretValueCommand({ SecretId: LEAT_TOKEN_SECRET }));
+  return createApp(LEAT_URL!, secret.SecretString!, PAGE_INTERVAL_MS);
+}
 
 export async function handler({ rawPath, headers, body, isBase64Encoded, requestContext }: FunctionUrlEvent) {
   const { domainName, http } = requestContext;
@@ -25,7 +31,10 @@ export async function handler({ rawPath, headers, body, isBase64Encoded, request
     headers,
     body: body === undefined ? null : Buffer.from(body, isBase64Encoded ? "base64" : "utf8"),
   });
+  app ??= await openApp();
   const response = await app(request);
+  // The token may have been replaced, so the next invocation reads the secret again.
+  if (response.status === 500) app = undefined;
   return {
     statusCode: response.status,
     headers: Object.fromEntries(response.headers),

@@ -43,7 +43,11 @@ export async function web(event: LambdaEvent): Promise<unknown> {
 export const react: SqsHandler<true> = async (...invocation) => {
   shop ??= await openShop();
   const handler = shop.sqsHandler(reactions(shop, sendMail), { reportBatchItemFailures: true });
-  const report = await handler(...invocation);
+  // The handler reports the messages that have failed, but throws if all of them have.
+  const report = await handler(...invocation).catch(async (error: unknown) => {
+    await reset();
+    throw error;
+  });
   if (report.batchItemFailures.length > 0) await reset();
   return report;
 };

@@ -6,12 +6,13 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { SecretsManagerClient } from "@aws-sdk/client-secrets-manager";
 import { EventStream } from "leat-events";
 import { startLeat } from "leat-events/testing";
 import { forget, order, pay, register, schedule } from "./commands.ts";
 import { linkTo } from "./page.ts";
 import { announce, listGuests } from "./reminders.ts";
-import { connect } from "./services.ts";
+import { BASIN, connect, STREAM } from "./services.ts";
 import { createStream, ensureToken, issueToken, SCOPE } from "./setup.ts";
 import type { Token } from "./setup.ts";
 import { search } from "./views.ts";
@@ -88,4 +89,38 @@ test("a deployment outlasts throttling and lost answers, and stops at a refusal"
   mock.restore();
   await useShop(token);
   await assert.rejects(issueToken({ url, rootToken: "wrong" }, "test"), /has failed: 401/);
+});
+
+test("the reactions read the token again when all or some messages have failed", async (context) => {
+  const valid = await issueToken(leat, "test");
+  let stored = { token: "an-earlier-one" };
+  context.mock.method(SecretsManagerClient.prototype, "send", async () => ({ SecretString: JSON.stringify(stored) }));
+  context.mock.method(console, "error", () => {});
+  process.env.LEAT_URL = url;
+  const { react } = await import("./lambda.ts");
+  const data = { order: "o1", show: "jazz", customer: "c1", price: { cents: 2_500, currency: "EUR" } };
+  const tags = ["order:o1", "show:jazz", "customer:c1"];
+
+  for (const attributes of [{}, { MessageGroupId: "of a FIFO queue" }]) {
+    const message = (messageId: string, events: object[]) => {
+      const body = JSON.stringify({ subscription_id: "mails", basin: BASIN, stream: STREAM, events });
+      return { messageId, body, attributes };
+    };
+    const payment = message("payment", [{ position: 0, timestamp: 0, type: "paid", tags, data }]);
+    const useRevokedToken = async () => {
+      stored = { token: "an-earlier-one" };
+      await assert.rejects(react({ Records: [{ ...payment, body: "no event" }] }));
+    };
+
+    await useRevokedToken();
+    await assert.rejects(react({ Records: [payment, payment] }), { status: 401 });
+    stored = valid;
+    assert.deepEqual(await react({ Records: [payment] }), { batchItemFailures: [] });
+
+    await useRevokedToken();
+    const report = await react({ Records: [message("empty", []), payment] });
+    assert.deepEqual(report, { batchItemFailures: [{ itemIdentifier: "payment" }] });
+    stored = valid;
+    assert.deepEqual(await react({ Records: [payment] }), { batchItemFailures: [] });
+  }
 });

@@ -11,7 +11,12 @@ from services import connect, send_mail
 
 
 def handler(event: dict[str, Any], context: Any) -> object:
-    report = handler_for(read_token())(event, context)
+    try:
+        report = handler_for(read_token())(event, context)
+    except Exception:
+        # The handler reports the messages that have failed, but raises if all of them have.
+        forget_secrets()
+        raise
     if report["batchItemFailures"]:
         forget_secrets()
     return report

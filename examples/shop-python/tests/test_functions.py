@@ -13,14 +13,23 @@ from unittest.mock import patch
 from urllib.parse import urlencode
 
 import httpx2
+from leat_events import LeatError
 from leat_events.testing import start_leat
 
-from functions import setup, web
+from functions import react, setup, web
 from prepare import SCOPE, Leat
-from services import BASIN, connect
+from services import BASIN, STREAM, connect
 
 ROOT_TOKEN = "the-root-token-of-the-tests-of-the-shop"
 CONTEXT = SimpleNamespace(get_remaining_time_in_millis=lambda: 240_000)
+SALE = {"order": "o1", "show": "jazz", "customer": "c1", "price": {"cents": 2_500, "currency": "EUR"}}
+TAGS = ["order:o1", "show:jazz", "customer:c1"]
+PAYMENT = {"position": 0, "timestamp": 0, "type": "paid", "tags": TAGS, "data": SALE}
+
+
+def message(name, events, attributes):
+    body = {"subscription_id": "mails", "basin": BASIN, "stream": STREAM, "events": events}
+    return {"messageId": name, "body": json.dumps(body), "attributes": attributes}
 
 
 class SecretsManager(dict):
@@ -98,6 +107,10 @@ class Functions(TestCase):
             self.cookies.append(cookie.partition(";")[0])
         return response.get("body")
 
+    def react(self, *messages):
+        report = react.handler({"Records": list(messages)}, CONTEXT)
+        return [failure["itemIdentifier"] for failure in report["batchItemFailures"]]
+
     def token_ids(self):
         response = asyncio.run(self.leat.call("GET", "access-tokens"))
         return [token["id"] for token in response.json()["access_tokens"]]
@@ -156,6 +169,20 @@ class Functions(TestCase):
         with patch.dict(self.secrets, TOKEN_SECRET='{"token": "an-earlier-one"}'), self.assertLogs("app"):
             self.request(500, "GET", "/")
         self.request(200, "GET", "/")
+
+    def test_the_reactions_read_the_token_again_when_all_or_some_messages_have_failed(self):
+        self.enterContext(patch("functions.react.connect", self.connect))
+        revoked = patch.dict(self.secrets, TOKEN_SECRET='{"token": "an-earlier-one"}')
+        for attributes in [{}, {"MessageGroupId": "of a FIFO queue"}]:
+            payment = message("payment", [PAYMENT], attributes)
+            react.forget_secrets()
+            with revoked, self.assertLogs("leat_events"), self.assertRaises(LeatError):
+                self.react(payment, payment)
+            self.assertEqual(self.react(payment), [])
+            react.forget_secrets()
+            with revoked, self.assertLogs("leat_events"):
+                self.assertEqual(self.react(message("empty", [], attributes), payment), ["payment"])
+            self.assertEqual(self.react(payment), [])
 
     def test_a_failed_setup_answers_with_its_reason_and_lets_the_stack_be_deleted(self):
         self.secrets["ROOT_TOKEN_SECRET"] = "another-token"

@@ -275,7 +275,8 @@ await step("the types are correct, and the bundle works as a Lambda function", a
   const cwd = folderOf("orders")
   for (const script of ["check", "build"]) execFileSync("npm", ["run", script], { cwd, stdio: "pipe" })
   // Answers every request like AWS Secrets Manager.
-  const secrets = createServer((_, response) => response.end(JSON.stringify({ SecretString: TOKEN })))
+  let storedToken = "a-revoked-token"
+  const secrets = createServer((_, response) => response.end(JSON.stringify({ SecretString: storedToken })))
   await new Promise((resolve) => secrets.listen(0, "127.0.0.1", resolve))
   Object.assign(process.env, {
     AWS_REGION: "eu-central-1",
@@ -291,6 +292,9 @@ await step("the types are correct, and the bundle works as a Lambda function", a
     return handler({ rawPath, headers: { "idempotency-key": "1" }, body, isBase64Encoded: false, requestContext })
   }
   assert.match((await call("GET", "/")).body, /<title>Orders/)
+  storedToken = TOKEN
+  const refused = await call("POST", "/orders/L1/place", JSON.stringify({ items }))
+  assert.equal(refused.statusCode, 500, "the function fails once with a replaced token, and then reads the new one")
   assert.equal((await call("POST", "/orders/L1/place", JSON.stringify({ items }))).statusCode, 200)
   const rows = JSON.parse((await call("GET", "/orders")).body)
   assert.equal(rows.length, (await listOf(service)).size)
