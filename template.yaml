@@ -38,6 +38,12 @@ Parameters:
     Description: Days after which a generation of the backup is removed. The newest one always stays
     MinValue: 1
     MaxValue: 36500
+  BackupMemorySize:
+    Type: Number
+    Default: 1024
+    Description: Memory of the backup function in MB. 512 is enough, and some new accounts refuse more
+    MinValue: 512
+    MaxValue: 10240
   ExistingBackupBucket:
     Type: String
     Default: ''
@@ -558,7 +564,7 @@ Resources:
           Expression: !If [HasSubscriptions, deliveries * 0.0000014, requests * 0]
         - Id: backup_mb_ms
           ReturnData: false
-          Expression: !If [HasBackup, backup_ms * 1024, requests * 0]
+          Expression: !If [HasBackup, !Sub 'backup_ms * ${BackupMemorySize}', requests * 0]
         - Id: delivery_mb_ms
           ReturnData: false
           Expression: !If [HasSubscriptions, delivery_ms * 512, requests * 0]
@@ -706,7 +712,7 @@ Resources:
     Condition: HasBackup
     Properties:
       Description: Backup of Leat
-      MemorySize: 1024
+      MemorySize: !Ref BackupMemorySize
       # Ends before the next invocation.
       Timeout: 840
       Role: !GetAtt BackupRole.Arn

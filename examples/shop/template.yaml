@@ -47,7 +47,8 @@ Globals:
     CodeUri: dist/
     Runtime: nodejs24.x
     Architectures: [arm64]
-    MemorySize: 1024
+    # Some new accounts refuse more.
+    MemorySize: 512
     Timeout: 60
     LoggingConfig:
       LogGroup: !Ref Logs
@@ -68,6 +69,7 @@ Resources:
         DeliveryConcurrency: 2
         AlarmEmail: !Ref AlarmEmail
         BackupIntervalHours: !Ref BackupIntervalHours
+        BackupMemorySize: 512
         ExistingBucket: !Ref ExistingBucket
         ExistingBackupBucket: !Ref ExistingBackupBucket
 
@@ -100,11 +102,7 @@ Resources:
     Properties:
       Description: Mails, deadlines and reminders of the shop
       Handler: lambda.react
-      Policies:
-        - Statement:
-            - Effect: Allow
-              Action: secretsmanager:GetSecretValue
-              Resource: !GetAtt Token.Id
+      Role: !GetAtt ReactionsRole.Arn
       Events:
         Messages:
           Type: SQS
@@ -116,6 +114,32 @@ Resources:
             FunctionResponseTypes: [ReportBatchItemFailures]
             ScalingConfig:
               MaximumConcurrency: 2
+
+  # The default role of SAM could read and delete the messages of every queue in the account.
+  ReactionsRole:
+    Type: AWS::IAM::Role
+    Properties:
+      AssumeRolePolicyDocument:
+        Version: '2012-10-17'
+        Statement:
+          - Effect: Allow
+            Principal: { Service: lambda.amazonaws.com }
+            Action: sts:AssumeRole
+      Policies:
+        - PolicyName: reactions
+          PolicyDocument:
+            Version: '2012-10-17'
+            # Add what your mail service needs here. SAM ignores the `Policies` of a function that has a `Role`.
+            Statement:
+              - Effect: Allow
+                Action: secretsmanager:GetSecretValue
+                Resource: !GetAtt Token.Id
+              - Effect: Allow
+                Action: [sqs:ReceiveMessage, sqs:DeleteMessage, sqs:GetQueueAttributes]
+                Resource: !GetAtt Queue.Arn
+              - Effect: Allow
+                Action: [logs:CreateLogStream, logs:PutLogEvents]
+                Resource: !GetAtt Logs.Arn
 
   # A message that has failed for an hour becomes a dead letter.
   Queue:

@@ -8,8 +8,8 @@ use crate::support::{server, tools};
 /// Number of steps in the script, so that a missing step is noticed.
 const STEPS: usize = 19;
 /// Number of steps in `python/shop.py`, without and with `LEAT_TEST_REPEATS`.
-const SHOP_STEPS: usize = 6;
-const SHOP_STEPS_WITH_REPEATS: usize = 9;
+const SHOP_STEPS: usize = 7;
+const SHOP_STEPS_WITH_REPEATS: usize = 10;
 
 #[test]
 fn the_template_works_under_its_own_permissions() {

@@ -313,7 +313,8 @@ def cost_alarm() -> None:
     for name, resource in resources.items():
         if resource["Type"] == "AWS::Serverless::Function":
             memory = resource["Properties"]["MemorySize"]
-            assert f"{durations[name]} * {memory if isinstance(memory, int) else '${MemorySize}'}" in expressions, name
+            factor = memory if isinstance(memory, int) else f"${{{memory['Ref']}}}"
+            assert f"{durations[name]} * {factor}" in expressions, name
             assert (
                 resource["Properties"]["LoggingConfig"]["LogGroup"]
                 == resources["StoreCost"]["Properties"]["LogGroupName"]
@@ -375,6 +376,10 @@ def parameters() -> None:
     for template in RELEASED:
         for name, released in load(template)["Parameters"].items():
             assert current[name]["Default"] == released["Default"], name
+        # An update without the later parameter must not change the function.
+        backup = load(template)["Resources"].get("Backup")
+        if backup and isinstance(memory := backup["Properties"]["MemorySize"], int):
+            assert current["BackupMemorySize"]["Default"] == memory, template
 
 
 # A resource of the template, one of its permissions, a step that needs it, and what the failure or the log then says.

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any
 
 from calls import failure_of, opener, send
-from shop_copy import ROOT, Copy
-from stack import Stack, emulator, load, wait_for
+from shop_copy import ROOT, Copy, translate
+from stack import REGION, Stack, Template, emulator, load, objects_with, wait_for
 from steps import STEPS, finish, reported, step
 
 Step = Callable[[], None]
@@ -93,9 +93,41 @@ def run_locally() -> None:
         assert "0 free" in front_page(url)
 
 
-@step("one command deploys it, and a browser buys a ticket there")
+def transformed(template: Template) -> dict[str, Any]:
+    """The resources that CloudFormation gets from SAM."""
+    template["Globals"]["Function"]["CodeUri"] = "s3://code/functions.zip"
+    if "Leat" in template["Resources"]:
+        template["Resources"]["Leat"]["Properties"]["Location"] = "https://code.s3.amazonaws.com/template.yaml"
+    return translate(template)["Resources"]
+
+
+@step("no function needs more than 512 MB, and the reactions can use only their own queue, token and log")
+def template_for_new_accounts() -> None:
+    resources = transformed(load(copy.folder / "template.yaml"))
+    defaults = {name: parameter["Default"] for name, parameter in load()["Parameters"].items()}
+    parameters = defaults | resources["Leat"]["Properties"]["Parameters"]
+    functions = list(objects_with("MemorySize", [resources, transformed(load())]))
+    sizes = [function["MemorySize"] for function in functions]
+    assert [size if isinstance(size, int) else parameters[size["Ref"]] for size in sizes] == [512] * 7, sizes
+
+    assert resources["Reactions"]["Properties"]["Role"] == {"Fn::GetAtt": ["ReactionsRole", "Arn"]}
+    role = resources["ReactionsRole"]["Properties"]
+    assert "ManagedPolicyArns" not in role, role
+    allowed = [(it["Resource"]["Fn::GetAtt"][0], it["Action"]) for it in objects_with("Effect", role["Policies"])]
+    # MiniStack checks only the first of these.
+    assert allowed == [
+        ("Token", "secretsmanager:GetSecretValue"),
+        ("Queue", ["sqs:ReceiveMessage", "sqs:DeleteMessage", "sqs:GetQueueAttributes"]),
+        ("Logs", ["logs:CreateLogStream", "logs:PutLogEvents"]),
+    ], allowed
+
+
+@step("one command deploys it in the region of the profile, and a browser buys a ticket there")
 def first_deployment() -> None:
+    assert f"{copy.kind.deploy} --region" not in (copy.folder / "README.md").read_text()
     copy.adapt_to_emulator(leat_url)
+    assert "Unable to resolve a region" in failure_of(copy.run, "sam deploy")
+    copy.profile.write_text(f"[default]\nregion = {REGION}\n")
     deploy()
     use_in_browser(shop_url, secret("StaffPassword"), "polls")
     wait_for("the mail in the log", lambda: any("Your ticket for" in line for line in shop.log()))

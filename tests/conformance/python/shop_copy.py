@@ -16,7 +16,7 @@ from pathlib import Path
 
 from samtranslator.parser.parser import Parser
 from samtranslator.translator.translator import Translator
-from stack import EDITS, REGION, TEMPLATE, Emulator, Failure, load, wait_for
+from stack import EDITS, REGION, TEMPLATE, Emulator, Failure, Template, load, wait_for
 
 ROOT = TEMPLATE.parent
 
@@ -44,10 +44,17 @@ KINDS = {
 }
 
 
+def translate(template: Template) -> Template:
+    """Applies the transform of SAM, which needs a region but no connection."""
+    os.environ["AWS_DEFAULT_REGION"] = REGION
+    return Translator({}, Parser()).translate(template, {})
+
+
 class Copy:
     def __init__(self, example: str, scratch: Path, aws: Emulator) -> None:
         self.folder = scratch / "my shop"
         self.kind = KINDS[example]
+        self.profile = scratch / "aws-config"
         self._aws = aws
         source = ROOT / "examples" / example
         listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
@@ -65,8 +72,7 @@ class Copy:
             "AWS_ENDPOINT_URL": f"http://127.0.0.1:{aws.port}",
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
-            "AWS_DEFAULT_REGION": REGION,
-            "AWS_CONFIG_FILE": os.devnull,
+            "AWS_CONFIG_FILE": str(self.profile),
             "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
             "AWS_EC2_METADATA_DISABLED": "true",
             "SAM_CLI_TELEMETRY": "0",
@@ -120,10 +126,9 @@ class Copy:
         template["Outputs"]["FunctionUrl"] = template["Outputs"]["Endpoint"]
         template["Outputs"]["Endpoint"] = {"Value": f"{leat_url}/"}
         # MiniStack does not apply the transform of SAM to a nested stack.
-        os.environ["AWS_DEFAULT_REGION"] = REGION
         nested = self.folder / "vendor/leat-aws/template.yaml"
         nested.parent.mkdir(exist_ok=True)
-        nested.write_text(json.dumps(Translator({}, Parser()).translate(template, {})))
+        nested.write_text(json.dumps(translate(template)))
         # Its functions run on this machine.
         if self.kind is KINDS["shop-python"]:
             self.edit_template(r"Runtime: python3\.\d+", f"Runtime: python3.{sys.version_info.minor}")
