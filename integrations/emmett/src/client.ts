@@ -1,6 +1,7 @@
 // The connection to Leat: time limits, retries, and the creation of basins and feeds.
 
 import { S2, S2Error } from "@s2-dev/streamstore";
+import { LongPoll, WaitLimit } from "./long-poll.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
 import { isFrameworkSignal, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
 import type { Failure } from "./retries.js";
@@ -24,6 +25,7 @@ export class Client {
   readonly #endpoint: string;
   readonly #accessToken: string;
   readonly #outages: OutageWarning;
+  readonly #waitLimit = new WaitLimit();
 
   constructor({ url, accessToken = "unused", timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
     if (!/^https?:\/\/./.test(url)) {
@@ -48,12 +50,20 @@ export class Client {
   }
 
   /**
-   * Repeats an operation while it fails with a temporary error. The first `waitMs` of its first attempt do not count as
-   * failing.
+   * Repeats an operation while it fails with a temporary error. A read with `waitSecs` gets the time for which each
+   * attempt may wait at Leat, and the wait of its first attempt does not count as failing.
    */
-  retry<Result>(operation: () => Promise<Result>, stop?: AbortSignal, waitMs = 0): Promise<Result> {
-    const observed = this.#outages.observe(operation, waitMs, stop);
-    return retry(observed, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
+  retry<Result>(send: (waitSecs?: number) => Promise<Result>, stop?: AbortSignal, waitSecs?: number): Promise<Result> {
+    const poll = new LongPoll(this.#waitLimit, {
+      waitSecs,
+      send,
+      failureOf: (error) => (error instanceof S2Error ? failureOf(error) : undefined),
+      signal: stop,
+    });
+    const waitMs = 1_000 * (waitSecs ?? 0);
+    const observed = this.#outages.observe(() => poll.attempt(), waitMs, stop);
+    const spentMs = () => poll.failingMs;
+    return retry(observed, { timeoutMs: this.timeoutMs, waitMs, spentMs, mayRepeat: isTemporary, stop, wake: stop });
   }
 
   /** Sends one request through the SDK, and keeps its answer out of caches. */

@@ -176,7 +176,7 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
       return saved;
     }
     const next =
-      from === "END" ? await this.#feed.tail() : typeof from === "object" ? Number(from.lastCheckpoint) + 1 : 0;
+      from === "END" ? await this.#feed.tail(stop) : typeof from === "object" ? Number(from.lastCheckpoint) + 1 : 0;
     // Emmett remembers a checkpoint that it has stored, also if the transaction around it fails.
     if (!job.checkpoint && next > (job.unfinished ?? next)) {
       throw new Error(
@@ -196,14 +196,14 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
     const { processor, checkpoint } = job;
     const isActive = () => processor.isActive && !stop.aborted;
     let position = await this.#begin(job, stop);
-    const end = waitSecs ? Infinity : await this.#feed.tail();
+    const end = waitSecs ? Infinity : await this.#feed.tail(stop);
     do {
       const changes = await this.#feed.read(position.next, waitSecs, stop);
       if (changes.length === 0 && !waitSecs) return;
       let savedAt = performance.now();
       try {
         for (const change of changes) {
-          const event = await this.#feed.eventOf(change);
+          const event = await this.#feed.eventOf(change, stop);
           // An inactive processor would ignore the event.
           if (!isActive()) break;
           job.unfinished = change.seqNum;

@@ -26,8 +26,8 @@ export class Feed {
   }
 
   /** A position after all appends that have been acknowledged. */
-  tail(): Promise<number> {
-    return this.#feed.tail();
+  tail(stop: AbortSignal): Promise<number> {
+    return this.#feed.tail(stop);
   }
 
   /** Throws if the position is one of a former feed. */
@@ -63,13 +63,13 @@ export class Feed {
   }
 
   /** The event of Emmett in a record of the feed, if there is one. */
-  async eventOf(change: ReadRecord): Promise<ReadEvent<Event, LeatFeedMetadata> | undefined> {
+  async eventOf(change: ReadRecord, stop: AbortSignal): Promise<ReadEvent<Event, LeatFeedMetadata> | undefined> {
     const type = headerOf(change, "leat-type");
     const name = headerOf(change, "leat-stream") ?? "";
     const seqNum = Number(headerOf(change, "leat-seq-num"));
     let record = type === "record" ? change : undefined;
     if (type === "reference") {
-      const [found] = (await this.#open(name).read({ seqNum }, { count: 1 })).records;
+      const [found] = (await this.#open(name).read({ seqNum }, { count: 1, stop })).records;
       // Otherwise the event was deleted. The timestamp tells it from a record in a new stream of the same name.
       if (found?.seqNum === seqNum && found.timestamp.getTime() === Number(headerOf(change, "leat-timestamp"))) {
         record = found;

@@ -38,20 +38,20 @@ export class Stream {
 
   /** Reads up to 1,000 records. */
   async read(from: ReadFrom, options: ReadOptions = {}): Promise<Page> {
-    const read = () =>
-      this.#client.retry(() => this.#readOnce(from, options), options.stop, 1_000 * (options.waitSecs ?? 0));
+    const send = (waitSecs?: number) => this.#readOnce(from, { ...options, waitSecs });
+    const read = () => this.#client.retry(send, options.stop, options.waitSecs);
     const isBlank = ({ records, tail }: Page) => records.length === 0 && tail === undefined;
     const page = await read();
     if (options.waitSecs || !isBlank(page)) return page;
     // Leat reports no tail if all records have expired. The second read shows that this holds up to the tail.
-    const tail = await this.tail();
+    const tail = await this.tail(options.stop);
     const again = await read();
     return isBlank(again) ? { ...again, tail } : again;
   }
 
   /** The next sequence number. */
-  async tail(): Promise<number> {
-    const { records, tail } = await this.#client.retry(() => this.#readOnce({ tailOffset: 0 }, {}));
+  async tail(stop?: AbortSignal): Promise<number> {
+    const { records, tail } = await this.#client.retry(() => this.#readOnce({ tailOffset: 0 }, { stop }), stop);
     const next = records[0]?.seqNum ?? tail;
     if (next === undefined) throw new Error(`Leat has not reported the tail of ${JSON.stringify(this.name)}.`);
     return next;

@@ -120,6 +120,28 @@ test("a follower repeats a read that breaks after it has waited for longer than 
   assert.ok(waitedMs > 0, "the fault was not applied");
 });
 
+test("a follower learns a wait that fits its gateway, and reports no outage", async (context) => {
+  const { options, store } = await setUp(1);
+  const warn = context.mock.method(console, "warn", () => {});
+  const now = performance.now.bind(performance);
+  const send = fetch;
+  let cuts = 0;
+  context.mock.method(performance, "now", () => now() + 15_000 * cuts);
+  context.mock.method(globalThis, "fetch", async (request: Request, init: RequestInit) => {
+    const waitSecs = Number(new URL(request.url).searchParams.get("wait"));
+    if (waitSecs >= 15) {
+      cuts++;
+      return new Response("<html>", { status: 524 });
+    }
+    if (waitSecs > 0) await store.appendToStream("a", added(2));
+    return send(request, init);
+  });
+  const consumer = getLeatEventStore(options).consumer<Added>();
+  consumer.reactor({ processorId: "test", eachMessage: () => {}, stopAfter: ({ data }: Added) => data.n === 2 });
+  await consumer.start();
+  assert.deepEqual([cuts, warn.mock.callCount()], [2, 0]);
+});
+
 test("a consumer does not skip an event whose transaction has failed", async () => {
   const { store } = await setUp(1, 2);
   const failures = ["handler", "commit"];

@@ -2,10 +2,13 @@
 
 import os
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from tempfile import TemporaryDirectory
 from unittest import skipUnless
+from unittest.mock import patch
+from urllib.parse import parse_qsl, urlsplit
 
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
@@ -24,7 +27,9 @@ from eventsourcing.system import (
     System,
 )
 from eventsourcing.tests.projection import Counters
-from support import WAIT_SECONDS, LeatCase, call, wait_until
+from leat_events.connections import Connections
+from leat_events.transport import Response
+from support import EVENTS, WAIT_SECONDS, LeatCase, call, wait_until
 
 
 class FollowingCounters(Counters, Follower):
@@ -80,6 +85,32 @@ class Notifications(LeatCase):
             rest = pool.submit(list, subscription)
             self.assertRaisesRegex(DataError, "beyond the end", next, recorder.subscribe(gt=50))
         self.assertEqual(rest.result(), [])
+
+    def test_a_subscription_learns_a_wait_that_fits_its_gateway(self):
+        send, clock, cuts = Connections.send, time.monotonic, []
+
+        async def send_through_gateway(connections, message):
+            wait = int(dict(parse_qsl(urlsplit(message.target).query)).get("wait", 0))
+            if wait >= 5:
+                cuts.append(wait)
+                return Response(524, "<html>", {})
+            if wait > 0:
+                save(recorder, "a", 2)
+            return await send(connections, message)
+
+        for module in ("leat_eventsourcing", EVENTS):
+            cuts.clear()
+            factory = self.new_factory(module.replace(".", "_"), PERSISTENCE_MODULE=module)
+            recorder = factory.application_recorder()
+            save(recorder, "a", 1)
+            with (
+                self.subTest(module=module),
+                self.assertNoLogs("leat_events"),
+                patch.object(Connections, "send", send_through_gateway),
+                patch("time.monotonic", lambda: clock() + 5 * len(cuts)),
+                recorder.subscribe(gt=recorder.max_notification_id()) as subscription,
+            ):
+                self.assertEqual((next(subscription).originator_version, len(cuts)), (2, 2))
 
     def test_a_new_feed_has_the_earlier_events_and_infinite_retention(self):
         call("POST", "basins", {"basin": self.basin})

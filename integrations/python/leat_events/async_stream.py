@@ -3,7 +3,7 @@
 import os
 import re
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
@@ -33,6 +33,7 @@ from .common.types import (
 from .errors import LeatError, UnknownOutcomeError
 from .events.append import MetadataOption, check_events, common_metadata, prepared, with_first_id
 from .events.define import EventTypes
+from .events.iteration import AsyncIteration
 from .events.pace import Pace
 from .events.past import AsOf, check_before, cursor_at
 from .events.queries import check_cursor, without_copied_tag
@@ -78,7 +79,7 @@ class AsyncEventStream(Handlers):
     """A client of one stream for asyncio, with the options and methods of `EventStream`, which describes them.
 
     Share it between tasks. A call that is cancelled leaves it usable, and `unknown_outcome` tells whether that call may
-    have stored its events.
+    have stored its events. Any task may call `aclose` on an iterator, also while another one waits for its next item.
     """
 
     def __init__(
@@ -244,12 +245,14 @@ class AsyncEventStream(Handlers):
         batch = await self.read(query, limit=1, backwards=True, as_of=as_of)
         return batch.events[0] if batch.events else None
 
-    def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> AsyncIterator[Batch[D]]:
+    def catch_up(
+        self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None
+    ) -> AsyncGenerator[Batch[D], None]:
         """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
 
         Raises what `read` does, during the iteration.
         """
-        return Batches(Reader(self._routes, query), check_cursor(after))
+        return AsyncIteration(self._routes.api, Batches(Reader(self._routes, query), check_cursor(after)))
 
     def follow(
         self,
@@ -257,7 +260,7 @@ class AsyncEventStream(Handlers):
         *,
         after: Cursor | None = None,
         interval: timedelta | float | None = None,
-    ) -> AsyncIterator[Batch[D]]:
+    ) -> AsyncGenerator[Batch[D], None]:
         """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed.
 
         `interval` is the pause in seconds between two requests at the end of the stream. Without it, a request always
@@ -269,7 +272,8 @@ class AsyncEventStream(Handlers):
             async for events, cursor in shop.follow([{"types": ["paid"]}], after=saved_cursor):
                 print(events)
         """
-        return Following(Reader(self._routes, query), check_cursor(after), Pace(self._routes.api, interval))
+        batches = Following(Reader(self._routes, query), check_cursor(after), Pace(self._routes.api, interval))
+        return AsyncIteration(self._routes.api, batches)
 
     async def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
         """Returns the current state of a model. The caller may change it.
@@ -298,7 +302,7 @@ class AsyncEventStream(Handlers):
         interval: timedelta | float | None = None,
         on_offline: Callable[[LeatError], object] | None = None,
         on_online: Callable[[], object] | None = None,
-    ) -> AsyncIterator[A]:
+    ) -> AsyncGenerator[A, None]:
         """Yields the state of a model, and then each different one, also after an erasure, until the client is closed.
 
         `on_offline` and `on_online` may be coroutine functions.
@@ -312,7 +316,9 @@ class AsyncEventStream(Handlers):
         if not isinstance(model, Model):
             raise TypeError(f"watch needs a Model, but got {model!r}")
         pace = Pace(self._routes.api, interval)
-        return Watch(self._routes, self._states, self._states.identify(model), pace, Listeners(on_offline, on_online))
+        listeners = Listeners(on_offline, on_online)
+        states = Watch[A](self._routes, self._states, self._states.identify(model), pace, listeners)
+        return AsyncIteration(self._routes.api, states)
 
     async def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.

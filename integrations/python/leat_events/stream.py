@@ -1,6 +1,6 @@
 """The blocking client of one stream. It runs the methods of the client for asyncio without an event loop."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from datetime import timedelta
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
@@ -25,6 +25,7 @@ from .common.types import (
 from .errors import LeatError, UnknownOutcomeError
 from .events.append import MetadataOption
 from .events.define import EventTypes
+from .events.iteration import Iteration
 from .events.past import AsOf
 from .events.routes import DEFAULT_EXTRA_READS
 from .memory import MemoryStore
@@ -49,6 +50,8 @@ class BlockingCore(AsyncEventStream):
 
 class EventStream(Handlers):
     """A client of one stream. Share it between threads: it has the connections, the states and the turns.
+
+    Any thread may call `close` on an iterator, also while another one waits for its next item.
 
     Each request can fail with a `LeatError`, such as `no_answer`, `permission_denied`, `stream_not_found` or `closed`.
     """
@@ -181,14 +184,16 @@ class EventStream(Handlers):
         """
         return finish(self._core.last(query, as_of=as_of))
 
-    def catch_up(self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None) -> Iterator[Batch[D]]:
+    def catch_up(
+        self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None
+    ) -> Generator[Batch[D], None, None]:
         """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
 
         It requests the next batch while you handle the present one.
 
         Raises what `read` does, during the iteration.
         """
-        return each_of(self._core.catch_up(query, after=after))
+        return Iteration(self._core.catch_up(query, after=after))
 
     def follow(
         self,
@@ -196,7 +201,7 @@ class EventStream(Handlers):
         *,
         after: Cursor | None = None,
         interval: timedelta | float | None = None,
-    ) -> Iterator[Batch[D]]:
+    ) -> Generator[Batch[D], None, None]:
         """Yields the events that match in batches of up to 1,000, and waits for more until the client is closed.
 
         `interval` is the pause in seconds between two requests at the end of the stream. Without it, a request always
@@ -208,7 +213,7 @@ class EventStream(Handlers):
             for events, cursor in shop.follow([{"types": ["paid"]}], after=saved_cursor):
                 print(events)
         """
-        return each_of(self._core.follow(query, after=after, interval=interval))
+        return Iteration(self._core.follow(query, after=after, interval=interval))
 
     def state(self, model: Model[A], *, as_of: AsOf | None = None) -> A:
         """Returns the current state of a model. The caller may change it.
@@ -230,7 +235,7 @@ class EventStream(Handlers):
         interval: timedelta | float | None = None,
         on_offline: Callable[[LeatError], object] | None = None,
         on_online: Callable[[], object] | None = None,
-    ) -> Iterator[A]:
+    ) -> Generator[A, None, None]:
         """Yields the state of a model, and then each different one, also after an erasure, until the client is closed.
 
         It outlasts outages. It calls `on_offline` when one begins, or else logs a warning, and `on_online` when the
@@ -242,7 +247,7 @@ class EventStream(Handlers):
             for cents in bank.watch(balance, interval=5):
                 print(cents)
         """
-        return each_of(self._core.watch(model, interval=interval, on_offline=on_offline, on_online=on_online))
+        return Iteration(self._core.watch(model, interval=interval, on_offline=on_offline, on_online=on_online))
 
     def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
@@ -519,15 +524,3 @@ class EventStream(Handlers):
         Raises `ValueError` for a query for all events, `LeatError` with `permission_denied`, and what `state` does.
         """
         return finish(self._core.link(query, expires_in=expires_in))
-
-
-def each_of(items: AsyncIterator[A]) -> Iterator[A]:
-    async def next_item() -> A:
-        return await anext(items)
-
-    while True:
-        try:
-            item = finish(next_item())
-        except StopAsyncIteration:
-            return
-        yield item

@@ -146,6 +146,22 @@ class Stopping(TestCase):
         in_short_pages(self, {1: hang, 3: hang, 5: hang})
         asyncio.run(main())
 
+    def test_aclose_cancels_the_early_request_for_which_another_task_waits(self):
+        async def hang(_):
+            await asyncio.Future()
+
+        async def main():
+            batches = AsyncEventStream(self.store, "test-basin", "shop").catch_up()
+            await anext(batches)
+            waiting = asyncio.ensure_future(anext(batches, None))
+            await asyncio.sleep(0)
+            await batches.aclose()
+            self.assertIsNone(await asyncio.wait_for(waiting, WAIT_SECONDS))
+            self.assertEqual((asyncio.all_tasks(), afters), ({asyncio.current_task()}, [None, "1"]))
+
+        afters = in_short_pages(self, {1: hang})
+        asyncio.run(main())
+
     def test_a_failure_that_nobody_needs_is_not_logged(self):
         async def main():
             async for _ in AsyncEventStream(self.store, "test-basin", "shop").catch_up():

@@ -1,17 +1,19 @@
-"""Watches models and follows at intervals, also through outages in simulated time."""
+"""Watches models and follows at intervals, also through outages and gateways in simulated time."""
 
 import asyncio
 import json
 import time
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, suppress
 from dataclasses import make_dataclass
 from pathlib import Path
 from random import Random
+from threading import Event as ThreadEvent
 from unittest import TestCase
 from unittest.mock import patch
 
 from simulation import in_lockstep, simulate, wait_for
-from support import ClientCase, call, everywhere, needs_leat, recorded_requests
+from support import TIMEOUT_SECONDS, WAIT_SECONDS, ClientCase, call, everywhere, needs_leat, recorded_requests
 
 from leat_events import AsyncEventStream, Event, EventStream, LeatError, MemoryStore, Model, event_type
 from leat_events.http.connections import Response
@@ -148,12 +150,23 @@ class World:
         self.seen = []
         self.targets = []
         self.fault = None
+        # The timeout of a gateway, its way to fail, and the times at which it has failed.
+        self.gateway = None
+        self.cuts = []
         self._sender = getattr(self.client, "_core", self.client)._routes.api._sender
         self._sender.send = self._send
 
     async def _send(self, message):
         self.targets.append(message.target)
-        return await (self.fault() if self.fault else MemorySender.send(self._sender, message))
+        if self.fault:
+            return await self.fault()
+        if not self.gateway or "wait=" not in message.target:
+            return await MemorySender.send(self._sender, message)
+        seconds, failure = self.gateway
+        with suppress(TimeoutError):
+            return await asyncio.wait_for(MemorySender.send(self._sender, message), seconds)
+        self.cuts.append(time.monotonic())
+        return await failure()
 
     def collect(self, items):
         async def run():
@@ -280,3 +293,160 @@ class InSimulatedTime(TestCase):
 
         for kind in (EventStream, AsyncEventStream):
             simulated(story, kind)
+
+
+FOLLOWERS = [("watch", SUM), ("follow", LIST)]
+
+
+class BehindAGateway(TestCase):
+    def test_a_follower_learns_a_wait_that_fits(self):
+        async def story(world, method, subject, seconds, failure):
+            world.gateway = seconds, failure
+            world.collect(getattr(world.client, method)(subject))
+            await asyncio.sleep(120)
+            await world.backend.append(added(2))
+            await asyncio.sleep(0.05 if seconds > 1 else 1.05)
+            self.assertEqual((len(world.seen), len(world.cuts)), (2, 2))
+            self.assertLessEqual(len(world.targets), 8 + 120 / max(seconds / 2, 1))
+
+        failures = [*(answer(status, "<html>") for status in (524, 504, 503, 502, 408)), lose]
+        for method, subject in FOLLOWERS:
+            for seconds, failure in zip((6.99, 5, 3, 2, 1, 0.1), failures, strict=True):
+                with self.subTest(method=method, seconds=seconds), self.assertNoLogs("leat_events"):
+                    simulated(story, AsyncEventStream, method, subject, seconds, failure)
+
+    def test_a_follower_tries_the_full_wait_ever_more_rarely_and_keeps_it_once_it_may(self):
+        async def story(world):
+            world.gateway = 6, lose
+            world.collect(world.client.follow(LIST))
+            await asyncio.sleep(2_400)
+            self.assertEqual([at // 600 for at in world.cuts], [0, 0, 1, 3])
+            world.gateway = None
+            await asyncio.sleep(2_400)
+            self.assertIn("wait=7", world.targets[-1])
+
+        simulated(story, AsyncEventStream)
+
+    def test_one_restart_does_not_shorten_the_wait_of_several_followers(self):
+        async def story(world):
+            world.gateway = 0.5, lose
+            for method, subject in FOLLOWERS:
+                world.collect(getattr(world.client, method)(subject))
+            await asyncio.sleep(0.1)
+            world.gateway = None
+            await asyncio.sleep(10)
+            self.assertEqual(len(world.cuts), 2)
+            self.assertIn("wait=7", world.targets[-1])
+
+        simulated(story, AsyncEventStream)
+
+    def test_an_outage_is_reported_and_ends_a_follower_within_its_timeout(self):
+        async def time_out():
+            await asyncio.sleep(4)
+            return Response(504, "<html>", {})
+
+        async def story(world):
+            world.collect(world.client.watch(SUM, on_offline=lambda _: world.seen.append("offline")))
+            following = world.collect(world.client.follow(LIST))
+            await asyncio.sleep(6)
+            world.fault = time_out
+            # The next waits begin after 7 s.
+            await asyncio.sleep(9.1)
+            self.assertEqual(world.seen[2:], ["offline"])
+            await asyncio.sleep(28)
+            self.assertEqual(following.exception().status, 504)
+
+        with self.assertLogs("leat_events"):
+            simulated(story, AsyncEventStream)
+
+
+ITERATORS = [
+    lambda client: client.watch(SUM, on_offline=lambda _: None),
+    lambda client: client.watch(SUM, interval=5, on_offline=lambda _: None),
+    lambda client: client.follow(LIST),
+    lambda client: client.follow(LIST, interval=5),
+    lambda client: client.catch_up(LIST),
+]
+
+
+class ClosingAnIterator(TestCase):
+    def test_aclose_ends_the_call_of_another_task_at_once_and_nothing_further_is_sent(self):
+        async def story(world, open_items, fault):
+            world.fault = fault
+            items = open_items(world.client)
+            collecting = world.collect(items)
+            await asyncio.sleep(1)
+            sent = len(world.targets)
+            await items.aclose()
+            await asyncio.wait_for(collecting, 0.001)
+            self.assertEqual(asyncio.all_tasks(), {asyncio.current_task()})
+            self.assertIsNone(await anext(items, None))
+            await asyncio.sleep(60)
+            self.assertEqual(len(world.targets), sent)
+            world.fault = None
+            self.assertEqual(await world.client.state(SUM), 1)
+
+        for number, open_items in enumerate(ITERATORS):
+            for fault in (None, lose, hang):
+                with self.subTest(number=number, fault=fault):
+                    simulated(story, AsyncEventStream, open_items, fault)
+
+    def test_an_iterator_that_is_closed_before_its_first_item_sends_nothing(self):
+        async def story(world, open_items):
+            async with aclosing(open_items(world.client)) as closed:
+                thrown = open_items(world.client)
+            with self.assertRaises(KeyError):
+                await thrown.athrow(KeyError())
+            self.assertEqual((await anext(closed, None), await anext(thrown, None), world.targets), (None, None, []))
+
+        for open_items in ITERATORS:
+            simulated(story, AsyncEventStream, open_items)
+
+    def test_a_listener_can_close_its_watch_and_go_on_using_the_client(self):
+        async def story(world):
+            async def give_up(_):
+                await states.aclose()
+                world.fault = None
+                world.seen.append(await world.client.state(SUM))
+
+            world.fault = lose
+            states = world.client.watch(SUM, on_offline=give_up)
+            await world.collect(states)
+            self.assertEqual(world.seen, [1])
+
+        simulated(story, AsyncEventStream)
+
+    def test_close_ends_the_call_of_another_thread_whose_request_hangs(self):
+        store = MemoryStore()
+        stream = self.enterContext(EventStream(store, "test-basin", "shop", timeout=TIMEOUT_SECONDS))
+        stream.set_up()
+        stream.append(added(1))
+        sent, released = ThreadEvent(), ThreadEvent()
+        self.addCleanup(released.set)
+
+        async def hold(*_):
+            sent.set()
+            released.wait(2 * WAIT_SECONDS)
+            await lose()
+
+        for number, open_items in enumerate(ITERATORS):
+            with self.subTest(number=number), patch.object(MemorySender, "send", hold), ThreadPoolExecutor() as pool:
+                sent.clear()
+                items = open_items(stream)
+                collecting = pool.submit(list, items)
+                self.assertTrue(sent.wait(WAIT_SECONDS))
+                items.close()
+                self.assertEqual((collecting.result(WAIT_SECONDS), list(items)), ([], []))
+        self.assertEqual(stream.state(SUM), 1)
+
+    def test_close_ends_the_pause_of_another_thread(self):
+        async def story(world, open_items):
+            items = open_items(world.client)
+            collecting = world.collect(items)
+            await asyncio.sleep(1)
+            items.close()
+            await asyncio.wait_for(collecting, 0.001)
+            self.assertEqual(len(world.targets), 1)
+
+        for open_items in (ITERATORS[1], ITERATORS[3]):
+            simulated(story, EventStream, open_items)

@@ -2,6 +2,7 @@
 
 import type { CommandClient } from "./commands/command.js";
 import { decide } from "./commands/decide.js";
+import { abortable } from "./common/iteration.js";
 import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
@@ -147,7 +148,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /**
    * Yields the current state of a model, and then each different one, also after an erasure or a restore. It outlasts
-   * outages, and ends when the signal aborts. On Lambda, set `intervalMs`.
+   * outages, and ends at once with the signal or with `return()`. On Lambda, set `intervalMs`.
    *
    * @example
    * for await (const cents of bank.watch(wallet("ann"), { intervalMs: 5_000, signal })) show(cents);
@@ -252,27 +253,21 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    */
   catchUp(query: Query<E["type"]> = [], options: ReadOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
     this.#warnAboutUnknown("catchUp", options);
-    return this.#reads.batches(query, options) as AsyncGenerator<Batch<E, OnErased>, void>;
+    const { after } = options;
+    const batches = abortable(options.signal, (signal) => this.#reads.batches(query, { after, signal }));
+    return batches as AsyncGenerator<Batch<E, OnErased>, void>;
   }
 
   /**
-   * Yields the events that match in batches of up to 1,000, and waits for more. It ends when the signal aborts.
-   * On Lambda, set `intervalMs`.
+   * Yields the events that match in batches of up to 1,000, and waits for more. It ends at once with the signal or with
+   * `return()`. On Lambda, set `intervalMs`.
    *
    * @example
    * for await (const { events } of shop.follow([{ tags: ["show:1"] }], { signal })) show(events);
    * @throws {LeatError} with the codes of {@link read}. After `no_answer`, continue after the last cursor.
    */
-  async *follow(query: Query<E["type"]> = [], options: FollowOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
-    this.#warnAboutUnknown("follow", options);
-    const { intervalMs } = options;
-    checkInterval(intervalMs);
-    const pace = intervalMs ? { intervalMs } : { waitSecs: WAIT_SECS };
-    try {
-      yield* this.#reads.batches(query, options, pace) as AsyncGenerator<Batch<E, OnErased>, void>;
-    } catch (error) {
-      if (!options.signal?.aborted) throw error;
-    }
+  follow(query: Query<E["type"]> = [], options: FollowOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
+    return abortable(options.signal, (signal) => this.#follow(query, options, signal));
   }
 
   /**
@@ -495,6 +490,18 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const folded = await states.read(model, { signal: options.signal });
     await states.keep(folded, options.signal);
     return { ...link, start: startOf(folded, this.#client.options) };
+  }
+
+  async *#follow(query: Query, options: FollowOptions, signal: AbortSignal): AsyncGenerator<Batch<E, OnErased>, void> {
+    this.#warnAboutUnknown("follow", options);
+    const { after, intervalMs } = options;
+    checkInterval(intervalMs);
+    const pace = intervalMs ? { intervalMs } : { waitSecs: WAIT_SECS };
+    try {
+      yield* this.#reads.batches(query, { after, signal }, pace) as AsyncGenerator<Batch<E, OnErased>, void>;
+    } catch (error) {
+      if (!signal.aborted) throw error;
+    }
   }
 
   #warnAboutUnknown(method: LenientMethod, options: object | undefined): void {

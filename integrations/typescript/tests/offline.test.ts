@@ -1,14 +1,16 @@
-// Intervals, outages and the expiry of links, in simulated time.
+// Intervals, outages, gateways, the expiry of links and the end of iterators, in simulated time.
 
 import assert from "node:assert/strict";
+import { getEventListeners, once } from "node:events";
 import { readFileSync } from "node:fs";
+import { Readable } from "node:stream";
 import { test } from "node:test";
 import type { TestContext } from "node:test";
 import { EventStream } from "leat-events";
-import type { Model, Options, WatchOptions } from "leat-events";
+import type { LeatError, Model, Options, WatchOptions } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { Simulation } from "./simulation.js";
-import { added, lose, MINE, refuse } from "./support.js";
+import { added, gate, lose, MINE, refuse } from "./support.js";
 import type { Added, Fault } from "./support.js";
 
 const MINUTE_MS = 60_000;
@@ -54,8 +56,37 @@ class World extends Simulation {
     return new EventStream<Added>({ ...(await this.backend.link(sum)), fetch, ...BUILD, ...options });
   }
 
+  /** Lets a gateway end each request that takes this long. Returns a list that gets the times at which it does. */
+  limitRequests(limitMs: number, failure: () => Promise<Response>): number[] {
+    const cuts: number[] = [];
+    this.fault = (forward) =>
+      new Promise((resolve, reject) => {
+        const timer = setTimeout(() => {
+          cuts.push(this.nowMs);
+          resolve(failure());
+        }, limitMs);
+        void forward()
+          .then(resolve, reject)
+          .finally(() => clearTimeout(timer));
+      });
+    return cuts;
+  }
+
+  /** Notes the sum of the events after each batch, and the error that ends them. */
+  async follow(page: EventStream<Added>): Promise<void> {
+    let total = 0;
+    try {
+      for await (const { events } of page.follow(MINE, { signal: this.stop.signal })) {
+        for (const { data } of events) total += data;
+        this.seen.push(total);
+      }
+    } catch (error) {
+      this.seen.push(error);
+    }
+  }
+
   /** Notes the states, and the error that ends them. */
-  async watch(page: EventStream<Added>, options: WatchOptions): Promise<void> {
+  async watch(page: EventStream<Added>, options: WatchOptions = {}): Promise<void> {
     try {
       for await (const state of page.watch(sum, { ...options, signal: this.stop.signal })) this.seen.push(state);
     } catch (error) {
@@ -157,6 +188,35 @@ simulated("a watch fails if its expired link cannot be renewed", async (world) =
   }
 });
 
+test("a link that expires on its way is renewed again, but not for ever, and no other link is", async (context) => {
+  let nowMs = 0;
+  context.mock.method(Date, "now", () => nowMs);
+  const cases = [
+    { lifetimesSecs: [1, 1, 60], outcome: "read" },
+    { lifetimesSecs: [1, 1, 1], outcome: "authn" },
+    { lifetimesSecs: [-1], outcome: "authn" },
+    { lifetimesSecs: [60], isRevoked: true, outcome: "authn" },
+  ];
+  for (const { lifetimesSecs, isRevoked, outcome } of cases) {
+    let exp = 0;
+    const renewLink = async () => {
+      exp = nowMs / 1_000 + lifetimesSecs.shift()!;
+      return { link: `a.${Buffer.from(JSON.stringify({ exp })).toString("base64url")}.b` };
+    };
+    const fetch = async () => {
+      nowMs += 1_000;
+      if (isRevoked || nowMs >= 1_000 * exp) return refuse(401, "authn")();
+      return Response.json({ events: [], head: null, history: null, oldest: 0, has_more: false });
+    };
+    const page = new EventStream({ url: "http://a.invalid", basin: "b", stream: "c", link: "d", renewLink, fetch });
+    const result = await page.read().then(
+      () => "read",
+      ({ code }: LeatError) => code,
+    );
+    assert.deepEqual([result, lifetimesSecs], [outcome, []]);
+  }
+});
+
 const BACKENDS = {
   "is down": lose,
   hangs: () => new Promise<never>(() => {}),
@@ -240,4 +300,171 @@ simulated("calls that repeat their requests warn early, and once in each outage"
     await calls;
     assert.equal(world.warnings.length, outage);
   }
+});
+
+const html = (status: number) => async () => new Response("<html>Timeout</html>", { status });
+const GATEWAYS: [limitMs: number, failure: () => Promise<Response>][] = [
+  [19_999, html(504)],
+  [15_000, html(524)],
+  [10_000, async () => Response.json({ code: 504, message: "upstream request timeout" }, { status: 504 })],
+  [5_000, html(502)],
+  [3_000, html(408)],
+  [2_000, lose],
+  [1_000, html(503)],
+  [100, lose],
+];
+
+for (const method of ["watch", "follow"] as const) {
+  for (const [limitMs, failure] of GATEWAYS) {
+    simulated(`${method} learns a wait that fits a gateway with a timeout of ${limitMs} ms`, async (world) => {
+      const cuts = world.limitRequests(limitMs, failure);
+      void world[method](await world.page());
+      await world.sleep(3 * MINUTE_MS);
+      await world.backend.append(added(2));
+      await world.sleep(limitMs > 1_000 ? 50 : 1_050);
+      assert.deepEqual([world.seen, world.warnings, cuts.length], [[1, 3], [], 2]);
+      const cycleMs = Math.max(limitMs / 2, 1_000);
+      assert.ok(world.requests.length <= 6 + (3 * MINUTE_MS) / cycleMs, String(world.requests.length));
+    });
+  }
+
+  simulated(`${method} outlasts links that expire during each wait, until it gets none`, async (world) => {
+    const lifetimeMs = 3_000;
+    let expiresAtMs = lifetimeMs;
+    let hasAccess = true;
+    const renewLink = async () => {
+      expiresAtMs = world.nowMs + lifetimeMs;
+      return hasAccess ? world.backend.link(sum) : null;
+    };
+    const expiry = () => world.sleep(expiresAtMs - world.nowMs).then(refuse(401, "authn"));
+    world.fault = (forward) => Promise.race([forward(), expiry()]);
+    void world[method](await world.page({ renewLink }));
+    await world.sleep(MINUTE_MS + 100);
+    await world.backend.append(added(2));
+    await world.sleep(100);
+    assert.deepEqual([world.seen, world.warnings], [[1, 3], []]);
+    assert.ok(world.requests.length <= 3 + (2 * MINUTE_MS) / lifetimeMs, String(world.requests.length));
+    hasAccess = false;
+    await world.sleep(lifetimeMs);
+    assert.equal((world.seen as unknown[] as LeatError[])[2]?.code, "authn");
+  });
+}
+
+simulated("a follower tries the full wait ever more rarely, and keeps it once the gateway allows it", async (world) => {
+  const cuts = world.limitRequests(15_000, html(504));
+  void world.follow(await world.page());
+  await world.sleep(80 * MINUTE_MS);
+  assert.deepEqual(
+    cuts.map((atMs) => Math.floor(atMs / (10 * MINUTE_MS))),
+    [0, 0, 1, 3, 7],
+  );
+  world.fault = undefined;
+  await world.sleep(80 * MINUTE_MS);
+  assert.equal(world.requests.at(-1)?.get("wait"), "20");
+});
+
+simulated("restarts that cut off all followers of a client do not shorten their wait", async (world) => {
+  const page = await world.page();
+  let restart = gate();
+  world.fault = (forward) => Promise.race([forward(), restart.opened.then(lose)]);
+  void world.follow(page);
+  void world.watch(page);
+  for (let count = 0; count < 3; count++) {
+    await world.sleep(MINUTE_MS + 500);
+    restart.open();
+    restart = gate();
+  }
+  await world.sleep(1_000);
+  const waits = new Set(world.requests.map((parameters) => parameters.get("wait")));
+  assert.deepEqual([waits, world.warnings], [new Set([null, "20"]), []]);
+});
+
+simulated("an outage behind a gateway is reported, and ends a follower within its timeout", async (world) => {
+  const page = await world.page();
+  void world.watch(page, { onOffline: () => world.seen.push("offline") });
+  void world.follow(page);
+  await world.sleep(19_000);
+  world.fault = () => world.sleep(10_000).then(html(504));
+  // The next waits begin after 20 s.
+  await world.sleep(21_100);
+  assert.deepEqual(world.seen, [1, 1, "offline"]);
+  // The first failure came after 30 s.
+  await world.sleep(20_100);
+  assert.equal((world.seen as unknown[] as LeatError[])[3]?.status, 504);
+  assert.match(world.warnings.join(), /keeps failing/);
+});
+
+simulated("a watch reports a failure that Leat itself has answered, however brief it is", async (world) => {
+  void world.watch(await world.page(), { onOffline: () => world.seen.push("offline") });
+  await world.sleep(100);
+  world.fault = () => {
+    world.fault = undefined;
+    return refuse(503, "unavailable")();
+  };
+  await world.sleep(21_000);
+  assert.deepEqual(world.seen, [1, "offline"]);
+});
+
+type Items = AsyncGenerator<unknown, void>;
+const never = () => new Promise<never>(() => {});
+const ITERATORS: Record<string, (page: EventStream<Added>) => Items> = {
+  watch: (page) => page.watch(sum, { onOffline: () => {} }),
+  "watch with an interval": (page) => page.watch(sum, { intervalMs: 5_000, onOffline: () => {} }),
+  "watch whose listener hangs": (page) => page.watch(sum, { onOffline: never }),
+  follow: (page) => page.follow(MINE),
+  "follow with an interval": (page) => page.follow(MINE, { intervalMs: 5_000 }),
+  catchUp: (page) => page.catchUp(MINE),
+};
+const ENDINGS: Record<string, (items: Items) => Promise<unknown>> = {
+  return: async (items) => assert.deepEqual(await items.return(), { done: true, value: undefined }),
+  throw: (items) => assert.rejects(items.throw(new RangeError()), RangeError),
+  dispose: (items) => Reflect.get(items, Reflect.get(Symbol, "asyncDispose")).call(items),
+};
+const SITUATIONS: Record<string, Fault | undefined> = {
+  "a quiet stream": undefined,
+  "an outage": lose,
+  "a request that hangs": hang,
+  "a fetch that ignores its signal": never,
+};
+
+for (const [name, open] of Object.entries(ITERATORS)) {
+  simulated(`${name} ends at once while next() is pending, and sends nothing further`, async (world) => {
+    for (const [ending, end] of Object.entries(ENDINGS)) {
+      for (const [situation, fault] of Object.entries(SITUATIONS)) {
+        const running = new Set<AbortSignal>();
+        world.fault = (forward, signal) => {
+          running.add(signal);
+          return (fault?.(forward, signal) ?? forward()).finally(() => running.delete(signal));
+        };
+        const items = open(await world.page());
+        if (!fault) await items.next();
+        const pending = [items.next(), items.next()];
+        await world.sleep(1_000);
+        const before = [world.nowMs, world.requests.length];
+        await end(items);
+        const steps = await Promise.all([...pending, items.next()]);
+        const endedAtMs = world.nowMs;
+        const isOver = steps.every(({ done }) => done) && [...running].every(({ aborted }) => aborted);
+        await world.sleep(MINUTE_MS);
+        assert.deepEqual([isOver, endedAtMs, world.requests.length], [true, ...before], `${ending} in ${situation}`);
+      }
+    }
+  });
+
+  simulated(`${name} sends nothing if it has ended before its first next()`, async (world) => {
+    for (const end of Object.values(ENDINGS)) {
+      const items = open(await world.page());
+      await end(items);
+      assert.deepEqual([(await items.next()).done, world.requests], [true, []]);
+    }
+  });
+}
+
+simulated("a stream of Node ends its watch when it is destroyed, which releases the signal", async (world) => {
+  const { signal } = world.stop;
+  const body = Readable.from((await world.page()).watch(sum, { signal })).resume();
+  await world.sleep(100);
+  await once(body.destroy(), "close");
+  await world.sleep(MINUTE_MS);
+  assert.deepEqual([world.requests.length, getEventListeners(signal, "abort")], [2, []]);
 });

@@ -158,6 +158,8 @@ export async function appendEvents(stream, body) {
 const WAIT_SECS = 20
 /** Time between two such reads, so that a busy stream does not cause a request for each append. */
 const COLLECT_MS = 200
+/** Time between two reads behind a gateway that allows no wait of a second. */
+const POLL_MS = 1_000
 /** Time between two checks of whether a hidden tab is shown again. */
 const HIDDEN_MS = 250
 
@@ -166,10 +168,38 @@ const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 /** Whether the same request may succeed later. */
 export const isTemporary = ({ status }) => status === undefined || status === 0 || status === 408 || status === 429 || status >= 500
 
+/**
+ * Returns a function for the reads of one follower that wait, which passes the seconds to `send`.
+ * If a gateway cuts off two of them in a row, later ones wait for three quarters of that time.
+ */
+function longPolls() {
+  let waitSecs = WAIT_SECS
+  let cutAfterMs = null
+  return async (send) => {
+    if (waitSecs === 0) await pause(POLL_MS)
+    const start = performance.now()
+    try {
+      const result = await send(waitSecs)
+      if (performance.now() - start >= cutAfterMs) cutAfterMs = null
+      return result
+    } catch (error) {
+      if (error.status === 429) throw error
+      const heldMs = performance.now() - start
+      if (cutAfterMs !== null && waitSecs > 0) {
+        const fittingSecs = Math.floor((0.75 * Math.max(heldMs, cutAfterMs)) / 1_000)
+        waitSecs = Math.min(fittingSecs, waitSecs - 1)
+      }
+      cutAfterMs = heldMs
+      throw error
+    }
+  }
+}
+
 /** Yields the batches of a stream from a sequence number on, for ever. */
 export function follow(stream, next, { onstate, ...options }) {
+  const longPoll = longPolls()
   async function* connect() {
-    for await (const batch of isDurable(stream) ? poll(stream, next, options) : events(stream, next, options)) {
+    for await (const batch of isDurable(stream) ? poll(stream, next, options, longPoll) : events(stream, next, options)) {
       if (batch.records?.length) next = Number(batch.records.at(-1).seq_num) + 1
       yield batch
     }
@@ -179,10 +209,12 @@ export function follow(stream, next, { onstate, ...options }) {
 
 /** Yields the pages of a query after a position, for ever. */
 export function followEvents(source, query, { after, history }, onstate) {
+  const longPoll = longPolls()
+  const send = (wait) => readEvents(source, query, { after, history, wait })
   async function* connect() {
     // The first request does not wait, so that a connection that works again shows at once.
-    for (let wait = 0; !source.signal.aborted; wait = WAIT_SECS) {
-      const page = await readEvents(source, query, { after, history, wait })
+    for (let isFirst = true; !source.signal.aborted; isFirst = false) {
+      const page = await (isFirst ? send(0) : longPoll(send))
       after = page.next
       history = page.history
       yield page
@@ -240,10 +272,11 @@ async function* events(stream, next, options) {
   }
 }
 
-/** Reads again and again; each request waits for records. */
-async function* poll(stream, next, options) {
-  while (!options.signal.aborted) {
-    const batch = await call("GET", ...reading(stream, { seq_num: next, clamp: true, wait: WAIT_SECS }, options))
+/** Reads again and again. Each request waits for records, except for the first, which shows that the connection works. */
+async function* poll(stream, next, options, longPoll) {
+  const send = (wait) => read(stream, { seq_num: next, clamp: true, wait }, options)
+  for (let isFirst = true; !options.signal.aborted; isFirst = false) {
+    const batch = await (isFirst ? send(0) : longPoll(send))
     if (batch.records.length) next = Number(batch.records.at(-1).seq_num) + 1
     yield batch
     if (batch.records.length) await pause(COLLECT_MS)

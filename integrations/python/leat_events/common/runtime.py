@@ -126,8 +126,9 @@ class InThread(Generic[T]):
         return self._result
 
     def cancel(self) -> None:
-        """Nothing can interrupt a blocking request, so this waits for its end."""
+        """Nothing can interrupt a blocking request, so this waits for its end. Other callers stop waiting."""
         was_cancelled, self._is_cancelled = self._is_cancelled, True
+        self._signal.set()
         if not was_cancelled and not sys.is_finalizing() and self._thread is not threading.current_thread():
             self._thread.join(CANCEL_SECONDS_MAX)
 

@@ -6,17 +6,19 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
 from email.utils import mktime_tz, parsedate_tz
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import quote, urlsplit
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from ..common.runtime import GUARD, Background, Runtime, Signal
 from ..common.surrogates import mended
 from ..errors import LeatError, is_indefinite
 from .connections import Message, Response, Sender
+from .long_poll import LongPolls
 from .pools import is_loopback
 from .throttling import THROTTLING
 
@@ -36,6 +38,20 @@ URL_QUERY_BYTES_MAX = 6_000
 SILENT_SECONDS = 2
 
 ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+
+STOP: ContextVar[threading.Event | None] = ContextVar("leat_stop", default=None)
+
+
+@contextmanager
+def stopped_by(stop: threading.Event | None) -> Iterator[None]:
+    """Within the block, `Api.interrupt` with this event ends each request and pause, also in a fold and its threads."""
+    outer = STOP.set(stop)
+    try:
+        yield
+    finally:
+        # The garbage collector ends an abandoned call in another context.
+        with suppress(ValueError):
+            STOP.reset(outer)
 
 
 def parse_object(text: str) -> Json | None:
@@ -95,6 +111,7 @@ class Api:
         # A read that waits for records must end before its connection counts as silent.
         self.wait_seconds = min(max(1, int(timeout / 4)), 60)
         self._sender = sender
+        self._long_polls = LongPolls(timeout / 2)
         self._headers = {} if token is None else {"authorization": f"Bearer {token}"}
         self._parse = parse
         self.namespace: str | None = None
@@ -105,7 +122,7 @@ class Api:
         self._closed_in: Hashable = None
         # The calls that wait, each with the event that stops it.
         self._waiting: dict[Signal, threading.Event | None] = {}
-        self._started = WeakSet[Background[Response]]()
+        self._started = WeakKeyDictionary[Background[Response], threading.Event | None]()
 
     @property
     def is_closed(self) -> bool:
@@ -122,15 +139,11 @@ class Api:
         self._was_closed = False
 
     async def close(self) -> None:
-        """Ends the calls that wait. A request that does not wait still gets its answer."""
+        """Ends the calls that wait, and the iterators. Any other request still gets its answer."""
         self._closed_in = self.runtime.scope()
         self._was_closed = True
         self._wake()
-        with GUARD:
-            started = list(self._started)
-        for background in started:
-            background.cancel()
-            await background.wait(None)
+        await self._cancel_started()
         await self._sender.close()
 
     def interrupt(self, stop: threading.Event) -> None:
@@ -138,10 +151,27 @@ class Api:
         stop.set()
         self._wake()
 
+    async def stop(self, stop: threading.Event) -> None:
+        """Like `interrupt`, but also cancels the requests that were started ahead with this event."""
+        self.interrupt(stop)
+        await self._cancel_started()
+
     async def exchange(self, request: Request, stop: threading.Event | None = None) -> Answer:
-        """Sends a request once."""
+        """Sends a request once. If a gateway cuts off its wait, it sends the request again without a wait."""
         self.check_open(stop)
-        response = await (request.transmit(request) if request.transmit else self.transmit(request, stop))
+        if not request.may_wait:
+            return await self._exchange(request)
+
+        async def send(wait_seconds: int | None) -> Answer:
+            self.check_open(None)
+            return await self._exchange(replace(request, query={**request.query, "wait": wait_seconds}))
+
+        # Also without an event of the caller, `close` must end the wait.
+        with stopped_by(stop or STOP.get() or threading.Event()):
+            return await self._long_polls.attempt(cast(int, request.query["wait"]), send, self.pause)
+
+    async def _exchange(self, request: Request) -> Answer:
+        response = await (request.transmit or self.transmit)(request)
         try:
             answer = self._answer_of(request, response)
         except LeatError as error:
@@ -151,18 +181,18 @@ class Api:
         self._has_warned = False
         return answer
 
-    async def transmit(self, request: Request, stop: threading.Event | None = None) -> Response:
+    async def transmit(self, request: Request) -> Response:
         """Sends a request once, and does not look at its response."""
         message = self._message_of(request)
-        if not request.may_wait:
+        if STOP.get() is None:
             return await self._sender.send(message)
-        return await self._send_until_ended(message, stop)
+        return await self._send_until_ended(message)
 
     def start(self, request: Request) -> Background[Response]:
-        """Sends a request once, while the caller goes on. `close` cancels it."""
+        """Sends a request once, while the caller goes on. `close` and `stop` cancel it."""
         background = self.runtime.start(self._sender.send(self._message_of(request)))
         with GUARD:
-            self._started.add(background)
+            self._started[background] = STOP.get()
         return background
 
     async def send(self, request: Request, stop: threading.Event | None = None) -> Json:
@@ -210,20 +240,21 @@ class Api:
         yield from self.pauses(waited())
 
     async def pause(self, seconds: float) -> None:
-        """Ends early when the client is closed, which the next request then notices."""
+        """Ends early when the client or the iterator is closed, which the next request then notices."""
         if seconds > 0:
-            with self._wakeable(None) as signal:
+            with self._wakeable() as signal:
                 await signal.wait(seconds)
 
-    async def _send_until_ended(self, message: Message, stop: threading.Event | None) -> Response:
-        with self._wakeable(stop) as signal:
+    async def _send_until_ended(self, message: Message) -> Response:
+        with self._wakeable() as signal:
             response = await self.runtime.race(self._sender.send(message), signal)
         if response is None:
             raise closed()
         return response
 
     @contextmanager
-    def _wakeable(self, stop: threading.Event | None) -> Iterator[Signal]:
+    def _wakeable(self) -> Iterator[Signal]:
+        stop = STOP.get()
         signal = self.runtime.signal()
         self._waiting[signal] = stop
         try:
@@ -238,11 +269,18 @@ class Api:
             if self._has_ended(stop):
                 signal.set()
 
+    async def _cancel_started(self) -> None:
+        with GUARD:
+            ended = [background for background, stop in self._started.items() if self._has_ended(stop)]
+        for background in ended:
+            background.cancel()
+            await background.wait(None)
+
     def _has_ended(self, stop: threading.Event | None) -> bool:
         return self.is_closed or (stop is not None and stop.is_set())
 
     def check_open(self, stop: threading.Event | None) -> None:
-        if self._has_ended(stop):
+        if self._has_ended(stop or STOP.get()):
             raise closed()
 
     def _message_of(self, request: Request) -> Message:

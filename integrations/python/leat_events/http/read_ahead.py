@@ -41,7 +41,8 @@ class ReadAhead:
         self._api.check_open(None)
         response = response or await self._api.transmit(request)
         cursor = cursor_of_more(response.text) if response.status == 200 else None
-        if cursor and not self._api.is_closed:
+        if cursor:
+            self._api.check_open(None)
             following = replace(request, query={**request.query, **cursor, "limit": self._limit, "wait": None})
             self._route_of_early = route_of(following)
             self._early = self._api.start(following)

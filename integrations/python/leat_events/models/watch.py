@@ -7,7 +7,7 @@ from typing import Generic, NamedTuple, Self, TypeVar
 from ..errors import LeatError
 from ..events.pace import Pace
 from ..events.routes import Routes, cursor_of, log
-from ..http.api import Json
+from ..http.api import Json, stopped_by
 from .fold import Folded, Identity
 from .states import OUTDATED_CURSOR, Bounds, States
 
@@ -76,14 +76,19 @@ class Watch(Generic[S]):
         if not self._is_offline:
             self._is_offline = True
             on_offline: Callable[[LeatError], object] = self._listeners.on_offline or self._warn
-            await self._routes.api.runtime.result(on_offline(error), "on_offline")
+            await self._notify(lambda: on_offline(error), "on_offline")
 
     async def _note_success(self) -> None:
         self._pace.begin_pause(self._pace.interval)
         self._pause_seconds = FIRST_PAUSE_SECONDS
         was_offline, self._is_offline = self._is_offline, False
         if was_offline and self._listeners.on_online:
-            await self._routes.api.runtime.result(self._listeners.on_online(), "on_online")
+            await self._notify(self._listeners.on_online, "on_online")
+
+    async def _notify(self, listener: Callable[[], object], name: str) -> None:
+        # The calls of a listener, and the tasks that it starts, outlast the watch.
+        with stopped_by(None):
+            await self._routes.api.runtime.result(listener(), name)
 
     async def _update(self) -> Folded:
         earlier = self._current

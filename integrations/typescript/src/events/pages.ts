@@ -14,7 +14,7 @@ import type { Declarations } from "./stored-form.js";
 export const START: Cursor = { position: null, history: null };
 /** Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page. */
 export const LARGE_PAGE_EVENTS = 10_000;
-/** Time for which a follower waits at Leat. Gateways end a request after about 30 seconds. */
+/** Time for which a follower waits at Leat. Most gateways allow 30 seconds, and `LongPoll` adapts to the others. */
 export const WAIT_SECS = 20;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
@@ -251,8 +251,8 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const { waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
     const { signal, waitedMs, ahead, isSingleAttempt } = options;
     const range = { after: position, history, before, until, backwards: backwards && "true", limit };
-    const parameters = { basin: this.#options.basin, ...range, wait: waitSecs, max_age_ms: maxAgeMs, state, since };
-    const request = { expects: "events", waitMs: 1_000 * (waitSecs ?? 0), signal, waitedMs, ahead, isSingleAttempt };
+    const parameters = { basin: this.#options.basin, ...range, max_age_ms: maxAgeMs, state, since };
+    const request = { expects: "events", waitSecs, signal, waitedMs, ahead, isSingleAttempt };
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };

@@ -1,7 +1,7 @@
 // Matches events with queries, and compares queries.
 
-import { fromBase64 } from "../common/bytes.js";
 import type { NewEvent, Query, QueryItem } from "../common/types.js";
+import { claimsOf } from "../http/link.js";
 
 /** An item of a condition, which fails if more than `tolerate` events match it. */
 export type ConditionItem = QueryItem & { tolerate?: number };
@@ -51,10 +51,6 @@ function canonicalItem({ types, tags }: QueryItem): string {
 
 /** The query in the claims of a link, if it has one. Releases that cannot enforce it refuse such claims. */
 export function queryOfLink(link: string): Query | undefined {
-  try {
-    const { query } = JSON.parse(new TextDecoder().decode(fromBase64(link.split(".")[1] ?? ""))).events;
-    return Array.isArray(query) && !matchesEverything(query) ? query : undefined;
-  } catch {
-    return undefined;
-  }
+  const query = claimsOf(link)?.events?.query;
+  return Array.isArray(query) && !matchesEverything(query) ? query : undefined;
 }

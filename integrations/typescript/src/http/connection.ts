@@ -4,6 +4,7 @@ import { isBuiltIn } from "../common/built-ins.js";
 import type { Options } from "../common/types.js";
 import { LeatError, messageOf, withAdvice } from "../errors.js";
 import { CurrentLink } from "./link.js";
+import { LongPoll, WaitLimit } from "./long-poll.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
 import { isRedirect, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
 import { noteThrottling } from "./throttling.js";
@@ -25,8 +26,8 @@ export type Request = Limits & {
   method?: "PUT" | "PATCH" | "DELETE";
   /** A field without which an answer is not from Leat. */
   expects?: string;
-  /** Time for which Leat may hold the request. */
-  waitMs?: number;
+  /** Time for which Leat may hold the request. It gets less if a gateway has cut off such requests. */
+  waitSecs?: number;
   /** Whether the caller can do without the answer, so that a failure is not repeated. */
   isSingleAttempt?: boolean;
   /** Gets each attempt, and the function that sends a request. */
@@ -41,6 +42,8 @@ export type Answer<Body> = { body: Body; text: string; headers: Headers };
 const TIMEOUT_MS_MAX = 2 ** 31;
 /** Longest time for which a caller waits for a request that it does not need. */
 const OPTIONAL_REQUEST_MS_MAX = 5_000;
+/** A link that has only a moment left can expire on its way. */
+const RENEWALS_MAX = 3;
 /** The codes with which Node reports that it has no connection. */
 const CONNECT_CODES = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 /** A page with a higher `limit` is a large one. */
@@ -54,6 +57,7 @@ export class Connection {
   readonly #headers: Headers;
   readonly #headersOfLargePage: Headers;
   readonly #outages: OutageWarning;
+  readonly #waitLimit = new WaitLimit();
   readonly #fetch: NonNullable<Options["fetch"]>;
   #lastDate: string | null = null;
 
@@ -86,20 +90,25 @@ export class Connection {
 
   /** Sends a request, and repeats it while it fails with a temporary error. `onFailure` sees each failed attempt. */
   call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
-    const send: Exchange = (sent) => this.#exchange(sent, attemptMs(this.timeoutMs, sent.waitMs ?? 0));
-    const attempt = async () => {
-      request.signal?.throwIfAborted();
+    const { signal, waitSecs, waitedMs = 0 } = request;
+    const exchange: Exchange = (sent) => this.#exchange(sent, attemptMs(this.timeoutMs, 1_000 * (sent.waitSecs ?? 0)));
+    const send = async (fittingSecs: number | undefined) => {
+      signal?.throwIfAborted();
+      const sent = { ...request, waitSecs: fittingSecs };
       try {
-        return this.#answerOf<Body>(request, await (request.ahead?.exchange(request, send) ?? send(request)));
+        return this.#answerOf<Body>(sent, await (sent.ahead?.exchange(sent, exchange) ?? exchange(sent)));
       } catch (error) {
         onFailure?.(error);
         throw error;
       }
     };
-    const renewing = this.link.isRenewable ? () => this.#withValidLink(attempt, request.signal) : attempt;
-    if (request.isSingleAttempt) return renewing();
-    const observed = this.#outages.observe(renewing, request.waitMs ?? 0, request.signal);
-    return this.retry(observed, isTemporary, request.signal, () => request.waitedMs ?? 0);
+    const poll = new LongPoll(this.#waitLimit, { waitSecs, send, failureOf, signal });
+    // A short link would also expire during a second wait, and then look like one that Leat refuses.
+    const sendWithoutWait = () => send(undefined);
+    const attempt = () => poll.attempt().catch((error: unknown) => this.#withNewLink(error, sendWithoutWait, signal));
+    if (request.isSingleAttempt) return attempt();
+    const observed = this.#outages.observe(attempt, 1_000 * (waitSecs ?? 0), signal);
+    return this.retry(observed, isTemporary, signal, () => waitedMs + poll.failingMs);
   }
 
   /** Sends a request once, and waits for it only briefly. It does not throw, but returns the error if there is one. */
@@ -131,17 +140,20 @@ export class Connection {
     });
   }
 
-  /** If Leat refuses the link, it renews that, and makes one more attempt. */
-  async #withValidLink<Result>(attempt: () => Promise<Result>, signal: AbortSignal | undefined): Promise<Result> {
-    try {
-      return await attempt();
-    } catch (error) {
-      if (!isUnauthenticated(error)) throw error;
-      if (!(await this.link.renew(attemptMs(this.timeoutMs, 0), signal))) throw error;
+  /** If Leat has refused the link, it renews that, and sends the request once more. It throws any other failure. */
+  async #withNewLink<Result>(failure: unknown, send: () => Promise<Result>, signal?: AbortSignal): Promise<Result> {
+    if (!this.link.isRenewable || !isUnauthenticated(failure)) throw failure;
+    for (let renewals = 1; ; renewals++) {
+      const askedAtMs = Date.now();
+      if (!(await this.link.renew(attemptMs(this.timeoutMs, 0), signal))) throw failure;
+      try {
+        return await send();
+      } catch (error) {
+        if (!isUnauthenticated(error)) throw error;
+        const mayRenew = renewals < RENEWALS_MAX && this.link.hasExpiredSince(askedAtMs);
+        if (!mayRenew) throw withAdvice(error, "renewLink has just returned this link.");
+      }
     }
-    return attempt().catch((error: unknown) => {
-      throw isUnauthenticated(error) ? withAdvice(error, "renewLink has just returned this link.") : error;
-    });
   }
 
   #answerOf<Body>(request: Request, [response, text]: Exchanged): Answer<Body> {
@@ -167,9 +179,10 @@ export class Connection {
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
   }
 
-  async #exchange({ path, parameters = {}, body, method, signal }: Request, limitMs: number): Promise<Exchanged> {
+  async #exchange(request: Request, limitMs: number): Promise<Exchanged> {
+    const { path, parameters = {}, body, method, waitSecs, signal } = request;
     signal?.throwIfAborted();
-    const given = Object.entries({ ...parameters, link: this.link.text });
+    const given = Object.entries({ ...parameters, wait: waitSecs, link: this.link.text });
     const query = given.flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(value)}`));
     const url = `${this.#url}/v1/${path}${query.length > 0 ? "?" : ""}${query.join("&")}`;
     const attempt = new AbortController();
@@ -239,6 +252,10 @@ function hasNotConnected(failure: unknown): boolean {
 
 export function isTemporary(error: unknown): boolean {
   return error instanceof LeatError && isTemporaryFailure(error);
+}
+
+function failureOf(error: unknown): LeatError | undefined {
+  return error instanceof LeatError ? error : undefined;
 }
 
 function isUnauthenticated(error: unknown): error is LeatError {

@@ -1,5 +1,6 @@
 // The link with which a client reads, and its renewal.
 
+import { fromBase64 } from "../common/bytes.js";
 import { untilAborted } from "../common/signals.js";
 import type { Options } from "../common/types.js";
 import { LeatError, messageOf } from "../errors.js";
@@ -37,6 +38,12 @@ export class CurrentLink {
     return this.#renewLink !== undefined;
   }
 
+  /** Whether the link was still valid at this time, and has expired since, by the clock of this client. */
+  hasExpiredSince(timeMs: number): boolean {
+    const expiresAtMs = 1_000 * Number(claimsOf(this.text ?? "")?.exp);
+    return timeMs < expiresAtMs && expiresAtMs <= Date.now();
+  }
+
   /** Returns whether the backend has given a link. Any of its errors counts as temporary. */
   async renew(limitMs: number, signal: AbortSignal | undefined): Promise<boolean> {
     signal?.throwIfAborted();
@@ -54,6 +61,15 @@ export class CurrentLink {
     } finally {
       clearTimeout(timer);
     }
+  }
+}
+
+/** Reads the claims of a link, without a check of its signature. */
+export function claimsOf(link: string): { exp?: unknown; events?: { query?: unknown } } | undefined {
+  try {
+    return JSON.parse(new TextDecoder().decode(fromBase64(link.split(".")[1] ?? "")));
+  } catch {
+    return undefined;
   }
 }
 

@@ -30,8 +30,8 @@ export class ReadAhead {
     const cursor = response.ok ? cursorOfMore(text) : undefined;
     request.signal?.throwIfAborted();
     if (cursor) {
-      const parameters = { ...request.parameters, ...cursor, limit: this.#limit, wait: undefined };
-      this.#early = start({ ...request, parameters, waitMs: 0 }, send);
+      const parameters = { ...request.parameters, ...cursor, limit: this.#limit };
+      this.#early = start({ ...request, parameters, waitSecs: undefined }, send);
       await departureOf(this.#early.answer);
     }
     return [response, text];

@@ -1,5 +1,6 @@
 // Yields the state of a model whenever it changes, and outlasts outages.
 
+import { abortable } from "../common/iteration.js";
 import type { WatchOptions } from "../common/types.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
@@ -38,32 +39,36 @@ export class Watch {
   }
 
   /** It reads only while the caller waits for a state, so a slow caller gets the newest one. */
-  async *states(): AsyncGenerator<unknown, void> {
-    const { intervalMs, signal } = this.#options;
+  states(): AsyncGenerator<unknown, void> {
+    return abortable(this.#options.signal, (signal) => this.#states(signal));
+  }
+
+  async *#states(signal: AbortSignal): AsyncGenerator<unknown, void> {
+    const { intervalMs } = this.#options;
     let shown: Folded | undefined;
     try {
       for (;;) {
-        const folded = await this.#outlastOutages();
-        signal?.throwIfAborted();
+        const folded = await this.#outlastOutages(signal);
+        signal.throwIfAborted();
         if (!shown || mayDiffer(shown, folded)) yield folded.state();
         shown = folded;
         if (intervalMs) await pause(intervalMs, signal);
       }
     } catch (error) {
-      if (!signal?.aborted) throw error;
+      if (!signal.aborted) throw error;
     }
   }
 
-  async #outlastOutages(): Promise<Folded> {
-    const { intervalMs = 0, signal, onOnline, onOffline = (error) => this.#warn(error) } = this.#options;
+  async #outlastOutages(signal: AbortSignal): Promise<Folded> {
+    const { intervalMs = 0, onOnline, onOffline = (error) => this.#warn(error) } = this.#options;
     let folded: Folded | undefined;
     let failures = 0;
     while (!folded) {
       try {
         // After a failure, a request that waits would hide the end of the outage.
-        folded = await this.#update(intervalMs || failures > 0 ? undefined : WAIT_SECS);
+        folded = await this.#update(intervalMs || failures > 0 ? undefined : WAIT_SECS, signal);
       } catch (error) {
-        if (signal?.aborted || !isOutage(error)) throw error;
+        if (signal.aborted || !isOutage(error)) throw error;
         if (failures === 0) await onOffline(error);
         const pauseMsMin = failures < QUICK_REPEATS ? 0 : intervalMs;
         const pauseMs = Math.max(Math.min(FIRST_PAUSE_MS * 2 ** failures, PAUSE_MS_MAX), pauseMsMin);
@@ -71,24 +76,29 @@ export class Watch {
         await pause(pauseMs * (0.5 + Math.random()), signal);
       }
     }
-    if (failures > 0) await onOnline?.();
+    if (failures > 0 && !signal.aborted) await onOnline?.();
     return folded;
   }
 
-  async #update(waitSecs: number | undefined): Promise<Folded> {
+  async #update(waitSecs: number | undefined, signal: AbortSignal): Promise<Folded> {
     const earlier = this.#current;
-    const page = earlier && (await this.#pageAfter(earlier, waitSecs));
+    const page = earlier && (await this.#pageAfter(earlier, waitSecs, signal));
     // A fold that fails leaves its progress in the cache, where the next one must begin.
     this.#current = undefined;
-    const folded = earlier && page && isQuiet(page, earlier) ? movedTo(page, earlier) : await this.#fold(earlier, page);
+    const folded =
+      earlier && page && isQuiet(page, earlier) ? movedTo(page, earlier) : await this.#fold(earlier, page, signal);
     if (folded.edition === undefined && folded.cursor.position !== null) throw this.#noIndex();
     this.#current = folded;
     return folded;
   }
 
   /** Returns nothing if the state does not fit the stream any more. With the mark, an erasure ends a wait. */
-  async #pageAfter({ cursor, mark }: Folded, waitSecs: number | undefined): Promise<Page | undefined> {
-    const options = { since: mark, waitSecs, signal: this.#options.signal, mayBeginLate: true, isSingleAttempt: true };
+  async #pageAfter(
+    { cursor, mark }: Folded,
+    waitSecs: number | undefined,
+    signal: AbortSignal,
+  ): Promise<Page | undefined> {
+    const options = { since: mark, waitSecs, signal, mayBeginLate: true, isSingleAttempt: true };
     try {
       return await this.#client.reader.page(this.#model.query, cursor, options);
     } catch (error) {
@@ -97,12 +107,12 @@ export class Watch {
     }
   }
 
-  async #fold(earlier: Folded | undefined, page: Page | undefined): Promise<Folded> {
+  async #fold(earlier: Folded | undefined, page: Page | undefined, signal: AbortSignal): Promise<Folded> {
     const { states } = this.#client;
-    const options = { signal: this.#options.signal, isSingleAttempt: true };
+    const options = { signal, isSingleAttempt: true };
     const folded = await (earlier ? states.advance(earlier, options, page) : states.read(this.#model, options));
     if (folded.edition === earlier?.edition && folded.unsaved < SAVE_AFTER_EVENTS) return folded;
-    await states.keep(folded, options.signal);
+    await states.keep(folded, signal);
     return { ...folded, unsaved: 0 };
   }
 

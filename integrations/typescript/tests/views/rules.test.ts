@@ -169,6 +169,25 @@ inEachPlace(
       await follower.stop();
     });
 
+    test("a follower learns a wait that fits its gateway, and reports no outage", async (context) => {
+      const warn = context.mock.method(console, "warn", () => {});
+      const pass = fastClock(context);
+      const { open, view, add } = await setUpView(place);
+      const fitted = barrier();
+      const hook: Hook = async (url, forward) => {
+        const waitSecs = Number(new URL(url).searchParams.get("wait"));
+        if (waitSecs > 0 && waitSecs < 15) fitted.open();
+        if (waitSecs < 15) return forward();
+        pass(15_000);
+        return new Response("<html>", { status: 524 });
+      };
+      await add("ann");
+      const follower = follow(open(hook), view);
+      await follower.until(fitted.opened);
+      await follower.stop();
+      assert.equal(warn.mock.callCount(), 0);
+    });
+
     test("another version, schema, query, code or codeVersion builds other tables", async (context) => {
       const warn = context.mock.method(console, "warn", () => {});
       const { client, view, open, define, add, applied } = await setUpView(place);
