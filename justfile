@@ -138,6 +138,14 @@ bench-shop *args:
     npm ci --prefix examples/shop --ignore-scripts
     python3 benches/peer/shop.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
+# Measure the peak memory of the functions of both shops and of the backup; needs what bench-shop needs
+bench-shop-memory *args:
+    cargo build --release
+    npm ci --prefix examples/shop --ignore-scripts
+    python3 -m venv "${CARGO_TARGET_DIR:-target}/shop"
+    "${CARGO_TARGET_DIR:-target}/shop/bin/pip" install --quiet ./integrations/python -r examples/shop-python/requirements-local.txt
+    target="${CARGO_TARGET_DIR:-target}" && "$target/shop/bin/python" benches/peer/shop_memory.py --leat "$target/release/leat" {{args}}
+
 _event-stores:
     python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"
     "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet umadb==0.7.8 httpx2==2.18.2 'eventsourcing[postgres]==9.5.6'

@@ -65,6 +65,12 @@ def aws_variables(url: str) -> dict[str, str]:
     }
 
 
+def peak_mib(process_id: int) -> float:
+    """The most resident memory that a running process has had."""
+    status = Path(f"/proc/{process_id}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0]) / 1024
+
+
 class Server:
     """A process that serves HTTP, and connections to it."""
 
@@ -123,8 +129,7 @@ class Server:
         return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
     def peak_mib(self) -> float:
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.split("VmHWM:")[1].split()[0]) / 1024
+        return peak_mib(self.process.pid)
 
 
 class Deployment(ExitStack):
