@@ -97,6 +97,7 @@ export function dialog(title, content, { submit, label = "Save", kind = "main", 
         } catch (error) {
           problem.textContent = error.message
           problem.hidden = false
+          problem.scrollIntoView({ block: "nearest" })
         }
         ok.disabled = false
       },

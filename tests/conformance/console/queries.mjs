@@ -353,7 +353,7 @@ await step("an event can have a due time, and needs consent without one if its t
   await press("Append")
   await dialog.getByLabel("What to append").selectOption("event")
   await dialog.getByLabel(/^Type/).fill("announced")
-  await page.route(READS, (route) => route.fulfill({ status: 503 }), { times: 1 })
+  await page.route(/query\?backwards=true&limit=10$/, (route) => route.fulfill({ status: 503 }), { times: 1 })
   await press("Append", dialog)
   await dialog.getByText("Nothing was sent").waitFor()
   await appendWithoutTime()
