@@ -82,7 +82,7 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
             # A service that hangs must be reported while Leat still waits, or the event would get the blame.
             async with asyncio.timeout(seconds):
                 await send_mail(Mail(registration.data.email, text, key))
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 (each error is replaced)
             # The error may quote the address, and an erasure cannot reach a log. So only its codes are passed on.
             codes = codes_of(error)
             if is_refused_address(error, registration.data.email):
