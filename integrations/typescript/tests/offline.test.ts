@@ -99,7 +99,11 @@ function simulated(name: string, story: (world: World) => Promise<void>): void {
   test(name, async (context) => {
     const world = new World(context);
     await world.backend.append(added(1));
-    const outcome = story(world).finally(() => world.stop.abort());
+    const outcome = story(world).finally(() => {
+      world.stop.abort();
+      // An iterator that ignores the signal would keep the simulation running.
+      world.fault = refuse(403, "permission_denied");
+    });
     await Promise.allSettled([outcome, world.run()]);
     await outcome;
   });
