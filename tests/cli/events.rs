@@ -331,10 +331,12 @@ async fn bad_input_is_named_and_nothing_is_stored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_append_is_repeated_with_its_id_and_an_unknown_outcome_names_the_id() {
     let stored = r#"{"first":4,"last":4}"#;
-    let script = Script::of(&[(502, ""), (200, r#"{"fir"#), (429, ""), (200, stored)]).await;
+    let inactive = (409, "<html><title>Conflict</title></html>");
+    let cut = (200, r#"{"fir"#);
+    let script = Script::of(&[(502, ""), cut, (429, ""), inactive, (200, stored)]).await;
     assert_eq!(script.user.ok("append --type a", "").trim(), stored);
     let requests = script.requests();
-    assert_eq!(requests, vec![requests[0].clone(); 4]);
+    assert_eq!(requests, vec![requests[0].clone(); 5]);
 
     let advice = |script: &Script| {
         let body = parse(&script.requests()[0].1);
@@ -376,6 +378,31 @@ async fn a_follower_survives_a_restart_and_ends_at_a_signal() {
     assert_eq!(position(&follower.line(WITHIN)), 2);
     follower.signal("INT");
     assert!(follower.wait(WITHIN).success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_outlasts_a_gateway_that_cuts_off_its_long_polls() {
+    let cuts = Arc::new(Mutex::new(0));
+    let counted = cuts.clone();
+    // The event appears after the first cut, and only a request with a short wait or none gets it.
+    let gateway = async move |uri: Uri| {
+        if uri.to_string().ends_with("wait=20") {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            *counted.lock().unwrap() += 1;
+            return (StatusCode::GATEWAY_TIMEOUT, "<html></html>".to_owned());
+        }
+        let count = usize::from(*counted.lock().unwrap() > 0);
+        let events = vec![json!({"position": 0, "type": "a"}); count];
+        let page = json!({"events": events, "head": 0, "next": 0, "has_more": false, "oldest": 0});
+        (StatusCode::OK, page.to_string())
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let user = User::of(&format!("http://{}", listener.local_addr().unwrap()));
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(gateway)).into_future());
+    let output = user.run("follow --limit 2", "");
+    assert_eq!(stdout(&output).lines().count(), 2);
+    assert!(!stderr(&output).contains("warning"), "{}", stderr(&output));
+    assert_eq!(*cuts.lock().unwrap(), 1);
 }
 
 #[tokio::test]

@@ -10,7 +10,8 @@ use serde_json::value::RawValue;
 use crate::config::tools::events::EventsConfig;
 use crate::storage::cas::backoff::Backoff;
 use crate::tools::events::output::note;
-use crate::types::{error::root_cause, time::Deadline};
+use crate::types::error::root_cause;
+use crate::types::time::{Deadline, monotonic};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest silence of a server. It is far longer than a long poll.
@@ -19,6 +20,8 @@ const RETRY_UNIT: Duration = Duration::from_millis(100);
 /// Time for which a request is repeated after its first failure.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 const FOLLOWER_RETRY_TIME: Duration = Duration::from_secs(365 * 86_400);
+/// A request that fails sooner has not reached the timeout of a gateway.
+const GATEWAY_TIMEOUT_MIN: Duration = Duration::from_millis(800);
 /// Characters that an error quotes of an answer that is not from Leat.
 const QUOTED_CHARS_MAX: usize = 200;
 
@@ -34,6 +37,8 @@ pub(crate) struct Client<'a> {
 pub(super) enum Patience {
     Short,
     Follower,
+    /// A follower's request that waits for events. It is not retried if a gateway may have cut it off.
+    LongPoll,
 }
 
 /// A successful answer.
@@ -50,6 +55,8 @@ pub(super) struct Failure {
     is_temporary: bool,
     /// Whether the request may have an effect nevertheless.
     pub(super) is_indefinite: bool,
+    /// For a long poll that a gateway may have cut off, the time for which it had waited.
+    pub(super) cut_after: Option<Duration>,
 }
 
 impl<'a> Client<'a> {
@@ -107,6 +114,7 @@ impl<'a> Client<'a> {
         let mut is_indefinite = false;
         loop {
             let request = request(self);
+            let began = monotonic();
             let mut failure = match self.attempt(request).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
@@ -117,9 +125,14 @@ impl<'a> Client<'a> {
             if !failure.is_temporary {
                 return Err(failure);
             }
+            let waited = monotonic().saturating_duration_since(began);
+            if patience == Patience::LongPoll && waited >= GATEWAY_TIMEOUT_MIN {
+                failure.cut_after = Some(waited);
+                return Err(failure);
+            }
             let backoff = backoff.get_or_insert_with(|| {
                 let mut time = RETRY_TIME;
-                if patience == Patience::Follower {
+                if patience != Patience::Short {
                     note(&format!("warning: {failure}; trying again"));
                     time = FOLLOWER_RETRY_TIME;
                 }
@@ -183,6 +196,7 @@ impl<'a> Client<'a> {
             message: format!("{what} {}: {}", self.config.url, root_cause(error)),
             is_temporary: self.has_connected,
             is_indefinite: !error.is_connect(),
+            cut_after: None,
         }
     }
 
@@ -210,11 +224,15 @@ impl<'a> Client<'a> {
             format!("{message} ({} {code})", status.as_u16())
         };
         let may_have_run = status.is_success() || status.is_server_error();
-        let is_busy = matches!(status.as_u16(), 408 | 429) || code == "transaction_conflict";
+        // Each 409 of Leat has a code. Lambda Web Functions send a page with that status while an endpoint is not active.
+        let is_inactive = status == StatusCode::CONFLICT && code.is_empty();
+        let is_busy =
+            matches!(status.as_u16(), 408 | 429) || code == "transaction_conflict" || is_inactive;
         Failure {
             message,
             is_temporary: may_have_run || is_busy,
             is_indefinite: may_have_run && code != "server_draining",
+            cut_after: None,
         }
     }
 

@@ -7,3 +7,4 @@ pub(crate) mod output;
 pub(crate) mod read;
 pub(crate) mod states;
 mod versions;
+mod wait;

@@ -9,14 +9,15 @@ use serde_json::{json, value::RawValue};
 use crate::config::{stores::BoxError, tools::events::ReadArgs};
 use crate::tools::events::client::{Client, Failure, Patience, encode};
 use crate::tools::events::output::{note, print_events};
+use crate::tools::events::wait::WaitLimit;
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
 
 /// Gateways take URLs of about 8 KiB, which also have the name of the stream.
 const URL_QUERY_BYTES_MAX: usize = 6_000;
-/// Some gateways stop waiting after 29 seconds.
-const WAIT_SECS: u64 = 20;
 /// Pause after a long poll without events. A function that has little time does not wait at all.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
+/// Pause between two requests behind a gateway that allows no long poll.
+const POLL_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -64,19 +65,37 @@ pub(crate) async fn run(
     let mut history = given_history.map(|history| history.to_string());
     let mut printed = 0;
     let mut is_first = true;
+    let mut wait_limit = WaitLimit::default();
+    // The first request does not wait, so that a wrong position is noticed at once.
+    let mut may_wait = false;
     while printed < limit {
         let page_limit = (limit - printed).min(BATCH_RECORDS_MAX as u64);
-        // The first request does not wait, so that a wrong position is noticed at once.
-        let waits = mode == Mode::Follow && !is_first;
+        let wait_secs = wait_limit.secs().filter(|_| may_wait);
         let parameters = [
             parameter("limit", Some(page_limit)),
             parameter("after", after),
             parameter("before", before),
             parameter("history", history.as_deref()),
             parameter("backwards", (mode == Mode::Backwards).then_some(true)),
-            parameter("wait", waits.then_some(WAIT_SECS)),
+            parameter("wait", wait_secs),
         ];
-        let page = fetch(client, &query, parameters.concat(), mode).await?;
+        let patience = match (mode, wait_secs) {
+            (Mode::Follow, Some(_)) => Patience::LongPoll,
+            (Mode::Follow, None) => Patience::Follower,
+            (Mode::Forwards | Mode::Backwards, _) => Patience::Short,
+        };
+        let page = match fetch(client, &query, parameters.concat(), patience).await {
+            Err(Failure {
+                cut_after: Some(waited),
+                ..
+            }) => {
+                wait_limit.note_cut(waited);
+                may_wait = false;
+                continue;
+            }
+            page => page?,
+        };
+        may_wait = mode == Mode::Follow;
         if is_first && let Some(warning) = &page.warning {
             note(&format!("warning: {warning}"));
         }
@@ -97,7 +116,8 @@ pub(crate) async fn run(
             break;
         }
         if !page.has_more && page.events.is_empty() {
-            tokio::time::sleep(IDLE_PAUSE).await;
+            let pause = wait_limit.secs().map_or(POLL_PAUSE, |_| IDLE_PAUSE);
+            tokio::time::sleep(pause).await;
         }
     }
     if printed == 0 && io::stdout().is_terminal() {
@@ -115,12 +135,8 @@ async fn fetch(
     client: &mut Client<'_>,
     query: &Query,
     mut parameters: String,
-    mode: Mode,
+    patience: Patience,
 ) -> Result<ReadAnswer, Failure> {
-    let patience = match mode {
-        Mode::Follow => Patience::Follower,
-        Mode::Forwards | Mode::Backwards => Patience::Short,
-    };
     // Without a query, a token that is limited to one gets its own.
     let given = (!query.items().is_empty()).then(|| json!(query));
     let in_url = parameter("query", given);
