@@ -36,15 +36,21 @@ pub(crate) async fn load_listed(
         .filter(|doc| doc.is_live_as(entry) && (doc.stream.is_some() || Some(doc.feed) == feed)))
 }
 
+/// The outcome of [`note_erasure`].
+pub(crate) enum ErasureNotice {
+    /// The subscription has no answer from before the erasure, and will get none.
+    Stored,
+    /// Other commits of the subscription came first until the deadline.
+    TimedOut,
+}
+
 /// Removes the answer of the receiver from the subscription of an entry, and keeps a running call from adding one (I-51).
-///
-/// Returns `None` if other commits came first until the deadline.
 pub(crate) async fn note_erasure(
     store: &dyn Store,
     latency: &PutLatency,
     entry: &Entry,
     deadline: Deadline,
-) -> Result<Option<()>, Error> {
+) -> Result<ErasureNotice, Error> {
     let id = entry.document();
     let mut found = match load::<Subscription>(store, &id).await {
         // Nothing shows or saves a damaged document, and its deletion replaces it.
@@ -67,9 +73,9 @@ pub(crate) async fn note_erasure(
         };
         found = match Box::pin(commit.send(store, latency)).await? {
             Outcome::Committed(_) => None,
-            Outcome::Conflict(_) if deadline.has_passed() => return Ok(None),
+            Outcome::Conflict(_) if deadline.has_passed() => return Ok(ErasureNotice::TimedOut),
             Outcome::Conflict(current) => Some(current),
         };
     }
-    Ok(Some(()))
+    Ok(ErasureNotice::Stored)
 }

@@ -14,7 +14,7 @@ use crate::upgrade::{Upgraded, later_releases};
 
 /// Notes the subscription, the position, and the body or data of each event.
 #[derive(Debug, Default)]
-struct Receiver(Mutex<Vec<Value>>);
+pub(crate) struct Receiver(Mutex<Vec<Value>>);
 
 #[async_trait::async_trait]
 impl Webhooks for Receiver {

@@ -1,10 +1,12 @@
 //! Today's code sends the timers of each release that has them, and removes the answers that its erasures have left.
 
+use std::sync::Arc;
+
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 use serde_json::{Value, json};
 
-use crate::feeds::deliver;
-use crate::fixture::{ADDRESS, RENEWALS, TIMERS_BASIN};
+use crate::feeds::{Receiver, deliver};
+use crate::fixture::{ADDRESS, RENEWALS, TIMERS_BASIN, in_basin};
 use crate::timed::Timed;
 use crate::upgrade::{DAY_MS, Upgraded, releases_with_timers};
 
@@ -47,6 +49,9 @@ async fn an_answer_that_an_erasure_of_the_release_has_left_is_hidden_and_leaves_
             assert_eq!(store.holders(ADDRESS).await, [""; 0]);
             assert_eq!(parked_reason(&store).await, reason);
 
+            let erasures = store.keys("erasures/basin-timers-basin/").await;
+            assert_eq!(erasures.len(), 2, "that of the release, and one of answers");
+
             let backup = Backup::new(Timed::by(&store.clock));
             let service = store.service();
             backup.save(&service, None, Copies::Changes).await.unwrap();
@@ -56,5 +61,26 @@ async fn an_answer_that_an_erasure_of_the_release_has_left_is_hidden_and_leaves_
             restore.run(Expired::Remove, Mode::Apply).await.unwrap();
             assert_eq!(new.holders(ADDRESS).await, [""; 0]);
         }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_new_subscription_removes_the_answers_of_a_deleted_one_and_backups_report_no_loss() {
+    for release in releases_with_timers() {
+        let (store, backup) = crate::backups::open(release).await;
+        let client = store.client();
+        client.root("DELETE", RENEWALS).send().await.is(204);
+        let settings = json!({"url": "renewals", "stream": "contracts"});
+        let service = store.service();
+        service.set_webhooks(Arc::new(Receiver::default()));
+        let create = store.client_of(service).root("PUT", RENEWALS);
+        create.json(&settings).send().await.is(201);
+        let read = client.root("GET", "/v1/streams/$leat-parked/records?seq_num=0");
+        let copies = in_basin(read, TIMERS_BASIN).send().await.is(200).json();
+        let copies = copies.to_string();
+        assert!(!copies.contains(ADDRESS), "{copies}");
+        let service = store.service();
+        let saved = backup.save(&service, None, Copies::Changes).await.unwrap();
+        assert_eq!(saved.generation.damage.count, 0, "{saved}");
     }
 }

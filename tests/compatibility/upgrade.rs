@@ -166,13 +166,17 @@ impl Upgraded {
 
     /// A client of such a process.
     pub(crate) fn client(&self) -> Client {
+        self.client_of(self.service())
+    }
+
+    pub(crate) fn client_of(&self, service: Service) -> Client {
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
         let options = ApiOptions {
             auth,
             clock: self.clock.clone(),
             ..ApiOptions::default()
         };
-        Client::of_router(api::router(self.service(), options), BASIN).with_token(ROOT_TOKEN)
+        Client::of_router(api::router(service, options), BASIN).with_token(ROOT_TOKEN)
     }
 
     fn inspector(&self) -> Inspector {

@@ -16,6 +16,7 @@ use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::overlooked_answers;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::Status;
 use crate::service::subscriptions::timers::{self, Steps};
@@ -23,8 +24,7 @@ use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::is_parked;
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::{
-    Cursor, Delivery, ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Timers,
-    Topic,
+    Cursor, ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Timers, Topic,
 };
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::store::list_all;
@@ -114,7 +114,6 @@ impl Management<'_> {
             settings: settings.clone(),
             progress: Progress {
                 position: resolve_position(&source, position.unwrap_or(tail)).await?,
-                erasures: (settings.delivery() == Delivery::Events).then_some(0),
                 ..Progress::default()
             },
         };
@@ -126,6 +125,8 @@ impl Management<'_> {
             Box::pin(Steps::new(&source, &mut new)?.renew_agenda()).await;
         }
         add_streams(self.subscriptions, &mut new, &settings.streams).await?;
+        // If this fails, the next sweep tries again, and reports the cause.
+        let _ = Box::pin(overlooked_answers::remove(self.subscriptions, &mut new)).await;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored)?;
         let provision = if stored == new {

@@ -11,6 +11,7 @@
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
+//! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
 //! | `sender`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
 //! | `webhooks`, `queues` | the two kinds of receivers |
 //! | `scheduler` | runs the senders of one feed or stream |
@@ -26,6 +27,7 @@ mod error;
 mod history;
 mod manage;
 mod outcome;
+mod overlooked_answers;
 mod parking;
 mod payload;
 mod queues;
@@ -131,6 +133,8 @@ struct Shared {
     appends: Mutex<broadcast::Receiver<(Incarnation, StreamHash)>>,
     scans: Semaphore,
     loads: Semaphore,
+    /// Held while the process erases the answers that an earlier release has overlooked.
+    answer_removal: tokio::sync::Mutex<()>,
     /// Memory for batches. As one consumer, they take at most half of the budget.
     memory: Share,
     /// Memory for batches while clients hold the budget.
@@ -151,6 +155,7 @@ impl Shared {
             appends: Mutex::new(context.engine.followed_appends()),
             scans: Semaphore::new(SCANS_AT_ONCE),
             loads: Semaphore::new(LOADS_AT_ONCE),
+            answer_removal: tokio::sync::Mutex::new(()),
             memory: context.engine.options().memory.share(),
             reserve: Reserve::default(),
         }

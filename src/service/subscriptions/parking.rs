@@ -10,7 +10,6 @@ use serde_json::value::RawValue;
 
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::service::error::{Error as ServiceError, stream_error};
-use crate::service::events::erasure::erase_answers;
 use crate::service::lifecycle::{create::NewStream, live_version};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
@@ -168,19 +167,6 @@ impl Parking<'_> {
         Ok(None)
     }
 
-    /// Removes the answers of receivers from the parked events of a basin, if an erasure of an earlier release has left them there.
-    pub(super) async fn erase_overlooked_answers(self, container: &ContainerName) -> Result<()> {
-        let Subscriptions { context, feeds, .. } = self.0;
-        for stream in self.0.parked_streams(container).await? {
-            if let Ok(version) = stream.known_live()
-                && has_overlooked_answers(&version.doc)
-            {
-                erase_answers(context, feeds, container, &stream, &version.doc).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Reads a parked event from the current version of the stream.
     pub(super) async fn load(
         self,
@@ -251,7 +237,8 @@ async fn reason(source: &Source, doc: &Subscription, event: &Event) -> Result<St
     // An erasure in another stream of the basin shows only in the stored document.
     let documents = Documents(&source.subscriptions);
     let stored = documents.load_live(&doc.entry()).await?;
-    if stored.doc.progress.erasures != progress.erasures {
+    let stored_failure = stored.doc.progress.batches.failed.as_ref();
+    if stored_failure.is_none_or(|stored| stored.answer != failed.answer) {
         return Ok(error.message.clone());
     }
     Ok(reason_with_answer(&error.message, &failed.answer))
@@ -284,7 +271,7 @@ async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<Pa
         .find(|record| (record.seq_num, record.timestamp) == (copy.seq_num, copy.at_ms))
         && let Some(event) = FeedEvent::parse(&record)
     {
-        // The next sweep removes such an answer from the store.
+        // Such an answer leaves the store with the first sweep of a subscription in this basin.
         if has_overlooked_answers(&version.doc) {
             record = without_answer(&record).unwrap_or(record);
         }

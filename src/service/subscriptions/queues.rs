@@ -5,6 +5,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::outcome::Refusal;
 use crate::service::subscriptions::payload::{Batch, Event};
 use crate::service::subscriptions::signing::short_id;
+use crate::storage::format::parked_answer::QUEUE_FAILURE;
 use crate::storage::format::subscription::{Cause, Subscription};
 use crate::store::{QueueClient, QueueMessage, queue_url};
 use crate::types::{due, error::describe, query::TAG, record::SequencedRecord, time::Deadline};
@@ -52,7 +53,7 @@ pub(super) async fn send(
     batch: &Batch,
     deadline: Deadline,
 ) -> std::result::Result<usize, Refusal> {
-    let failed = |cause, why| Refusal::new(cause, format!("cannot send to the queue: {why}"));
+    let failed = |cause, why| Refusal::new(cause, format!("{QUEUE_FAILURE}{why}"));
     let client = Box::pin(QueueClient::new(url))
         .await
         .map_err(|error| failed(Cause::Outage, describe(&*error)))?;

@@ -9,12 +9,13 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::overlooked_answers;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::lag_ms;
 use crate::service::subscriptions::timers::check_health;
 use crate::service::subscriptions::work::Work;
-use crate::storage::format::subscription::{Delivery, ENTRIES, Entry, Phase, Progress, Topic};
+use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Progress, Topic};
 use crate::storage::key;
 use crate::store::list_all;
 use crate::types::{error::describe, name::ContainerName, time::Deadline};
@@ -201,12 +202,8 @@ async fn visit(
         let what = format!("subscription `{}` of {}", entry.name, entry.container);
         failures += Found::failure(&error, &what).failures;
     };
-    if next.progress.erasures.is_none() && next.settings.delivery() == Delivery::Events {
-        let parking = subscriptions.parking();
-        match Box::pin(parking.erase_overlooked_answers(&entry.container)).await {
-            Ok(()) => next.progress.erasures = Some(0),
-            Err(error) => report(error),
-        }
+    if let Err(error) = Box::pin(overlooked_answers::remove(subscriptions, &mut next)).await {
+        report(error);
     }
     let parked_events = next.progress.batches.parked.len();
     if next.progress.is_paused {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::storage::erasures::{Listing, StoredErasure};
+use crate::storage::feed_role::parked_name;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{erasure_rule::Rule, manifest::Manifest};
@@ -148,7 +149,9 @@ impl Erasures {
 
     /// Whether copies were erased in a feed, but not the records from which a restore builds it again.
     pub(super) fn has_later_of_feed(&self) -> bool {
-        self.later().any(|erasure| erasure.origin.has_copies)
+        self.later().any(|erasure| {
+            erasure.origin.has_copies && erasure.own().identity().name != parked_name()
+        })
     }
 
     /// The rules that a restore must apply to the stream in a row. The row of a damaged stream may be older than its generation.

@@ -10,6 +10,7 @@ use std::ops::Range;
 use crate::storage::format::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::parked_answer::without_answer;
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
 use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::format::{backup::Row, manifest::Manifest};
@@ -18,7 +19,7 @@ use crate::store::Store;
 use crate::tools::backup::erasures::erased_positions;
 use crate::tools::backup::table::manifest_in;
 use crate::tools::backup::{Result, archive::Archive};
-use crate::types::id::ObjectId;
+use crate::types::{id::ObjectId, record::SequencedRecord};
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]
 struct Summary {
@@ -240,7 +241,7 @@ impl<'a> StreamState<'a> {
             digest: if is_accepted_loss(&record.headers) {
                 lost
             } else {
-                digest(record)
+                lasting_digest(form, record)
             },
             erased: erased_digest(form, record),
             metered_bytes: metered_bytes(&self.manifest, record),
@@ -312,15 +313,31 @@ fn position(chunk: &Ref) -> (ObjectId, u64) {
     (chunk.id, chunk.base_seq.wrapping_sub(skipped))
 }
 
+/// The digest of a record, without the answer of a receiver in a parked event. Any erasure removes that answer, which is no loss.
+fn lasting_digest(form: Form, record: &StampedRecord) -> u64 {
+    if form != Form::Copies {
+        return digest(record);
+    }
+    digest_after(record, without_answer)
+}
+
 /// The digest that a record has after an erasure.
 fn erased_digest(form: Form, record: &StampedRecord) -> u64 {
-    let Some(erased) = form.erase(&record.clone().at(0)) else {
+    digest_after(record, |record| form.erase(record))
+}
+
+/// The digest of a record after a change, which returns `None` if it leaves the record as it is.
+fn digest_after(
+    record: &StampedRecord,
+    change: impl Fn(&SequencedRecord) -> Option<SequencedRecord>,
+) -> u64 {
+    let Some(changed) = change(&record.clone().at(0)) else {
         return digest(record);
     };
     digest(&StampedRecord {
         timestamp: record.timestamp,
-        headers: erased.headers,
-        body: erased.body,
+        headers: changed.headers,
+        body: changed.body,
     })
 }
 

@@ -198,12 +198,9 @@ async fn any_erasure_in_the_basin_removes_the_earlier_answers_from_parked_events
         sweep_for_days(&leat).await;
         assert_eq!(holders(&leat).await, [""; 0]);
 
-        // A restore applies the erasures that later generations know.
-        let copies = Copies::Changes;
-        earlier_backup
-            .save(&leat.service, None, copies)
-            .await
-            .unwrap();
+        // The removed answer is no loss, and a restore applies the erasures that later generations know.
+        let later = earlier_backup.save(&leat.service, None, Copies::Changes);
+        assert_eq!(later.await.unwrap().generation.damage.count, 0);
         let first = earlier_backup.list().await.unwrap().generations.into_iter();
         let first = first.filter_map(|generation| generation.finished_at).min();
         let at_ms = rfc3339_ms(&first.unwrap());

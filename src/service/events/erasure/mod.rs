@@ -346,12 +346,17 @@ pub(in crate::service) async fn erase_answers(
     };
     let selector = Selector::Query([nothing].into_iter().collect());
     let erasure = plan(context, container, parked, version, &selector);
+    // The sweeper continues an unfinished erasure, and reports what stops it.
+    let earlier = StoredErasure::list(context.store(), erasure.key_prefix()).await?;
+    let is_unfinished = |earlier: &StoredErasure| earlier.doc.finished_ms.is_none();
+    if earlier.erasures.iter().any(is_unfinished) {
+        return Ok(());
+    }
     let stages = Stages {
         context,
         feeds,
         mode: Mode::Erase,
     };
-    // If the time is too short, the sweeper continues it.
     let deadline = Deadline::after(context.deadline().remaining() / 2);
     Box::pin(begin(stages, erasure, deadline)).await.map(drop)
 }

@@ -20,7 +20,7 @@ use crate::storage::format::{
 };
 use crate::storage::format::{parked_answer, subscription::Entry};
 use crate::storage::lost_stream::{LostStream, catalog_entries};
-use crate::storage::subscriptions;
+use crate::storage::subscriptions::{self, ErasureNotice};
 use crate::types::{name::ContainerName, stream::ListRequest, time::Deadline};
 
 /// Subscriptions that an erasure loads and changes at the same time.
@@ -249,7 +249,7 @@ impl Stages<'_> {
     /// The subscriptions forget their answers, and then that stream gets another fencing token. A sender loads the token before it
     /// reads the event and the answer, so it either sees the erasure or is fenced.
     async fn fence_parking(self, erasure: &Erasure) -> Result<Option<Identity>> {
-        // The cleanup comes a day later, and must leave the answers of that day.
+        // The cleanup must keep the answers that were received since the erasure finished.
         if self.mode == Mode::Erase && erasure.finished_ms.is_none() {
             Box::pin(self.tell_subscriptions(&erasure.container())).await?;
         }
@@ -286,8 +286,10 @@ impl Stages<'_> {
         let entries = subscriptions::entries(store, container).await?;
         let tell = |entry: Entry| async move {
             let deadline = self.context.deadline();
-            let told = subscriptions::note_erasure(store, latency, &entry, deadline).await?;
-            told.ok_or_else(|| Error::TransactionConflict(entry.name.to_string()))
+            match subscriptions::note_erasure(store, latency, &entry, deadline).await? {
+                ErasureNotice::Stored => Ok(()),
+                ErasureNotice::TimedOut => Err(Error::TransactionConflict(entry.name.to_string())),
+            }
         };
         futures::stream::iter(entries)
             .map(tell)

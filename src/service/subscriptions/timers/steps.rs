@@ -90,7 +90,7 @@ impl<'a> Steps<'a> {
         if due_ms > self.now_ms {
             return Ok(false);
         }
-        // A batch of the clock is retried first, even if an append from just before it has appeared since.
+        // A failed batch of timers is retried first, even if a slow append with an earlier arrival time has lowered the horizon.
         let is_retry = self.progress.wake.is_some()
             && self.progress.next_timer().map(Cursor::due_ms) == Some(due_ms);
         Ok(is_retry || due_ms <= self.horizon_ms().await?)

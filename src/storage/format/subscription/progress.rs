@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
+use crate::storage::format::parked_answer::{QUEUE_FAILURE, message_before_answer};
 use crate::storage::format::subscription::batches::Batches;
 use crate::storage::format::subscription::timers::{Cursor, Step, Timers};
 use crate::storage::format::subscription::warnings::Warnings;
@@ -154,7 +155,8 @@ pub(crate) struct Progress {
     #[prost(message, optional, tag = "15")]
     pub(crate) timers: Option<Timers>,
     /// How many erasures in the basin have met an answer of the receiver, or a running call. An answer is kept only while this
-    /// number stays the same. `None` if a release up to 0.1.7 has written the document, whose erasures left parked answers behind.
+    /// number stays the same. `None` until a process has removed the answers that erasures of releases up to 0.1.7 left in the basin.
+    /// Those releases drop the field.
     #[prost(uint64, optional, tag = "16")]
     pub(crate) erasures: Option<u64>,
     /// Releases up to 0.1.7 drop the warnings.
@@ -174,6 +176,16 @@ impl Progress {
     pub(crate) fn note_erasure(&mut self) {
         self.batches.forget_answer();
         self.erasures = Some(self.erasures.unwrap_or(0) + 1);
+    }
+
+    /// Removes the text of SQS that releases up to 0.1.7 have put into `last_error`, where no erasure reaches it.
+    pub(crate) fn forget_answer_in_error(&mut self) {
+        if let Some(error) = &mut self.last_error
+            && error.message.starts_with(QUEUE_FAILURE)
+            && let Some(message) = message_before_answer(&error.message)
+        {
+            error.message = message;
+        }
     }
 
     /// Adds the warnings about a delivery.
