@@ -49,7 +49,7 @@ async fn an_answer_that_an_erasure_of_the_release_has_left_is_hidden_and_leaves_
             assert_eq!(store.holders(ADDRESS).await, [""; 0]);
             assert_eq!(parked_reason(&store).await, reason);
 
-            let erasures = store.keys("erasures/basin-timers-basin/").await;
+            let erasures = store.keys("meta/erasures/basin-timers-basin/").await;
             assert_eq!(erasures.len(), 2, "that of the release, and one of answers");
 
             let backup = Backup::new(Timed::by(&store.clock));
