@@ -2,7 +2,14 @@
 
 import { S2, S2Error } from "@s2-dev/streamstore";
 import { LongPoll, WaitLimit } from "./long-poll.js";
-import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isIndefiniteFailure, isRedirect } from "./retries.js";
+import {
+  attemptMs,
+  DEFAULT_TIMEOUT_MS,
+  describeBody,
+  dropsMethod,
+  isIndefiniteFailure,
+  isRedirect,
+} from "./retries.js";
 import { isFrameworkSignal, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
 import type { Failure } from "./retries.js";
 
@@ -74,7 +81,7 @@ export class Client {
     let failure: unknown;
     // Next.js repeats the answer to a request within a page, unless the options have a signal.
     const fetchUncached = (sent: Request) =>
-      fetch(sent, { ...withoutCache(), signal: sent.signal }).catch((error: unknown) => {
+      fetch(sent, { ...withoutCache(), signal: sent.signal }).then(fromLeat, (error: unknown) => {
         failure = error;
         throw error;
       });
@@ -126,21 +133,35 @@ export class Client {
   async #requestFeed(method: string, basin: string, body?: string): Promise<FeedSettings> {
     const url = `${this.#endpoint}/basins/${basin}/feed`;
     const headers = { authorization: `Bearer ${this.#accessToken}`, "content-type": "application/json" };
-    const [{ ok, status }, text] = await fetch(url, {
+    const [{ ok, status }, answer] = await fetch(url, {
       method,
       headers,
       body,
       signal: this.timeout(),
       ...withoutCache(),
     })
-      .then(async (response) => [response, await response.text()] as const)
+      .then(fromLeat)
+      .then(async (response) => [response, await response.json()] as const)
       .catch((error: unknown) => {
         throw isFrameworkSignal(error) ? error : new S2Error({ message: `${method} ${url}: ${error}` });
       });
-    if (ok) return JSON.parse(text);
-    const code = status === 404 && text.includes('"feed_not_found"') ? "feed_not_found" : undefined;
-    throw new S2Error({ message: `${method} ${url}: ${status} ${text}`, code, status, origin: "server" });
+    if (ok) return answer as FeedSettings;
+    const { code, message = JSON.stringify(answer) } = answer as { code?: string; message?: string };
+    throw new S2Error({ message: `${method} ${url}: ${status} ${message}`, code, status, origin: "server" });
   }
+}
+
+/**
+ * Gives the error of a gateway the form of Leat's errors, and throws for a success without JSON. The SDK would quote
+ * the markup of a page, and take a read without a body for one without records.
+ */
+async function fromLeat(response: Response): Promise<Response> {
+  const { ok, status, headers } = response;
+  const isJson = headers.get("content-type")?.startsWith("application/json") && headers.get("content-length") !== "0";
+  if (isJson || (!ok && status < 400)) return response;
+  const message = describeBody(await response.text(), headers);
+  if (ok) throw new Error(`The response is incomplete, or not from Leat: ${message}`);
+  return Response.json({ code: "gateway", message }, { status });
 }
 
 export function hasCode(error: unknown, code: string): boolean {

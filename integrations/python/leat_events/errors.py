@@ -70,7 +70,9 @@ class LeatError(Exception):
     def is_temporary(self) -> bool:
         """Whether the same call may succeed later."""
         is_passing = self.code in ("no_answer", "transaction_conflict", "marks_unsupported", "timed_out")
-        return is_passing or self.status in (408, 429, 500, 502, 503, 504)
+        # Each conflict of Leat has a code. Lambda Web Functions send a 409 without one until their endpoint is active.
+        is_inactive = self.status == 409 and self.code == "gateway"
+        return is_passing or is_inactive or self.status in (408, 429, 500, 502, 503, 504)
 
 
 class NotSentError(LeatError):

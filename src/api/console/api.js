@@ -69,14 +69,21 @@ async function send(method, path, { query = {}, headers = {}, json, body, signal
     // A gateway has answered.
   }
   if (response.status === 401) window.dispatchEvent(new CustomEvent("signin", { detail: answer.message }))
-  throw new Failure(response.status, explain(response.status, answer, text), answer, response.headers)
+  throw new Failure(response.status, explain(response, answer, text), answer, response.headers)
 }
 
-function explain(status, answer, text) {
+/** Whether a response is the error page of a gateway. Leat sends no errors in HTML. */
+const isPage = (headers) => headers.get("content-type")?.startsWith("text/html") ?? false
+
+function explain({ status, headers }, answer, text) {
   if ("seq_num_mismatch" in answer) return `Nothing was stored: the next sequence number is ${answer.seq_num_mismatch}.`
   if ("fencing_token_mismatch" in answer) {
     const current = answer.fencing_token_mismatch
     return `Nothing was stored: the fencing token is ${current === "" ? "not set" : `“${current}”`}.`
+  }
+  if (isPage(headers)) {
+    const cause = headers.get("lambda-web-error-type")
+    return `A gateway answered with status ${status}${cause ? ` (${cause})` : ""}.`
   }
   const message = answer.message ?? text.slice(0, 300)
   return message === "" ? `The server answered with status ${status}.` : message[0].toUpperCase() + message.slice(1)
@@ -165,8 +172,9 @@ const HIDDEN_MS = 250
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 
-/** Whether the same request may succeed later. */
-export const isTemporary = ({ status }) => status === undefined || status === 0 || status === 408 || status === 429 || status >= 500
+/** Whether the same request may succeed later. Lambda Web Functions send a page with 409 until their endpoint is active. */
+export const isTemporary = ({ status, headers }) =>
+  status === undefined || status === 0 || status === 408 || status === 429 || status >= 500 || (status === 409 && isPage(headers))
 
 /**
  * Returns a function for the reads of one follower that wait, which passes the seconds to `send`.

@@ -71,6 +71,19 @@ await step("a search with many results continues without a gap, and ends with it
   await shows(".live", ["Live"])
 })
 
+await step("a follower outlasts the 409 of a platform, and an error names its page without markup", async () => {
+  const headers = { "content-type": "text/html", "lambda-web-error-type": "Platform.RevisionNotActive" }
+  const refuse = (route) => route.fulfill({ status: 409, headers, body: "<html><h1>409 Conflict</h1></html>" })
+  const liveRead = /seq_num=902100&clamp/
+  const responseWith = (status) => page.waitForResponse((got) => liveRead.test(got.url()) && got.status() === status)
+  await page.route(liveRead, refuse, { times: 1 })
+  await Promise.all([responseWith(409), responseWith(200), page.reload()])
+  await shows(".live", ["Live"])
+  await page.route(/seq_num=900100/, refuse, { times: 1 })
+  await find("Århus?")
+  await seen("A gateway answered with status 409 (Platform.RevisionNotActive)")
+})
+
 await step("a failed search says so, and can continue", async () => {
   await page.route(
     /seq_num=900100/,

@@ -3,6 +3,7 @@
 import json
 import logging
 import random
+import re
 import threading
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
@@ -36,6 +37,7 @@ REQUEST_BYTES_MAX = 2 << 20
 URL_QUERY_BYTES_MAX = 6_000
 # Time for which a request is repeated without a warning.
 SILENT_SECONDS = 2
+QUOTED_CHARS_MAX = 200
 
 ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
 
@@ -308,11 +310,13 @@ class Api:
         elif self.namespace is None and (status < 300 or (status in (403, 404, 409) and "code" in (answer or {}))):
             self.namespace = ""
         if status >= 300:
-            reason = (answer or {}).get("message", text[:200])
+            reason = (answer or {}).get("message", describe_body(text, headers))
             raise LeatError(f"Leat at {self.url} has answered {status}: {reason}", status, answer)
         if answer is None or (request.expects and request.expects not in answer):
             # A function that ends early can leave a part of its response, or an error of its platform with a 200.
-            raise LeatError(f"The answer of {self.url} is incomplete, or not from Leat: {text[:200]!r}")
+            raise LeatError(
+                f"The answer of {self.url} is incomplete, or not from Leat: {describe_body(text, headers)!r}"
+            )
         if request.expects in ("events", "pages"):
             # Long reads limit the size of the pages that wait.
             answer["bytes"] = len(text)
@@ -349,6 +353,15 @@ class Append:
 
 def closed() -> LeatError:
     return LeatError("The connection to Leat is closed. `with` or `set_up` opens the client again", code="closed")
+
+
+def describe_body(text: str, headers: Mapping[str, str]) -> str:
+    """Describes a body that is not from Leat, for the message of an error. Markup would hide the cause."""
+    if not text.lstrip().startswith("<"):
+        return text[:QUOTED_CHARS_MAX]
+    title = re.search("<title>([^<]*)", text, re.IGNORECASE)
+    cause = headers.get("lambda-web-error-type") or (title and title[1].strip())
+    return f"a page of a gateway ({cause[:QUOTED_CHARS_MAX]})" if cause else "a page of a gateway"
 
 
 def route_of(request: Request) -> str:

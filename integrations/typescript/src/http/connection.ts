@@ -6,7 +6,7 @@ import { LeatError, messageOf, withAdvice } from "../errors.js";
 import { CurrentLink } from "./link.js";
 import { LongPoll, WaitLimit } from "./long-poll.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
-import { isRedirect, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
+import { describeBody, isRedirect, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
 import { noteThrottling } from "./throttling.js";
 
 /** What ends the requests of a call early. */
@@ -171,10 +171,10 @@ export class Connection {
     if (ok) {
       throw new LeatError(
         "no_answer",
-        `The answer of ${source} is incomplete, or not from Leat: ${text.slice(0, 200)}`,
+        `The answer of ${source} is incomplete, or not from Leat: ${describeBody(text, headers)}`,
       );
     }
-    const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
+    const { code = "gateway", message = describeBody(text, headers), position, oldest } = answer ?? {};
     const details = { status, position, oldest, namespace: namespaceOf(headers) };
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
   }

@@ -9,6 +9,7 @@ const PAUSE_MS_MAX = 1_000;
 /** Time for which a request is repeated without a warning. */
 const SILENT_MS = 2_000;
 const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
+const QUOTED_CHARS_MAX = 200;
 
 /** A failed request. It has no `status` if it got no answer. */
 export type Failure = { status?: number; code?: string };
@@ -54,8 +55,17 @@ export function isFrameworkSignal(error: unknown): boolean {
 }
 
 /** Whether the same request may succeed later. */
-export function isTemporaryFailure({ status, code }: Failure): boolean {
+export function isTemporaryFailure({ status, code = "gateway" }: Failure): boolean {
+  // Each conflict of Leat has a code. Lambda Web Functions send a 409 without one until their endpoint is active.
+  if (status === 409 && code === "gateway") return true;
   return status === undefined || TEMPORARY_STATUSES.includes(status) || code === "transaction_conflict";
+}
+
+/** Describes a body that is not from Leat, for the message of an error. The markup of a page would hide the cause. */
+export function describeBody(text: string, headers: Headers): string {
+  if (!text.trimStart().startsWith("<")) return text.slice(0, QUOTED_CHARS_MAX);
+  const cause = headers.get("lambda-web-error-type") ?? /<title>([^<]*)/i.exec(text)?.[1]?.trim();
+  return cause ? `a page of a gateway (${cause.slice(0, QUOTED_CHARS_MAX)})` : "a page of a gateway";
 }
 
 /** Whether the request may have an effect, although it has failed. */

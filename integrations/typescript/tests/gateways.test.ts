@@ -1,0 +1,62 @@
+// The errors of a platform in front of Leat, as Lambda Web Functions send them.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { added, MINE, numbers, range, refuse, setUp } from "./support.js";
+import type { Fault } from "./support.js";
+
+const SHORT_TIMEOUT_MS = 50;
+
+function page(status: number, type?: string): Fault {
+  const headers = { "content-type": "text/html", ...(type && { "lambda-web-error-type": type }) };
+  const html = `<!DOCTYPE html>\n<html><head><title>HTTP Error ${status}</title></head></html>`;
+  return async () => new Response(html, { status, headers });
+}
+
+/** Leat executes the request, and the client gets the response of the fault. */
+const afterRunning =
+  (fault: Fault): Fault =>
+  (forward, signal) =>
+    forward().then(() => fault(forward, signal));
+
+/** The platform ends the body early, like a complete one. */
+const cutAt =
+  (length: number): Fault =>
+  async (forward) =>
+    new Response((await (await forward()).text()).slice(0, length));
+
+const always = (fault: Fault) => range(1_000).map(() => fault);
+
+test("an append and a read outlast each error of the platform, and a cut response", async () => {
+  const { faulty } = await setUp();
+  const faults = () => [page(409), page(429), ...[502, 503, 504].map((status) => afterRunning(page(status)))];
+  await faulty([...faults(), cutAt(0), cutAt(10)]).append(added(1));
+  assert.deepEqual(numbers(await faulty([...faults(), cutAt(0), cutAt(11)]).read(MINE)), [1]);
+});
+
+test("an append has failed after 409 and 429 of the platform, and is indefinite after 502, 503 and 504", async () => {
+  const { faulty } = await setUp();
+  for (const status of [409, 429, 502, 503, 504]) {
+    const expected = status < 500 ? { name: "LeatError", code: "gateway", status } : { name: "UnknownOutcomeError" };
+    await assert.rejects(faulty(always(page(status)), SHORT_TIMEOUT_MS).append(added(1)), expected);
+  }
+  const inactiveAfterCrash = faulty([page(503), ...always(page(409))], SHORT_TIMEOUT_MS);
+  await assert.rejects(inactiveAfterCrash.append(added(1)), { name: "UnknownOutcomeError" });
+});
+
+test("a conflict of Leat is not retried", async () => {
+  const { faulty } = await setUp();
+  await assert.rejects(faulty([refuse(409, "other_history")]).read(MINE), { code: "other_history" });
+});
+
+test("an error names the cause of a page, without its markup", async () => {
+  const { faulty } = await setUp();
+  const causes = [
+    [page(409, "Platform.RevisionNotActive"), /^[^<]*\(Platform.RevisionNotActive\)[^<]*$/],
+    [page(503), /^[^<]*\(HTTP Error 503\)[^<]*$/],
+    [page(200), /^[^<]*not from Leat[^<]*$/],
+  ] as const;
+  for (const [fault, message] of causes) {
+    await assert.rejects(faulty(always(fault), SHORT_TIMEOUT_MS).read(MINE), { message });
+  }
+});
