@@ -14,13 +14,13 @@ from samtranslator.parser.parser import Parser
 from samtranslator.translator.translator import Translator
 from samtranslator.yaml_helper import yaml_parse
 
-FUNCTION = "AWS::Serverless::Function"
+FUNCTIONS = ("AWS::Serverless::Function", "AWS::Serverless::WebFunction")
 
 
 def transform(template):
-    functions = [r for r in template["Resources"].values() if r["Type"] == FUNCTION]
+    functions = [r for r in template["Resources"].values() if r["Type"] in FUNCTIONS]
     if not functions:
-        sys.exit(f"no {FUNCTION} in the template")
+        sys.exit("no function in the template")
     for function in functions:
         # `sam package` sets this to the address of the uploaded code.
         function["Properties"]["CodeUri"] = "s3://code/bootstrap.zip"
