@@ -194,6 +194,10 @@ class Stack:
         template["Globals"]["Function"]["CodeUri"] = self.aws.upload(self.region)
         for edit in EDITS.values():
             edit(template, parameters)
+        self.create_or_update(template, parameters)
+
+    def create_or_update(self, template: Template, parameters: dict[str, str]) -> None:
+        """Deploys a template as it is."""
         try:
             (self._cloudformation.update_stack if self.outputs else self._cloudformation.create_stack)(
                 StackName=self.name,

@@ -1,5 +1,7 @@
 //! The public test suite of Durable Streams, under both URL prefixes and through a function, and its published clients.
 
+use std::process::{Command, Output};
+
 use serde_json::Value;
 
 use crate::replaceable_server::{ReplaceableServer, Replacement};
@@ -9,6 +11,7 @@ use crate::support::{server::ServerOptions, tools};
 
 /// The Node package with the suite and the clients.
 const FOLDER: &str = "tests/conformance/ds";
+const VITEST: &str = "node_modules/vitest/vitest.mjs";
 /// Tests in the suite, without its optional subscriptions.
 const CASES: usize = 332;
 /// Tests of the optional subscriptions.
@@ -80,9 +83,18 @@ async fn run_suite_on_function(responses: &str, known_gaps: &'static [&str]) {
 }
 
 fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_cases: usize) {
+    let mut vitest = tools::node_script(FOLDER, VITEST);
+    vitest.env("LEAT_URL", url);
+    if let Some(bucket) = bucket {
+        vitest.env("LEAT_BUCKET", bucket);
+    }
+    run_vitest(vitest, known_gaps, subscription_cases);
+}
+
+/// Runs the suite with a command that starts Vitest and gives it `LEAT_URL`.
+fn run_vitest(mut vitest: Command, known_gaps: &[&str], subscription_cases: usize) -> Output {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let results = folder.path().join("results.json");
-    let mut vitest = tools::node_script(FOLDER, "node_modules/vitest/vitest.mjs");
     vitest
         // The default timeout of 5 s is too short on a busy machine.
         .args([
@@ -94,11 +106,7 @@ fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_
         .arg(format!("--outputFile.json={}", results.display()))
         .arg(WITHOUT_FOREIGN_HOST)
         .env("LEAT_SUBSCRIPTIONS", (subscription_cases > 0).to_string())
-        .env("LEAT_URL", url)
         .env("LEAT_LONG_POLL_MS", LONG_POLL_MS);
-    if let Some(bucket) = bucket {
-        vitest.env("LEAT_BUCKET", bucket);
-    }
     let output = vitest.output().expect("node can be run");
     let bytes = std::fs::read(&results).unwrap_or_else(|_| {
         panic!("no results:\n{}", String::from_utf8_lossy(&output.stderr));
@@ -126,6 +134,7 @@ fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_
         CASES + subscription_cases - known_gaps.len()
     );
     assert_eq!(cases.len(), CASES + SUBSCRIPTION_CASES);
+    output
 }
 
 #[test]
@@ -146,6 +155,15 @@ async fn durable_streams_pass_the_public_suite_through_a_streaming_function() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn durable_streams_pass_the_public_suite_through_a_buffering_function() {
     run_suite_on_function("buffer", &BUFFERED_GAPS).await;
+}
+
+#[test]
+fn durable_streams_pass_the_public_suite_through_a_web_function() {
+    let vitest = crate::web_function::node_script_on_stand_in(FOLDER, VITEST);
+    let output = run_vitest(vitest, &[], 0);
+    // The stand-in also fails if an environment has exited, or a response has reached the time limit.
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
 }
 
 #[test]

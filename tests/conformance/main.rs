@@ -10,6 +10,7 @@
 //! | the commands in the documentation | `LEAT_TEST_PAGES=README.md cargo test --test conformance pages` |
 //! | the packages in `integrations` | `cargo test --test conformance integration` |
 //! | `template.yaml` on an emulator | `cargo test --test conformance deployment` |
+//! | a stand-in for Lambda Web Functions | `cargo test --test conformance web_function` |
 //! | MinIO | `cargo test --test conformance minio` |
 //! | the web console | `cargo test --test conformance console` |
 //! | the `s2` command line, not in CI | `just cli-tour` |
@@ -40,6 +41,7 @@ mod migration;
 mod minio;
 mod replaceable_server;
 mod unsafe_stores;
+mod web_function;
 mod webhooks;
 
 use replaceable_server::{ROOT_TOKEN, ReplaceableServer, Replacement, closed};

@@ -19,6 +19,7 @@ repeated=(
     the_rust_sdk_passes
     the_typescript_sdk_works_on_an_s3_compatible_server
     both_shops_outlast
+    through_a_web_function
     public_suite_in_a_bucket
     public_suite_through_a_
     # The deployed template also runs functions and their deliveries, and the shops are examples, too.
