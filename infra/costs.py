@@ -21,6 +21,8 @@ STANDARD = {"put": 5.00, "get": 0.40, "gb_month": 0.023}  # requests: per millio
 EXPRESS = {"put": 1.13, "get": 0.03, "gb_month": 0.11, "gb_written": 0.0032, "gb_read": 0.0006}
 LAMBDA_REQUESTS = 0.20  # per million
 LAMBDA_GB_SECOND = 0.0000166667
+WEB_REQUESTS = 0.30  # per million
+WEB_CPU_SECOND, WEB_GB_SECOND = 0.0000276944, 0.0000036667
 HTTP_API_REQUESTS, QUEUE_REQUESTS = 1.00, 0.40  # per million
 LOG_GB = 0.50
 ALARM = 0.10  # per metric and month
@@ -123,6 +125,16 @@ LOG_LEAT = 322 + 26
 FUNCTION_METRICS, LOG_METRICS = 4, 1030 + 26
 # GETs a second to follow a stream: with constant changes, the same for an express stream, and without changes.
 FOLLOW_BUSY, FOLLOW_EXPRESS, FOLLOW_IDLE = 10, 50, 1
+
+# Assumptions about Web Functions: the memory that an environment uses, and CPU time for each request and each second.
+WEB_MEMORY_GB, WEB_CPU_MS = 0.2, 1
+# Environments under steady load, and the seconds for which an idle one lives.
+WEB_ENVIRONMENTS, WEB_IDLE_SECONDS = 2, 375
+# Metrics in the alarms of infra/web-function.yaml, and the seconds of a live read with its default Timeout.
+WEB_ALARM_METRICS, WEB_LIVE_READ_SECONDS = 10, 54
+# 20 commands a second on one stream: dollars per million for S3 with classic functions, two processes and one, and the
+# milliseconds of a command on classic functions: `just bench-few-writers`.
+SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS, SALE_FUNCTION_MS = 10.77, 6.07, 4.03, 314
 
 FUNCTION_SECOND = MEMORY_GB * LAMBDA_GB_SECOND
 
@@ -253,6 +265,50 @@ def bills():
     )
 
 
+def web_month(requests, environment_seconds=WEB_ENVIRONMENTS * SECONDS):
+    """Dollars for a month of a Web Function with its alarms, but without S3. `requests` counts millions."""
+    cpu_seconds = (requests * MILLION + environment_seconds) * WEB_CPU_MS / 1000
+    memory = environment_seconds * WEB_MEMORY_GB * WEB_GB_SECOND
+    return WEB_ALARM_METRICS * ALARM + requests * WEB_REQUESTS + cpu_seconds * WEB_CPU_SECOND + memory
+
+
+def choices():
+    """Loads: name, and dollars a month with functions, with a Web Function, and with a server."""
+    appends = HOURS * 6 / MILLION
+    yield (
+        "an append every ten minutes",
+        appends * quiet(RARE_APPEND),
+        web_month(appends, appends * MILLION * WEB_IDLE_SECONDS) + appends * (store(RARE_APPEND[:2]) + SECRET_REQUESTS),
+        SERVER_MONTH + appends * store(LONE),
+    )
+
+    polling = FOLLOW_IDLE * SECONDS / MILLION * STANDARD["get"]
+    reads = 100 * SECONDS / WEB_LIVE_READ_SECONDS / MILLION
+    yield (
+        "100 followers of a quiet stream",
+        100 * HOURS * follow_hour(FOLLOW_IDLE),
+        web_month(reads) + reads * store(READ) + WEB_ENVIRONMENTS * polling,
+        SERVER_MONTH + polling,
+    )
+
+    commands = 20 * SECONDS / MILLION
+    invocations = 2 * LAMBDA_REQUESTS + SALE_FUNCTION_MS / 1000 * FUNCTION_SECOND * MILLION
+    yield (
+        "20 commands a second on one stream",
+        commands * (SALE_FUNCTIONS + invocations),
+        web_month(2 * commands) + commands * SALE_TWO_PROCESSES,
+        SERVER_MONTH + commands * SALE_ONE_PROCESS,
+    )
+
+    appends = 200 * SECONDS / MILLION
+    yield (
+        "200 appends a second to 500 streams",
+        appends * function(FOREIGN),
+        web_month(appends) + appends * store(FOREIGN),
+        SERVER_MONTH + appends * BUSY_SERVER,
+    )
+
+
 def table(head, rows):
     lines = ["| " + " | ".join(row) + " |" for row in [head, *rows]]
     return "\n".join([lines[0], "|---" * len(head) + "|", *lines[1:]])
@@ -369,6 +425,16 @@ def sentences():
     yield "template.yaml", f"/ 1024000 * {LAMBDA_GB_SECOND:.10f}"
     yield "template.yaml", f"deliveries * {(LAMBDA_REQUESTS + 3 * QUEUE_REQUESTS) / MILLION:.7f}"
     yield "infra/COSTS.md", f"An HTTP API adds ${money(HTTP_API_REQUESTS)} per million requests"
+
+    for name, *dollars in choices():
+        yield "docs/deploy-aws.md", f"| $ a month: {name} | {' | '.join(map(money, dollars))} |"
+    yield "infra/web-function.yaml", f"requests * {WEB_REQUESTS / MILLION:.7f} + cpu_ms / 1000 * {WEB_CPU_SECOND:.10f}"
+    yield "infra/web-function.yaml", f"/ 1024000 * {WEB_GB_SECOND:.10f}"
+    yield "infra/COSTS.md", f"${money(WEB_REQUESTS)} per million requests, ${WEB_CPU_SECOND:.10f} for each second"
+    yield "infra/COSTS.md", f"${WEB_GB_SECOND:.10f} for each GB-second"
+    yield "infra/COSTS.md", f"Its alarms cost ${money(WEB_ALARM_METRICS * ALARM)} a month"
+    yield "infra/COSTS.md", f"uses {WEB_MEMORY_GB} GB, and {WEB_CPU_MS} ms of processor time"
+    yield "infra/COSTS.md", f"an idle one lives for {WEB_IDLE_SECONDS} s"
 
     listing = STATES_LISTS * STANDARD["put"] / MILLION
     tests = money(listing + STATES * STANDARD["get"] / MILLION)
