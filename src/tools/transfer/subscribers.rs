@@ -1,5 +1,6 @@
 //! Finds the subscriptions that will get the records of an import.
 
+use crate::storage::feed_role::parked_name;
 use crate::storage::format::subscription::{Delivery, Subscription};
 use crate::tools::transfer::input::Entry;
 use crate::types::feed::EventKind;
@@ -59,5 +60,6 @@ pub(super) fn is_unawaited_timer(
     let awaits = |subscriber: &Subscriber| {
         subscriber.doc.settings.has_timers && subscriber.selects(stream, entry)
     };
-    is_timer && !subscribers.iter().any(awaits)
+    // The copy of a parked timer has its due time, too.
+    is_timer && *stream != parked_name() && !subscribers.iter().any(awaits)
 }
