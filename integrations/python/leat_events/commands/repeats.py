@@ -5,7 +5,7 @@ the input spares that fold. But two callers can send the same id and input, each
 login. So the hash suffices only if the call also names exactly the tags of the stored events.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Literal, NamedTuple
 
@@ -90,10 +90,11 @@ class EarlierCommand:
         has_same_entities = not stored_tags.isdisjoint(named) and query_tags <= stored_tags | input_tags
         self._is_same_request = self._input == "same" and has_same_entities
         self._names_all_tags = stored_tags <= named
+        self._may_be_other_participant = may_be_other_participant(stored_tags, query_tags, input_tags)
 
     def recognise(self) -> Appended | None:
         """Returns its positions if the call is a duplicate that needs no decision."""
-        if not (self._is_same_request and self._names_all_tags):
+        if not (self._is_same_request and self._names_all_tags) or self._may_be_other_participant:
             return None
         self._warn_about_fired_timer()
         return self._positions
@@ -163,6 +164,29 @@ class EarlierCommand:
             own = [tag for tag in stored.tags if tag in event.tags or not tag.startswith(COMMAND_PREFIX)]
             stored = replace(stored, tags=own)
         return is_same_event(event, stored)
+
+
+def may_be_other_participant(stored_tags: set[str], query_tags: set[str], input_tags: frozenset[str]) -> bool:
+    """Whether a call may come from another entity of the same kind, although it names all stored tags.
+
+    Two members of a group can send one list of its members, and two accounts can send each other the same amount.
+    """
+    if set(kinds_of(stored_tags - query_tags)) & set(kinds_of(query_tags - stored_tags)):
+        return True
+    # Only the input can tell which of two entities has which role.
+    values = set(map(value_of, input_tags))
+    kinds_without_role = kinds_of(tag for tag in stored_tags if value_of(tag) not in values)
+    return len(set(kinds_without_role)) < len(kinds_without_role)
+
+
+def kinds_of(tags: Iterable[str]) -> list[str]:
+    """Returns `account` for `account:7`, and nothing for a tag without a colon."""
+    return [tag.partition(":")[0] for tag in tags if ":" in tag]
+
+
+def value_of(tag: str) -> str:
+    """Returns `7` for `account:7`."""
+    return tag.partition(":")[2]
 
 
 def first_append(tagged: Sequence[Json]) -> list[Json]:

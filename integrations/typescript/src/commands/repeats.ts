@@ -92,7 +92,7 @@ export class EarlierCommand {
   recognise(query: Query): Appended | undefined {
     const named = this.#namedTags(query);
     const isCertain = this.#isSameRequest(query) && this.#tags.every((tag) => named.has(tag));
-    if (!isCertain) return undefined;
+    if (!isCertain || this.#mayBeOtherParticipant(query)) return undefined;
     this.#warnAboutFiredTimer();
     return this.#positions;
   }
@@ -131,6 +131,22 @@ export class EarlierCommand {
     const hasSameEntities =
       this.#tags.some((tag) => named.has(tag)) && tagsOfQuery(query).every((tag) => known.has(tag));
     return this.#input === "same" && hasSameEntities;
+  }
+
+  /**
+   * Whether the call may come from another entity of the same kind, although it names all stored tags. Two members of a
+   * group can send one list of its members, and two accounts can send each other the same amount.
+   */
+  #mayBeOtherParticipant(query: Query): boolean {
+    const stored = new Set(this.#tags);
+    const read = new Set(tagsOfQuery(query));
+    const unreadKinds = new Set([...stored].filter((tag) => !read.has(tag)).flatMap(kindOf));
+    const unstoredKinds = [...read].filter((tag) => !stored.has(tag)).flatMap(kindOf);
+    if (unstoredKinds.some((kind) => unreadKinds.has(kind))) return true;
+    // Only the input can tell which of two entities has which role.
+    const values = new Set(this.#id.input?.tags.map(valueOf));
+    const kindsWithoutRole = [...stored].filter((tag) => !values.has(valueOf(tag))).flatMap(kindOf);
+    return new Set(kindsWithoutRole).size < kindsWithoutRole.length;
   }
 
   /**
@@ -206,6 +222,16 @@ function compareInputs(input: Input | undefined, stored: readonly Stored[]): "sa
 
 function tagsOfQuery(query: Query): string[] {
   return query.flatMap(({ tags }) => tags ?? []);
+}
+
+/** Returns `["account"]` for `account:7`, and nothing for a tag without a colon. */
+function kindOf(tag: string): string[] {
+  return tag.includes(":") ? tag.split(":", 1) : [];
+}
+
+/** Returns `7` for `account:7`. */
+function valueOf(tag: string): string {
+  return tag.slice(tag.indexOf(":") + 1);
 }
 
 /**
