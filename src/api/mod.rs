@@ -161,9 +161,10 @@ impl Middleware {
         let next = move |request| usage::count_request(request, next);
         let next = move |request| response_compression::compress_response(request, next);
         let next = move |request| memory::hold_body(self.api.service.memory(), request, next);
-        let next = move |request| gateway::enforce(request, next);
+        let next = move |request| gateway::reject_malformed(request, next);
         let next = move |request| reject_while_draining(&self.api, request, next);
         let next = move |request| auth::authenticate(&self.authentication, request, next);
+        let next = move |request| gateway::enforce(request, next);
         request_log::catch_panic(request, next).boxed()
     }
 }

@@ -10,6 +10,7 @@ mod place;
 mod repair;
 mod retention;
 mod transfer;
+mod web_function;
 
 use std::io::{self, Write};
 use std::{net::SocketAddr, process::ExitCode, sync::Arc, time::Duration};
@@ -22,7 +23,7 @@ use crate::config::root_token;
 use crate::config::stores::{self, Both, BoxError, check_is_lost, for_stores, open, open_both};
 use crate::config::{
     Command, InspectConfig, Invocation, LambdaConfig, LogConfig, RecoverConfig, Role, ServeConfig,
-    SetupConfig, Stores, SweepConfig, UsageError, environment,
+    ServiceConfig, SetupConfig, Stores, SweepConfig, UsageError, environment,
     subscriptions::SubscriptionConfig,
     tools::{Tool, advice},
 };
@@ -88,6 +89,9 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
             Box::pin(run_role(*role, stores, subscriptions, traces.clone())).await
         }
         Command::Tool(tool) => Box::pin(run_tool(*tool, stores)).await,
+        Command::WebFunction(function) => {
+            Box::pin(web_function::run(*function, stores, &subscriptions)).await
+        }
     };
     if let Some(traces) = traces {
         traces.flush().await;
@@ -283,36 +287,16 @@ async fn run_lambda(
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     let metrics = lambda::EmbeddedMetrics::start(config.name)?;
-    let clock = Clock::system();
-    let auth = async {
-        root_token::load(config.service.auth)
-            .await
-            .map_err(BoxError::from)
-    };
-    let open = Box::pin(open(stores, Process::Function.open_mode(), &clock));
-    let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
-    if subscriptions.is_delivery_function {
-        place::warn_if_copied(&*store, stores).await;
-    }
-    let options = config.service.options;
-    let leat = Leat::start(store, stores, clock.clone(), options, Process::Function);
-    leat.allow_receivers(&auth, subscriptions.receivers, Loopback::Never);
+    let start = start_function(config.service, stores, &subscriptions, Process::Function);
+    let (leat, options) = Box::pin(start).await?;
     let service = leat.service().clone();
-    service
-        .subscriptions()
-        .set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
+    let clock = options.clock.clone();
     if subscriptions.is_delivery_function
         && let Some(queue) = subscriptions.queue
     {
         Box::pin(lambda::run_deliveries(service, queue, clock, &metrics)).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let options = ApiOptions {
-        location: config.service.location,
-        auth,
-        long_poll: config.service.long_poll,
-        ..leat.api_options()
-    };
     let app = api::router(service.clone(), options);
     let options = lambda::Options {
         responses: config.responses,
@@ -322,6 +306,33 @@ async fn run_lambda(
     };
     lambda::run(app, service, clock, options).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Opens the store of a classic function or a Web Function, and loads the root token at the same time.
+async fn start_function(
+    config: ServiceConfig,
+    stores: &Stores,
+    subscriptions: &SubscriptionConfig,
+    process: Process,
+) -> Result<(Leat, ApiOptions), BoxError> {
+    let clock = Clock::system();
+    let auth = async { root_token::load(config.auth).await.map_err(BoxError::from) };
+    let open = Box::pin(open(stores, process.open_mode(), &clock));
+    let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
+    if subscriptions.is_delivery_function {
+        place::warn_if_copied(&*store, stores).await;
+    }
+    let leat = Leat::start(store, stores, clock, config.options, process);
+    leat.allow_receivers(&auth, subscriptions.receivers.clone(), Loopback::Never);
+    let queue = Arc::new(lambda::Queue(subscriptions.queue.clone()));
+    leat.service().subscriptions().set_delivery_queue(queue);
+    let options = ApiOptions {
+        location: config.location,
+        auth,
+        long_poll: config.long_poll,
+        ..leat.api_options()
+    };
+    Ok((leat, options))
 }
 
 async fn run_sweep_function(

@@ -84,6 +84,8 @@ pub(crate) enum RoleArgs {
     Serve(ServeArgs),
     /// Run as an AWS Lambda function (default inside AWS Lambda)
     Lambda(LambdaArgs),
+    #[command(skip)]
+    WebFunction(LambdaArgs),
     /// Create or check a bucket, install its lifecycle rules and test the store
     #[command(after_help = SETUP_EXAMPLES)]
     Setup(SetupArgs),

@@ -6,7 +6,7 @@ use std::{env, path::Path, process::Command};
 
 use clap::CommandFactory as _;
 
-use crate::config::command_line::CommandLine;
+use crate::config::{command_line::CommandLine, web_function};
 use crate::types::spelling::correction;
 
 /// Beginnings of the names of variables that Leat or its libraries read.
@@ -21,13 +21,15 @@ const PREFIXES: [&str; 8] = [
     "NO_PROXY",
 ];
 /// Variables that have no flag.
-const WITHOUT_FLAG: [&str; 6] = [
+const WITHOUT_FLAG: [&str; 8] = [
     "LEAT_ROOT_TOKEN",
     "LEAT_TOKEN",
     "LEAT_ROLE",
     "LEAT_DELIVERY_QUEUE",
     "LEAT_BACKUP_INTERVAL_HOURS",
     "LEAT_BACKUP_KEEP_DAYS",
+    web_function::TIMEOUT,
+    web_function::NAME,
 ];
 
 /// Removes line ends from the end of arguments and variables. Files from Windows and secrets made with `echo` leave them.

@@ -18,6 +18,7 @@ pub mod root_token;
 pub(crate) mod stores;
 pub(crate) mod subscriptions;
 pub(crate) mod tools;
+pub(crate) mod web_function;
 
 use crate::api::Allowed;
 use crate::config::args::{InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs};
@@ -26,6 +27,7 @@ use crate::config::command_line::{CommandLine, RoleArgs};
 use crate::config::root_token::AuthConfig;
 use crate::config::subscriptions::SubscriptionConfig;
 use crate::config::tools::{Tool, ToolArgs};
+use crate::config::web_function::{WebFunctionConfig, is_web_function};
 use crate::runtime::telemetry::OutputFormat;
 use crate::service;
 use crate::store::StoreUrl;
@@ -266,6 +268,7 @@ pub(crate) struct Invocation {
 pub(crate) enum Command {
     Role(Box<Role>),
     Tool(Box<Tool>),
+    WebFunction(Box<WebFunctionConfig>),
 }
 
 impl TryFrom<Invocation> for Config {
@@ -301,6 +304,7 @@ impl Invocation {
         let mut checker = Checker::new(folder, lookup);
         let args = match command_line.role {
             Some(args) => args,
+            None if is_web_function(lookup) => RoleArgs::WebFunction(variables_only()?),
             None if lookup("AWS_LAMBDA_RUNTIME_API").is_some() => {
                 function_args(&mut checker, lookup)?
             }
@@ -322,6 +326,7 @@ impl Invocation {
                 let tool = Tool::Events(args.check(checker, lookup));
                 return Ok(Self::without_store(checker, tool, "leat=warn"));
             }
+            RoleArgs::WebFunction(args) => return Ok(web_function::check(checker, args, lookup)),
             RoleArgs::Serve(args) => serve(checker, args),
             RoleArgs::Lambda(args) => lambda(checker, args),
             RoleArgs::Setup(args) => setup(checker, args),

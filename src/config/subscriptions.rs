@@ -3,6 +3,7 @@
 use crate::api::Receivers;
 use crate::config::Lookup;
 use crate::config::check::{Checker, without_scheme};
+use crate::config::web_function::is_web_function;
 use crate::store::queue_url;
 
 /// How a process takes part in the delivery of subscriptions.
@@ -18,7 +19,8 @@ pub(crate) struct SubscriptionConfig {
 
 impl SubscriptionConfig {
     pub(super) fn check(checker: &mut Checker<'_>, lookup: Lookup<'_>) -> Self {
-        let of_function = |name| lookup("AWS_LAMBDA_RUNTIME_API").and_then(|_| lookup(name));
+        let is_function = lookup("AWS_LAMBDA_RUNTIME_API").is_some() || is_web_function(lookup);
+        let of_function = |name| lookup(name).filter(|_| is_function);
         let queue = of_function("LEAT_DELIVERY_QUEUE");
         let is_delivery_function = of_function("LEAT_ROLE").is_some_and(|role| role == "deliver");
         let is_needed = is_delivery_function || queue.is_some();

@@ -7,6 +7,8 @@
 //! - A response is sent as a whole, as JSON of limited size, or in parts. Only live reads are sent in parts while they are
 //!   produced. Other responses are complete before the first byte is sent, so that an error never looks like a short but
 //!   successful response.
+//!
+//! A Lambda Web Function gets its requests on a socket instead, and is not frozen. The module `web` has its duties.
 
 mod answer;
 mod delivery;
@@ -19,6 +21,7 @@ mod runtime;
 mod sample_events;
 mod scheduled;
 mod shutdown;
+mod web;
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -42,6 +45,7 @@ use crate::lambda::event::{Gateway, Incoming};
 use crate::lambda::runtime::{Chunks, Output, diagnostic};
 pub(crate) use crate::lambda::scheduled::run_backups;
 pub use crate::lambda::scheduled::run_sweeps;
+pub(crate) use crate::lambda::web::WebFunction;
 use crate::runtime::telemetry::traces::Traces;
 use crate::service::Service;
 use crate::types::time::{Clock, Deadline};
@@ -128,6 +132,10 @@ impl Deadlines {
             0 => time_max,
             left_ms => Duration::from_millis(left_ms).min(time_max),
         };
+        Self::within(left)
+    }
+
+    fn within(left: Duration) -> Self {
         let margin = (left / MARGIN_PART).min(MARGIN_MAX);
         Self {
             wait: Deadline::after(left - margin),

@@ -38,7 +38,7 @@ use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
 use crate::service::{Error, Options, Result, Service, durable};
 use crate::storage::startup::OpenMode;
-use crate::store::{Retrying, Store};
+use crate::store::{Bounded, Retrying, Store};
 use crate::sweeper::{self, Sweeper};
 use crate::types::{error::Invalid, name::BasinName, time::Clock};
 
@@ -52,6 +52,8 @@ const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A function serves one request at a time, so that more frequent checks of tokens would cost each of them time.
 const FUNCTION_TOKEN_AGE_MAX: Duration = Duration::from_secs(60);
+/// A Web Function has 1,024 file descriptors. Each of two stores may keep this many connections open.
+const WEB_STORE_REQUESTS_MAX: usize = 256;
 
 /// Kind of the process in which Leat runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub(crate) enum Process {
     Server { sweep_interval: Option<Duration> },
     /// It is frozen between invocations.
     Function,
+    /// It is not frozen, but may end at any time, and leaves sweeps and deliveries to functions.
+    WebFunction,
 }
 
 impl Process {
@@ -67,7 +71,7 @@ impl Process {
         match self {
             Self::Server { .. } => OpenMode::Probe,
             // Another process has usually run the probe already, and a cold start should be fast.
-            Self::Function => OpenMode::ReuseProbe,
+            Self::Function | Self::WebFunction => OpenMode::ReuseProbe,
         }
     }
 }
@@ -120,6 +124,10 @@ impl Leat {
             let is_used = options.engine.journal.is_some() && stores.main.is_folder();
             options.engine.journal = is_used.then(JournalOptions::for_folder);
         }
+        let store: Arc<dyn Store> = match process {
+            Process::WebFunction => Arc::new(Bounded::new(store, WEB_STORE_REQUESTS_MAX)),
+            Process::Server { .. } | Process::Function => store,
+        };
         let service = Service::new(Arc::new(Retrying::new(store)), clock, options);
         let mut tasks = JoinSet::new();
         let stop_deliveries = watch::Sender::new(false);
@@ -130,6 +138,8 @@ impl Leat {
             }
             tokio::spawn(service.clone().run_deliveries(stop_deliveries.subscribe()));
             tasks.spawn(service.clone().take_over_deliveries());
+        }
+        if process != Process::Function {
             let usage = service.clone();
             tasks.spawn(async move { usage.write_usage_regularly().await });
         }
@@ -251,10 +261,9 @@ impl Leat {
             .into_iter()
             .partition(|receiver| receiver.contains('/'));
         self.service().subscriptions().allow_queues(queues);
-        let loopback = if self.0.process == Process::Function {
-            Loopback::Never
-        } else {
-            loopback
+        let loopback = match self.0.process {
+            Process::Server { .. } => loopback,
+            Process::Function | Process::WebFunction => Loopback::Never,
         };
         self.service().set_webhooks(Arc::new(HttpWebhooks::new(
             auth.clone(),
@@ -276,6 +285,10 @@ impl Leat {
             Process::Function => ApiOptions {
                 scheme: "https",
                 token_age_max: FUNCTION_TOKEN_AGE_MAX,
+                ..options
+            },
+            Process::WebFunction => ApiOptions {
+                scheme: "https",
                 ..options
             },
         }

@@ -4,7 +4,7 @@ use std::{future::Future, io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use http::{Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -27,6 +27,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for an idle HTTP/1.1 connection. Common clients and proxies close idle connections after 60 s. The server
 /// waits longer, because a request could arrive while it closes the connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// Time limit for an idle connection of [`Peers::Proxy`]. It is unknown when the proxy closes one, so the server leaves that to it.
+const PROXY_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Time without progress after which the server closes a connection that it asked the client to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest request line and headers. The 512 bytes of a stream name can take 1,536 bytes in a path.
@@ -46,6 +48,39 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// First and longest pause after a failed accept. The pause doubles with each failure.
 const ACCEPT_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
+/// Who connects to a server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Peers {
+    /// Anybody, so no header is trusted.
+    Clients,
+    /// Only a proxy, which appends the address of its client to `X-Forwarded-For`.
+    Proxy,
+}
+
+impl Peers {
+    /// The address of the client whose request has arrived from `peer`.
+    fn client(self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+        match self {
+            Self::Clients => peer,
+            Self::Proxy => last_forwarded_address(headers).unwrap_or(peer),
+        }
+    }
+
+    fn idle_timeout(self) -> Duration {
+        match self {
+            Self::Clients => IDLE_TIMEOUT,
+            Self::Proxy => PROXY_IDLE_TIMEOUT,
+        }
+    }
+}
+
+/// The last address in `X-Forwarded-For`. The client can choose the earlier ones, which need not even be text.
+fn last_forwarded_address(headers: &HeaderMap) -> Option<IpAddr> {
+    let line = headers.get_all("x-forwarded-for").iter().next_back()?;
+    let last = line.as_bytes().rsplit(|byte| *byte == b',').next()?;
+    std::str::from_utf8(last).ok()?.trim().parse().ok()
+}
+
 /// Accepts connections and waits for their end.
 pub(crate) struct Server {
     limits: Limits,
@@ -57,6 +92,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn new(
+        peers: Peers,
         app: Router,
         tls: Option<TlsAcceptor>,
         limits: Limits,
@@ -69,6 +105,7 @@ impl Server {
         Self {
             limits: limits.clone(),
             connection: Connection {
+                peers,
                 http: http(),
                 app,
                 tls,
@@ -174,6 +211,7 @@ enum End {
 /// What every connection needs.
 #[derive(Clone)]
 struct Connection {
+    peers: Peers,
     http: Builder<TokioExecutor>,
     app: Router,
     tls: Option<TlsAcceptor>,
@@ -236,6 +274,7 @@ impl Connection {
         activity: &Arc<Activity>,
     ) {
         let Self {
+            peers,
             http,
             app,
             head_timeout,
@@ -248,14 +287,21 @@ impl Connection {
             socket,
             activity: activity.clone(),
         });
-        let service = service(app, client, memory.share(), activity.clone(), refusals);
+        let service = service(
+            app,
+            peers,
+            client,
+            memory.share(),
+            activity.clone(),
+            refusals,
+        );
         let mut connection = pin!(http.serve_connection(socket, service).into_owned());
         let mut late_head = pin!(activity.late_head(head_timeout));
         // Unlike `select!`, this does not poll them again for each request.
         let mut ends = FuturesUnordered::from_iter([
             drained(&mut draining).map(|()| End::Graceful).boxed(),
             activity
-                .idle_for(IDLE_TIMEOUT)
+                .idle_for(peers.idle_timeout())
                 .map(|()| End::AtOnce)
                 .boxed(),
             activity
@@ -309,7 +355,8 @@ fn limit_unsent(stream: &TcpStream) {
 /// The application as a service that records its running requests and delays refusals.
 fn service(
     app: Router,
-    client: IpAddr,
+    peers: Peers,
+    peer: IpAddr,
     memory: Share,
     activity: Arc<Activity>,
     refusals: Arc<Refusals>,
@@ -327,6 +374,7 @@ fn service(
             request.extensions_mut().insert(window.clone());
         }
         let mut running = Some(activity.begin(request.version()));
+        let client = peers.client(peer, request.headers());
         let response = app.call(request);
         let activity = activity.clone();
         let refusals = refusals.clone();
@@ -364,6 +412,7 @@ mod tests {
     async fn a_connection_ends_when_it_was_idle_for_long_but_not_during_a_request() {
         let slow = get(async || tokio::time::sleep(IDLE_TIMEOUT * 3).map(|()| "done").await);
         let server = Server::new(
+            Peers::Clients,
             Router::new().route("/", slow),
             None,
             Limits::default(),
@@ -407,6 +456,7 @@ mod tests {
             .route("/right", get(async || ()))
             .fallback(async || StatusCode::UNAUTHORIZED);
         let server = Server::new(
+            Peers::Clients,
             app.clone(),
             None,
             Limits::default(),
@@ -419,6 +469,7 @@ mod tests {
             let memory = server.limits.memory.share();
             let service = service(
                 app.clone(),
+                Peers::Clients,
                 address,
                 memory,
                 Arc::clone(&open),

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 
 use crate::api::Auth;
+pub(crate) use crate::serve::connection::Peers;
 use crate::serve::connection::Server;
 pub use crate::serve::limits::Limits;
 pub use crate::serve::tls::{Certificate, install_crypto};
@@ -155,9 +156,21 @@ pub async fn run(
     app: Router,
     tls: Option<TlsAcceptor>,
     limits: Limits,
+    shutdown: Shutdown,
+) -> Ended {
+    run_for(Peers::Clients, listener, app, tls, limits, shutdown).await
+}
+
+/// Like [`run`], for a listener to which these peers connect.
+pub(crate) async fn run_for(
+    peers: Peers,
+    listener: TcpListener,
+    app: Router,
+    tls: Option<TlsAcceptor>,
+    limits: Limits,
     mut shutdown: Shutdown,
 ) -> Ended {
-    let server = Server::new(app, tls, limits, shutdown.draining.subscribe());
+    let server = Server::new(peers, app, tls, limits, shutdown.draining.subscribe());
     tokio::select! {
         () = server.accept(&listener) => {}
         () = server.log_refusals() => {}

@@ -4,7 +4,8 @@
 //! error, so this module parses the text. The tests send HTTP responses through the library and fail if a new version
 //! changes the texts.
 
-use crate::store::explain::{explain_failure, explain_refusal};
+use crate::store::credentials::note_error_code;
+use crate::store::explain::{explain_failure, explain_refusal, xml_element};
 use crate::store::{Error, Operation};
 
 /// Variant of [`Error`] for a failed request.
@@ -22,6 +23,9 @@ pub(crate) fn classify(
     key: &str,
     error: object_store::Error,
 ) -> Error {
+    if let Some(code) = xml_element(&error.to_string(), "Code") {
+        note_error_code(code);
+    }
     match class(operation, &error) {
         Class::Conflict => Error::conflict(operation, key),
         Class::Refused => Error::refused(operation, key, explain_refusal(bucket, operation, error)),

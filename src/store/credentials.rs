@@ -11,6 +11,7 @@ use aws_credential_types::provider::{
 };
 use object_store::{CredentialProvider, aws::AwsCredential};
 use parking_lot::Mutex;
+use tokio::sync::SetOnce;
 
 use crate::types::error::{describe, root_cause};
 use crate::types::time::Clock;
@@ -21,6 +22,29 @@ const RENEWAL_MARGIN_MS: u64 = 5 * 60 * 1_000;
 const RENEWAL_PAUSE_MS: u64 = 30 * 1_000;
 /// Time for the renewal of credentials that are still valid.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Codes with which S3 refuses a session token that is no longer valid. Retries cannot help.
+const EXPIRY_CODES: [&str; 4] = [
+    "ExpiredToken",
+    "ExpiredTokenException",
+    "TokenRefreshRequired",
+    "InvalidToken",
+];
+
+/// The first of the [`EXPIRY_CODES`] that this process has received.
+static EXPIRY: SetOnce<&str> = SetOnce::const_new();
+
+/// Completes [`credentials_expired`] if this error code of S3 says that the credentials have expired.
+pub(super) fn note_error_code(code: &str) {
+    if let Some(code) = EXPIRY_CODES.into_iter().find(|known| *known == code) {
+        let _ = EXPIRY.set(code);
+    }
+}
+
+/// Completes when S3 has refused the credentials of this process as expired. Yields the error code.
+pub(crate) async fn credentials_expired() -> &'static str {
+    EXPIRY.wait().await
+}
 
 /// Error when there are no credentials. The request was not sent.
 #[derive(Debug, thiserror::Error)]

@@ -8,6 +8,7 @@
 //! | `s3`, `memory`, `local` | backends |
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
+//! | `bounded` | wrapper that limits concurrent requests |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
@@ -27,6 +28,7 @@
 
 mod adapter;
 mod aws;
+mod bounded;
 mod classify;
 mod copied;
 mod credentials;
@@ -58,8 +60,9 @@ use bytes::Bytes;
 
 pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
+pub(crate) use bounded::Bounded;
 pub(crate) use copied::is_read_only_copy;
-pub(crate) use credentials::CredentialCache;
+pub(crate) use credentials::{CredentialCache, credentials_expired};
 pub(crate) use delegate::delegate;
 pub(crate) use explain::{explain_sdk_error, xml_element};
 pub use express::WithExpress;

@@ -120,16 +120,23 @@ impl From<MalformedRequest> for HttpError {
     }
 }
 
-/// Middleware that rejects malformed requests and answers for handlers that reach the response deadline.
-pub(crate) fn enforce(request: Request, next: impl Next) -> impl Future<Output = Response> {
+/// Middleware that rejects malformed requests.
+pub(crate) fn reject_malformed(
+    request: Request,
+    next: impl Next,
+) -> impl Future<Output = Response> {
     if let Some(malformed) = request.extensions().get::<MalformedRequest>() {
         return answer(HttpError::from(malformed.clone()));
     }
+    next.run(request).right_future()
+}
+
+/// Middleware that answers for requests that reach the response deadline, also while their token is still being checked.
+pub(crate) fn enforce(request: Request, next: impl Next) -> impl Future<Output = Response> {
     match GatewayLimits::of(request.extensions()) {
         None => next.run(request).left_future(),
         Some(limits) => Box::pin(run_until(limits.response_deadline, request, next)).right_future(),
     }
-    .right_future()
 }
 
 async fn run_until(deadline: Deadline, request: Request, next: impl Next) -> Response {

@@ -16,9 +16,11 @@
 //! | `webhooks`, `queues` | the two kinds of receivers |
 //! | `scheduler` | runs the senders of one feed or stream |
 //! | `server` | runs schedulers after the commits of a server, and when another one has stopped |
+//! | `announcements` | collects the appends for which a function must ask for a delivery |
 //! | `sweep` | finds work that is left, and subscriptions without a feed |
 //! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
 
+mod announcements;
 mod attempt;
 mod change;
 mod delay;
@@ -47,16 +49,14 @@ mod webhooks;
 mod work;
 mod workers;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use tokio::sync::{OnceCell, Semaphore, SetOnce, broadcast};
+use tokio::sync::{OnceCell, Semaphore, SetOnce};
 
 pub(crate) use change::{Change, Chosen, Tuning};
 pub(crate) use error::{Error, Result};
@@ -78,6 +78,7 @@ use crate::service::error::Result as ServiceResult;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
+use crate::service::subscriptions::announcements::Announcements;
 use crate::service::subscriptions::documents::Listing;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
@@ -129,8 +130,7 @@ struct Shared {
     allowed_queues: OnceLock<Vec<String>>,
     listings: Cache<String, Arc<Listing>>,
     names: Cache<Incarnation, ContainerName>,
-    /// Appends that a function has not announced yet.
-    appends: Mutex<broadcast::Receiver<(Incarnation, StreamHash)>>,
+    announcements: Announcements,
     scans: Semaphore,
     loads: Semaphore,
     /// Held while the process erases the answers that an earlier release has overlooked.
@@ -152,7 +152,7 @@ impl Shared {
             allowed_queues: OnceLock::new(),
             listings: Cache::new(CONTAINERS_MAX),
             names: Cache::new(CONTAINERS_MAX),
-            appends: Mutex::new(context.engine.followed_appends()),
+            announcements: Announcements::new(context.engine.followed_appends()),
             scans: Semaphore::new(SCANS_AT_ONCE),
             loads: Semaphore::new(LOADS_AT_ONCE),
             answer_removal: tokio::sync::Mutex::new(()),
@@ -256,26 +256,17 @@ impl Subscriptions {
         Ok(found.done().into_iter().collect())
     }
 
-    /// Asks for a delivery of the followed streams to which this process has appended. For a process without a background.
+    /// Asks for a delivery of the followed streams to which this process has appended. For a process that does not deliver.
     pub(crate) async fn announce_appends(&self) {
         let Some(queue) = self.shared.queue.get() else {
             return;
         };
-        let mut appends = BTreeSet::new();
-        loop {
-            match self.shared.appends.lock().try_recv() {
-                Ok(append) => {
-                    appends.insert(append);
-                }
-                Err(broadcast::error::TryRecvError::Lagged(_)) => {}
-                Err(_) => break,
-            }
-        }
-        for (container, stream) in appends {
+        let announce = |(container, stream)| async move {
             if let Some(topic) = self.topic_of(container, Some(stream)) {
                 queue.request_after_append(&topic).await;
             }
-        }
+        };
+        self.shared.announcements.announce(announce).await;
     }
 
     /// The feed or a stream of a container that this process has used.

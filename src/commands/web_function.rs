@@ -1,0 +1,92 @@
+//! Runs a Lambda Web Function: the listener of a server with the duties of a function.
+
+use std::{process::ExitCode, time::Duration};
+
+use tokio::sync::mpsc;
+
+use crate::api;
+use crate::commands::{exit_code, start_function};
+use crate::config::stores::BoxError;
+use crate::config::{Stores, subscriptions::SubscriptionConfig, web_function::WebFunctionConfig};
+use crate::lambda::{EmbeddedMetrics, WebFunction};
+use crate::library::Process;
+use crate::serve::{self, Ended, Limits, Peers, Shutdown};
+use crate::store::credentials_expired;
+use crate::types::time::Deadline;
+
+/// Twice the requests that AWS sends at once. The rest of the 1,024 file descriptors is left for connections to S3 and SQS.
+const CONNECTIONS_MAX: usize = 256;
+/// Time that running requests have to finish after SIGTERM.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time from SIGTERM to the end of the process. AWS kills it after a second.
+const STOP_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// Why a Web Function stops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Signal,
+    ExpiredCredentials,
+}
+
+/// Serves requests until a signal arrives or the credentials expire.
+pub(super) async fn run(
+    config: WebFunctionConfig,
+    stores: &Stores,
+    subscriptions: &SubscriptionConfig,
+) -> Result<ExitCode, BoxError> {
+    let metrics = EmbeddedMetrics::start(config.name)?;
+    let start = start_function(config.service, stores, subscriptions, Process::WebFunction);
+    let (leat, options) = Box::pin(start).await?;
+    let service = leat.service();
+    let function = WebFunction {
+        service: service.clone(),
+        metrics,
+        timeout: config.timeout,
+    };
+    let app = function.wrap(api::router(service.clone(), options));
+    let limits = Limits {
+        connections_max: CONNECTIONS_MAX,
+        memory: service.memory().clone(),
+        ..Limits::default()
+    };
+    let signals = serve::signals()?;
+    // AWS sends requests as soon as the port accepts a connection.
+    let listener = serve::listen(&config.listen).await?;
+    tracing::info!(
+        address = %listener.local_addr()?,
+        timeout_secs = config.timeout.as_secs(),
+        request_memory_mib = limits.memory.bytes_max() >> 20,
+        "running as a Lambda Web Function"
+    );
+    tokio::spawn(function.clone().maintain());
+
+    let (stop, stopped) = mpsc::channel(1);
+    let shutdown = Shutdown {
+        signals: stopped,
+        draining: leat.draining().clone(),
+        drain_timeout: DRAIN_TIMEOUT,
+    };
+    let serving = serve::run_for(Peers::Proxy, listener, app, None, limits, shutdown);
+    let stopping = async {
+        let cause = wait_for_cause(signals).await;
+        let _ = stop.send(()).await;
+        (cause, Deadline::after(STOP_TIMEOUT))
+    };
+    let (ended, (cause, deadline)) = tokio::join!(serving, stopping);
+    if let Ended::TimedOut(connections) = ended {
+        tracing::error!(connections, "some requests did not finish in time");
+    }
+    function.finish(deadline).await;
+    Ok(exit_code(cause == Cause::Signal && ended == Ended::Drained))
+}
+
+/// The credentials are in variables, which cannot change. Only a new process gets new ones.
+async fn wait_for_cause(mut signals: mpsc::Receiver<()>) -> Cause {
+    tokio::select! {
+        _ = signals.recv() => Cause::Signal,
+        code = credentials_expired() => {
+            tracing::error!(code, "the AWS credentials have expired, so this process ends and AWS starts another one");
+            Cause::ExpiredCredentials
+        }
+    }
+}
