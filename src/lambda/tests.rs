@@ -412,3 +412,27 @@ async fn usage_is_written_beside_a_later_request() {
     .await;
     assert_eq!(appends_seen_by_others().await, 1.0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_web_function_ends_its_responses_before_the_timeout() {
+    let function = with_streams(function()).await;
+    for (timeout_secs, expected_ms) in [(3, 2_430), (30, 27_000), (900, 897_000)] {
+        let web = WebFunction {
+            service: function.service.clone(),
+            metrics: function.options.metrics.clone(),
+            timeout: Duration::from_secs(timeout_secs),
+        };
+        let follow = Request::get("/v1/streams/s/records?seq_num=1")
+            .header("s2-basin", "demo-basin")
+            .header("authorization", format!("Bearer {ROOT}"))
+            .header("accept", "text/event-stream")
+            .body(Body::empty())
+            .unwrap();
+        let began = monotonic();
+        let Ok(response) = web.wrap(function.app.clone()).oneshot(follow).await;
+        let events = response.into_body().collect().await.unwrap().to_bytes();
+        let events = String::from_utf8_lossy(&events);
+        assert!(events.contains("server_draining"), "{events}");
+        assert_eq!(monotonic() - began, Duration::from_millis(expected_ms));
+    }
+}

@@ -31,5 +31,6 @@ mod stream_names;
 mod sweep;
 mod traces;
 mod usage;
+mod web_function;
 
 use support::lambda::{function, gateway_events, gateway_server, runtime_api};

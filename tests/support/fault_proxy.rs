@@ -25,6 +25,8 @@ pub enum Fault {
     AnswerAfterApply(u16),
     /// The request does not reach the server, and the response has this status.
     Answer(u16),
+    /// The request does not reach the server, and the response has this status and this error code of S3.
+    Refuse(u16, &'static str),
     /// The request reaches the server after this time, even if the client has gone.
     Delay(Duration),
     /// The request does not reach the server, and there is no response.
@@ -224,6 +226,7 @@ impl FaultProxy {
                 drop(released.wait_for(|released| *released).await);
             }
             Some(Fault::Answer(status)) => return Ok(refusal(status)),
+            Some(Fault::Refuse(status, code)) => return Ok(refusal_with_code(status, code)),
             Some(Fault::Swallow) => return std::future::pending().await,
             Some(
                 fault @ (Fault::DropAfterApply
@@ -354,6 +357,10 @@ fn refusal(status: u16) -> Response<Full<Bytes>> {
         503 => "SlowDown",
         _ => "InternalError",
     };
+    refusal_with_code(status, code)
+}
+
+fn refusal_with_code(status: u16, code: &str) -> Response<Full<Bytes>> {
     let body = format!(
         "<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>injected</Message></Error>"
     );
