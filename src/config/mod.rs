@@ -27,7 +27,7 @@ use crate::config::command_line::{CommandLine, RoleArgs};
 use crate::config::root_token::AuthConfig;
 use crate::config::subscriptions::SubscriptionConfig;
 use crate::config::tools::{Tool, ToolArgs};
-use crate::config::web_function::{WebFunctionConfig, is_web_function};
+use crate::config::web_function::WebFunctionConfig;
 use crate::runtime::telemetry::OutputFormat;
 use crate::service;
 use crate::store::StoreUrl;
@@ -379,6 +379,11 @@ impl Invocation {
             subscriptions: SubscriptionConfig::default(),
         }
     }
+}
+
+/// Whether the process runs in a Web Function, which also has most variables of a classic function.
+fn is_web_function(lookup: Lookup<'_>) -> bool {
+    lookup("AWS_LAMBDA_INITIALIZATION_TYPE").is_some_and(|kind| kind == "native-http")
 }
 
 /// All Lambda functions run the same binary without arguments, so `LEAT_ROLE` selects the command.

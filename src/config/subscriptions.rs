@@ -1,9 +1,8 @@
 //! Settings for subscriptions. They are apart from the other settings, whose types are public and cannot get more fields.
 
 use crate::api::Receivers;
-use crate::config::Lookup;
 use crate::config::check::{Checker, without_scheme};
-use crate::config::web_function::is_web_function;
+use crate::config::{Lookup, is_web_function};
 use crate::store::queue_url;
 
 /// How a process takes part in the delivery of subscriptions.

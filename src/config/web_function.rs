@@ -34,11 +34,6 @@ pub(crate) struct WebFunctionConfig {
     pub(crate) service: ServiceConfig,
 }
 
-/// Whether the process runs in a Web Function, which also has most variables of a classic function.
-pub(super) fn is_web_function(lookup: Lookup<'_>) -> bool {
-    lookup("AWS_LAMBDA_INITIALIZATION_TYPE").is_some_and(|kind| kind == "native-http")
-}
-
 /// Checks the variables of a Web Function. It takes those of a classic function, and always streams its responses.
 pub(super) fn check(
     checker: &mut Checker<'_>,
