@@ -261,10 +261,15 @@ impl<'a, S> Command<'a, S> {
             return Err(Declined::OtherHistory.into());
         }
         let state = self.model.state_of(&json_of(&parts))?;
-        let Ok(decided) = decide(&state) else {
-            return Err(Declined::IdInUse { position }.into());
+        let mut decide_or_refuse = || match decide(&state) {
+            Ok(decided) => Ok(self.with_own_tag(decided)),
+            Err(_) => Err(Declined::IdInUse { position }),
         };
-        Ok(earlier.confirm(&self.with_own_tag(decided), self.now_ms())?)
+        let mut decided = decide_or_refuse()?;
+        if earlier.may_have_random_tags(&decided) {
+            earlier.replace_random_tags(&mut decided, &decide_or_refuse()?);
+        }
+        Ok(earlier.confirm(&decided, self.now_ms())?)
     }
 
     fn now_ms(&self) -> u64 {

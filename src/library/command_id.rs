@@ -61,8 +61,8 @@ pub(super) struct Earlier {
     input: InputMatch,
     /// Whether the call has the same input, names a tag of the events, and reads no entity that those lack.
     is_same_request: bool,
-    /// Whether the queries or the input of the call name each tag of the events.
-    are_all_tags_named: bool,
+    /// Whether the queries or the input of the call name each tag of the events, and leave no doubt which entity has which role.
+    are_entities_certain: bool,
     /// The result of a repeat.
     pub(super) appended: Appended,
 }
@@ -186,12 +186,14 @@ impl CommandId {
         let are_all_tags_named = stored_tags.iter().copied().all(is_named);
         let has_same_entities = is_any_tag_named && query_tags.iter().copied().all(is_known);
         let input = self.compare_input(&events);
+        let are_entities_certain = are_all_tags_named
+            && !may_be_other_participant(&stored_tags, &query_tags, &self.input_tags);
         Earlier {
             tag: self.tag.clone(),
             events,
             input,
             is_same_request: input == InputMatch::Same && has_same_entities,
-            are_all_tags_named,
+            are_entities_certain,
             appended,
         }
     }
@@ -200,11 +202,31 @@ impl CommandId {
 impl Earlier {
     /// Returns the stored positions if the call is a duplicate that needs no decision.
     pub(super) fn recognise(&self, now_ms: u64) -> Option<Appended> {
-        if !(self.is_same_request && self.are_all_tags_named) {
+        if !(self.is_same_request && self.are_entities_certain) {
             return None;
         }
         self.warn_of_fired_timer(now_ms);
         Some(self.appended)
+    }
+
+    /// Whether a second run of the decision could show that the call is a retry, although its tags differ.
+    pub(super) fn may_have_random_tags(&self, decided: &[NewEvent]) -> bool {
+        let mut pairs = decided.iter().zip(&self.events);
+        self.is_same_request && !pairs.all(|(new, stored)| has_same_type_and_tags(new, stored))
+    }
+
+    /// Gives the decided events the stored tags, where they differ only in tags that are missing from a second run, `again`.
+    ///
+    /// The decision makes up such a tag, as with a random id, so it cannot stand for another caller.
+    pub(super) fn replace_random_tags(&self, decided: &mut [NewEvent], again: &[NewEvent]) {
+        for ((event, second), stored) in decided.iter_mut().zip(again).zip(&self.events) {
+            let tags = BTreeSet::from_iter(&event.tags);
+            let stored_tags = BTreeSet::from_iter(&stored.tags);
+            let mut stable = second.tags.iter().filter(|tag| tags.contains(tag));
+            if tags.len() == stored_tags.len() && stable.all(|tag| stored_tags.contains(tag)) {
+                event.tags.clone_from(&stored.tags);
+            }
+        }
     }
 
     /// Returns the stored positions if the decided events make the call a duplicate. Ids and metadata can differ between attempts.
@@ -291,6 +313,37 @@ impl Earlier {
 
 fn rounded_up(due_at_ms: u64) -> DueTime {
     DueTime::from_second(due_at_ms.div_ceil(1_000))
+}
+
+/// Whether a call may come from another entity of the same kind, although it names all stored tags.
+///
+/// Two members of a group can send one list of its members, and two accounts can send each other the same amount.
+fn may_be_other_participant(
+    stored: &BTreeSet<&String>,
+    queried: &BTreeSet<&String>,
+    input: &BTreeSet<String>,
+) -> bool {
+    let unread = kinds_of(stored.difference(queried).copied());
+    let unstored = kinds_of(queried.difference(stored).copied());
+    if unread.iter().any(|kind| unstored.contains(kind)) {
+        return true;
+    }
+    // Only the input can tell which of two entities has which role.
+    let values: BTreeSet<_> = input.iter().map(|tag| value_of(tag)).collect();
+    let without_role = stored.iter().filter(|tag| !values.contains(value_of(tag)));
+    let kinds = kinds_of(without_role.copied());
+    BTreeSet::from_iter(&kinds).len() < kinds.len()
+}
+
+/// Returns `account` for `account:7`, and nothing for a tag without a colon.
+fn kinds_of<'a>(tags: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
+    let parts = tags.filter_map(|tag| tag.split_once(':'));
+    parts.map(|(kind, _)| kind).collect()
+}
+
+/// Returns `7` for `account:7`.
+fn value_of(tag: &str) -> &str {
+    tag.split_once(':').map_or(tag, |(_, value)| value)
 }
 
 fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {

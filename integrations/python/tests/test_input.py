@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any, NoReturn
 from unittest import TestCase
 from unittest.mock import patch
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from pages import reads_alone
 from pydantic import BaseModel, SecretStr
 from support import ClientCase, everywhere, methods, recorded_requests
 
-from leat_events import Appended, Event, EventStream, MemoryStore, Model
+from leat_events import Appended, Event, EventStream, LeatError, MemoryStore, Model
 from leat_events.commands.input_hash import canonical
 from leat_events.http.connections import Response
 
@@ -48,6 +48,20 @@ def unreachable(*_: object) -> NoReturn:
 
 @everywhere
 class Repeats(ClientCase):
+    def test_a_retry_succeeds_if_its_decision_makes_up_an_id_but_not_for_another_caller(self) -> None:
+        def order(buyer):
+            def decide(_):
+                return [Event("added", ["total", f"buyer:{buyer}", f"order:{uuid4()}"], 1)]
+
+            return self.stream.decide(total(), decide, **ORDER)
+
+        stored = order("ann")
+        again = order("ann")
+        self.assertEqual((again.is_repeat, again.first), (True, stored.first))
+        with self.assertRaises(LeatError) as refused:
+            order("bob")
+        self.assertEqual(refused.exception.code, "id_in_use")
+
     def test_a_repeat_with_the_same_input_needs_no_fold_and_no_decision(self) -> None:
         self.stream.decide(total(), lambda _: add(1, 2), **ORDER)
         changed = Model("changed", [{"tags": ["total"]}], 0, unreachable)

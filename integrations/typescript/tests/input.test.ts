@@ -159,3 +159,14 @@ test("up to eight reads share a request, go alone after a failure, and stay so i
     assert.deepEqual(sent, { together, alone: fail ? 20 : 0 });
   }
 });
+
+test("a retry succeeds if its decision makes up an id, but not for another caller", async () => {
+  const { stream } = await setUp();
+  let orders = 0;
+  const order = (buyer: string) =>
+    stream.decide(sum, () => [{ type: "added", tags: [TAG, `buyer:${buyer}`, `order:${orders++}`], data: 1 }], ORDER);
+  const stored = await order("ann");
+  const again = await order("ann");
+  assert.deepEqual([again?.isRepeat, again?.first], [true, stored?.first]);
+  await assert.rejects(order("bob"), { code: "id_in_use" });
+});

@@ -227,7 +227,9 @@ class Command:
         states = [await self._states.read(identity, bounds) for identity in self._identities]
         self._check_one_history(states, [search.cursor])
         try:
-            decided = await self._call_decision(states)
+            decided: Sequence[Event] = await self._call_decision(states)
+            if earlier.may_have_random_tags(decided):
+                decided = earlier.with_stored_random_tags(decided, await self._call_decision(states))
         except Exception as refusal:
             raise earlier.other_events() from refusal
         return earlier.confirm(decided)

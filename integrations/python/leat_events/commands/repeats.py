@@ -99,6 +99,24 @@ class EarlierCommand:
         self._warn_about_fired_timer()
         return self._positions
 
+    def may_have_random_tags(self, decided: Sequence[Event]) -> bool:
+        """Whether a second run of the decision could show that this call is a retry, although its tags differ."""
+        return self._is_same_request and len(decided) == len(self._stored) and not self._differ_only_in_data(decided)
+
+    def with_stored_random_tags(self, decided: Sequence[Event], again: Sequence[Event]) -> Sequence[Event]:
+        """Gives the decided events the stored tags, where they differ only in tags that change in a second run.
+
+        The decision makes up such a tag, as with a random id, so it cannot stand for another caller.
+        """
+        if len(again) != len(decided):
+            return decided
+        events = []
+        for event, second, stored in zip(decided, again, self._stored, strict=True):
+            tags, stored_tags = set(event.tags), set(stored.tags)
+            fits = len(tags) == len(stored_tags) and tags & set(second.tags) <= stored_tags
+            events.append(replace(event, tags=stored.tags) if fits else event)
+        return events
+
     def confirm(self, decided: Sequence[Event]) -> Appended:
         """Returns its positions if the decision has the same events, and raises `id_in_use` otherwise."""
         if not self._are_same(decided, self._stored):
@@ -125,7 +143,7 @@ class EarlierCommand:
             raise self._in_use("This call has another input and another due time. Another command needs another id")
         difference = compare_due_times(decided, self._stored, self._routes.api.store_time_ms)
         if difference and difference.kind == "conflict":
-            raise self._in_use(f"This call is no retry, because {difference.message}")
+            raise self._in_use(f"This call cannot count as a retry, because {difference.message}")
         if difference:
             self._warn(f"This call counts as a retry, although {difference.message}")
 

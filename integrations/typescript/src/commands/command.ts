@@ -183,7 +183,7 @@ export class Command {
     const options = { ...this.#limits, before: earlier.first };
     const states = await all(this.#models.map(async (model) => this.#client.states.read(model, options)));
     this.#checkOneHistory([{ cursor }, ...states]);
-    return earlier.confirm(this.#query, this.#callDecision(states), this.#call.signal);
+    return earlier.confirm(this.#query, () => this.#callDecision(states), this.#call.signal);
   }
 
   async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Appended> {

@@ -71,7 +71,7 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
     if (earlier) {
       // The condition of the earlier command has ensured that it has seen exactly these events.
       const before = inputOf(known.events.filter(({ position }) => position < earlier.first));
-      return earlier.confirm(query, decideOn(before, query), signal);
+      return earlier.confirm(query, () => decideOn(before, query), signal);
     }
     const decided = await decideOn(inputOf(known.events), query);
     if (decided.length === 0) return undefined;

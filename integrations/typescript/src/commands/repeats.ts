@@ -100,12 +100,18 @@ export class EarlierCommand {
   /** Returns its positions if the decision has the same events, and fails with `id_in_use` otherwise. */
   async confirm(
     query: Query,
-    decision: Promise<readonly NewEvent[]>,
+    decide: () => Promise<readonly NewEvent[]>,
     signal: AbortSignal | undefined,
   ): Promise<Appended> {
-    const decided = await decision.catch((cause: unknown) => {
-      throw isAbort(cause, signal) ? cause : this.#otherEvents({ cause });
-    });
+    const decideOrRefuse = () =>
+      decide().catch((cause: unknown) => {
+        throw isAbort(cause, signal) ? cause : this.#otherEvents({ cause });
+      });
+    let decided = await decideOrRefuse();
+    if (this.#isSameRequest(query) && !this.#differOnlyInData(decided)) {
+      const again = await decideOrRefuse();
+      decided = decided.map((event, index) => withStoredRandomTags(event, again[index], this.#stored[index]));
+    }
     if (!this.#areSame(decided, this.#stored)) {
       if (!this.#isSameRequest(query) || !this.#differOnlyInData(decided)) throw this.#otherEvents();
       const advice = "If it is another command, give it another id, or put all that tells it apart into the input.";
@@ -173,7 +179,8 @@ export class EarlierCommand {
       throw this.#inUse("This call has another input and another due time. Another command needs another id.");
     }
     const difference = compareDueTimes(decided, this.#stored, this.#client.connection.storeTimeMs);
-    if (difference?.kind === "conflict") throw this.#inUse(`This call is no retry, because ${difference.message}.`);
+    if (difference?.kind === "conflict")
+      throw this.#inUse(`This call cannot count as a retry, because ${difference.message}.`);
     if (difference) this.#warn(`This call counts as a retry, although ${difference.message}.`);
   }
 
@@ -218,6 +225,18 @@ function compareInputs(input: Input | undefined, stored: readonly Stored[]): "sa
   const hashes = stored.filter(({ erased }) => !erased).map(({ metadata }) => metadata?.[INPUT_HASH]);
   if (!input || hashes.every((hash) => hash === undefined)) return "unknown";
   return hashes.every((hash) => hash === input.hash) ? "same" : "other";
+}
+
+/**
+ * Gives a decided event the tags of the stored one, if they differ only in tags that the decision makes up anew in each
+ * run, such as a random id. Such a tag cannot stand for another caller. `again` is the event of a second run.
+ */
+function withStoredRandomTags(decided: NewEvent, again: NewEvent | undefined, stored: Stored | undefined): NewEvent {
+  if (!again || !stored) return decided;
+  const tags = new Set(decided.tags);
+  const stable = [...tags].filter((tag) => again.tags?.includes(tag));
+  const fits = tags.size === new Set(stored.tags).size && stable.every((tag) => stored.tags.includes(tag));
+  return fits ? { ...decided, tags: stored.tags } : decided;
 }
 
 function tagsOfQuery(query: Query): string[] {
