@@ -114,6 +114,11 @@ bench-events *args:
     cargo build --release
     benches/peer/queries.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
+# Measure commands that reach a few processes at random, on a simulated S3; needs Linux and Python
+bench-few-writers *args:
+    cargo build --release
+    benches/peer/few_writers.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
 # Compare conditions and reads by tag with UmaDB and PostgreSQL, on a folder; needs Linux, Python, wrk and PostgreSQL
 bench-event-stores *args: _event-stores
     cargo build --release

@@ -45,6 +45,7 @@ mod feed_obstacles;
 mod feed_restores;
 mod feed_rules;
 mod feeds;
+mod few_writers;
 mod fixtures;
 mod fork_trees;
 mod forks;
