@@ -217,15 +217,25 @@ impl Earlier {
 
     /// Gives the decided events the stored tags, where they differ only in tags that are missing from a second run, `again`.
     ///
-    /// The decision makes up such a tag, as with a random id, so it cannot stand for another caller.
+    /// The decision makes up such a tag, as with a random id. The stored tag must be of the same kind.
     pub(super) fn replace_random_tags(&self, decided: &mut [NewEvent], again: &[NewEvent]) {
         for ((event, second), stored) in decided.iter_mut().zip(again).zip(&self.events) {
             let tags = BTreeSet::from_iter(&event.tags);
             let stored_tags = BTreeSet::from_iter(&stored.tags);
             let mut stable = second.tags.iter().filter(|tag| tags.contains(tag));
-            if tags.len() == stored_tags.len() && stable.all(|tag| stored_tags.contains(tag)) {
+            // The tags are sorted, so their kinds have the same order.
+            let has_same_kinds = tags.len() == stored_tags.len()
+                && kinds_of(tags.iter().copied()) == kinds_of(stored_tags.iter().copied());
+            if has_same_kinds && stable.all(|tag| stored_tags.contains(tag)) {
                 event.tags.clone_from(&stored.tags);
             }
+        }
+        if !self.may_have_random_tags(decided) {
+            tracing::warn!(
+                tag = %self.tag,
+                position = self.appended.first,
+                "a command counts as a retry, although its decision makes up other tags in each run: the stored tags stay, so derive new ids from the command"
+            );
         }
     }
 

@@ -376,21 +376,23 @@ async fn a_retry_succeeds_if_its_decision_makes_up_an_id_but_not_for_another_cal
         |_, _| {},
     );
     let input = CommandInput::new("order", 1).unwrap();
-    let order = async |buyer: &str| {
+    let order = async |buyer: &str, kind: &str| {
         let decide = |_: &u64| {
             let mut event = NewEvent::new("ordered", "1");
-            let id = format!("order:{}", fastrand::u64(..));
+            let id = format!("{kind}:{}", fastrand::u64(..));
             event.tags = vec!["show".to_owned(), format!("buyer:{buyer}"), id];
             Ok::<_, AppendError>(vec![event])
         };
         stream.decide_with_input("7", &input, &model, decide).await
     };
-    assert!(!order("ann").await.unwrap().unwrap().is_repeat);
-    assert!(order("ann").await.unwrap().unwrap().is_repeat);
-    assert!(matches!(
-        order("bob").await,
-        Err(AppendError::Declined(Declined::IdInUse { position: 0 }))
-    ));
+    assert!(!order("ann", "order").await.unwrap().unwrap().is_repeat);
+    assert!(order("ann", "order").await.unwrap().unwrap().is_repeat);
+    for (buyer, kind) in [("bob", "order"), ("ann", "guest")] {
+        assert!(matches!(
+            order(buyer, kind).await,
+            Err(AppendError::Declined(Declined::IdInUse { position: 0 }))
+        ));
+    }
 }
 
 #[tokio::test]

@@ -49,18 +49,21 @@ def unreachable(*_: object) -> NoReturn:
 @everywhere
 class Repeats(ClientCase):
     def test_a_retry_succeeds_if_its_decision_makes_up_an_id_but_not_for_another_caller(self) -> None:
-        def order(buyer):
+        def order(buyer, kind="order"):
             def decide(_):
-                return [Event("added", ["total", f"buyer:{buyer}", f"order:{uuid4()}"], 1)]
+                return [Event("added", ["total", f"buyer:{buyer}", f"{kind}:{uuid4()}"], 1)]
 
             return self.stream.decide(total(), decide, **ORDER)
 
         stored = order("ann")
-        again = order("ann")
+        with self.assertLogs(level="WARNING") as logs:
+            again = order("ann")
+        self.assertIn("makes up other tags", logs.output[0])
         self.assertEqual((again.is_repeat, again.first), (True, stored.first))
-        with self.assertRaises(LeatError) as refused:
-            order("bob")
-        self.assertEqual(refused.exception.code, "id_in_use")
+        for buyer, kind in [("bob", "order"), ("ann", "guest")]:
+            with self.assertRaises(LeatError) as refused:
+                order(buyer, kind)
+            self.assertEqual(refused.exception.code, "id_in_use")
 
     def test_a_repeat_with_the_same_input_needs_no_fold_and_no_decision(self) -> None:
         self.stream.decide(total(), lambda _: add(1, 2), **ORDER)

@@ -160,13 +160,17 @@ test("up to eight reads share a request, go alone after a failure, and stay so i
   }
 });
 
-test("a retry succeeds if its decision makes up an id, but not for another caller", async () => {
+test("a retry succeeds if its decision makes up an id, but not for another caller", async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
   const { stream } = await setUp();
   let orders = 0;
-  const order = (buyer: string) =>
-    stream.decide(sum, () => [{ type: "added", tags: [TAG, `buyer:${buyer}`, `order:${orders++}`], data: 1 }], ORDER);
+  const order = (buyer: string, kind = "order") =>
+    stream.decide(sum, () => [{ type: "added", tags: [TAG, `buyer:${buyer}`, `${kind}:${orders++}`], data: 1 }], ORDER);
   const stored = await order("ann");
   const again = await order("ann");
   assert.deepEqual([again?.isRepeat, again?.first], [true, stored?.first]);
   await assert.rejects(order("bob"), { code: "id_in_use" });
+  await assert.rejects(order("ann", "guest"), { code: "id_in_use" });
+  const warnings = warn.mock.calls.filter((call) => String(call.arguments[0]).includes("makes up other tags"));
+  assert.equal(warnings.length, 1);
 });

@@ -106,15 +106,19 @@ class EarlierCommand:
     def with_stored_random_tags(self, decided: Sequence[Event], again: Sequence[Event]) -> Sequence[Event]:
         """Gives the decided events the stored tags, where they differ only in tags that change in a second run.
 
-        The decision makes up such a tag, as with a random id, so it cannot stand for another caller.
+        The decision makes up such a tag, as with a random id. The stored tag must be of the same kind.
         """
         if len(again) != len(decided):
             return decided
         events = []
         for event, second, stored in zip(decided, again, self._stored, strict=True):
             tags, stored_tags = set(event.tags), set(stored.tags)
-            fits = len(tags) == len(stored_tags) and tags & set(second.tags) <= stored_tags
+            has_same_kinds = len(tags) == len(stored_tags) and sorted(kinds_of(tags)) == sorted(kinds_of(stored_tags))
+            fits = has_same_kinds and tags & set(second.tags) <= stored_tags
             events.append(replace(event, tags=stored.tags) if fits else event)
+        if self._differ_only_in_data(events):
+            advice = "The stored tags stay, so derive new ids from the command"
+            self._warn(f"This call counts as a retry, although its decision makes up other tags in each run. {advice}")
         return events
 
     def confirm(self, decided: Sequence[Event]) -> Appended:

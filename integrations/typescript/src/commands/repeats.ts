@@ -111,6 +111,10 @@ export class EarlierCommand {
     if (this.#isSameRequest(query) && !this.#differOnlyInData(decided)) {
       const again = await decideOrRefuse();
       decided = decided.map((event, index) => withStoredRandomTags(event, again[index], this.#stored[index]));
+      if (this.#differOnlyInData(decided)) {
+        const advice = "The stored tags stay, so derive new ids from the command.";
+        this.#warn(`This call counts as a retry, although its decision makes up other tags in each run. ${advice}`);
+      }
     }
     if (!this.#areSame(decided, this.#stored)) {
       if (!this.#isSameRequest(query) || !this.#differOnlyInData(decided)) throw this.#otherEvents();
@@ -229,13 +233,14 @@ function compareInputs(input: Input | undefined, stored: readonly Stored[]): "sa
 
 /**
  * Gives a decided event the tags of the stored one, if they differ only in tags that the decision makes up anew in each
- * run, such as a random id. Such a tag cannot stand for another caller. `again` is the event of a second run.
+ * run, such as a random id. The stored tag must be of the same kind. `again` is the event of a second run.
  */
 function withStoredRandomTags(decided: NewEvent, again: NewEvent | undefined, stored: Stored | undefined): NewEvent {
   if (!again || !stored) return decided;
   const tags = new Set(decided.tags);
   const stable = [...tags].filter((tag) => again.tags?.includes(tag));
-  const fits = tags.size === new Set(stored.tags).size && stable.every((tag) => stored.tags.includes(tag));
+  const kindsOf = (all: Iterable<string>) => JSON.stringify([...new Set(all)].map(kindOf).sort());
+  const fits = kindsOf(tags) === kindsOf(stored.tags) && stable.every((tag) => stored.tags.includes(tag));
   return fits ? { ...decided, tags: stored.tags } : decided;
 }
 
