@@ -6,8 +6,8 @@ use tokio::sync::mpsc;
 
 use crate::api;
 use crate::commands::{exit_code, start_function};
-use crate::config::stores::BoxError;
 use crate::config::{Stores, subscriptions::SubscriptionConfig, web_function::WebFunctionConfig};
+use crate::config::{root_token, stores::BoxError};
 use crate::lambda::{EmbeddedMetrics, WebFunction};
 use crate::library::Process;
 use crate::serve::{self, Ended, Limits, Peers, Shutdown};
@@ -37,6 +37,7 @@ pub(super) async fn run(
     let metrics = EmbeddedMetrics::start(config.name)?;
     let start = start_function(config.service, stores, subscriptions, Process::WebFunction);
     let (leat, options) = Box::pin(start).await?;
+    tokio::spawn(root_token::maintain(options.auth.clone()));
     let service = leat.service();
     let function = WebFunction {
         service: service.clone(),

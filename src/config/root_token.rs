@@ -55,7 +55,7 @@ pub async fn load(config: AuthConfig) -> Result<Auth, ErrorWithCause> {
     }))
 }
 
-/// Reloads the root token between the requests of a server.
+/// Reloads the root token between the requests of a server or a Web Function.
 pub(crate) async fn maintain(auth: Auth) {
     if let Auth::Token(root) = auth {
         root.maintain().await;

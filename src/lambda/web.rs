@@ -82,7 +82,11 @@ async fn handle(State(function): State<WebFunction>, mut request: Request, next:
         let announce =
             tokio::spawn(async move { service.subscriptions().announce_appends().await });
         let wait_max = deadlines.background.remaining().min(REQUEST_TIMEOUT);
-        let _ = timeout(wait_max, announce).await;
+        if timeout(wait_max, announce).await.is_err() {
+            tracing::warn!(
+                "the delivery queue is slow, so a write is answered before it is announced"
+            );
+        }
     }
     response
 }

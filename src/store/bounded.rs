@@ -10,63 +10,85 @@ use crate::store::{ETag, Fetched, ListQuery, Listed, Object, Result, Store};
 
 /// Store that sends a limited number of requests at a time. Further requests wait in order of arrival.
 ///
-/// Each request to S3 needs a connection, and so a file descriptor. One read can fetch dozens of chunks at once.
+/// Each request to S3 needs a connection, and so a file descriptor. One read can fetch dozens of chunks at once, so
+/// writes have a limit of their own. Otherwise a commit would wait behind those reads, and take that time for an outage.
 #[derive(Debug)]
 pub(crate) struct Bounded {
     inner: Arc<dyn Store>,
-    requests: Semaphore,
+    /// Permits for the requests that store an object.
+    writes: Semaphore,
+    others: Semaphore,
 }
 
 impl Bounded {
+    /// A quarter of the requests is reserved for writes.
     pub(crate) fn new(inner: Arc<dyn Store>, requests_max: usize) -> Self {
+        let writes_max = requests_max / 4;
         Self {
             inner,
-            requests: Semaphore::new(requests_max),
+            writes: Semaphore::new(writes_max),
+            others: Semaphore::new(requests_max - writes_max),
         }
     }
+}
 
-    async fn send<T>(&self, request: impl Future<Output = T>) -> T {
-        // The semaphore is never closed, so this always holds a permit.
-        let _permit = self.requests.acquire().await;
-        request.await
-    }
+async fn send<T>(permits: &Semaphore, request: impl Future<Output = T>) -> T {
+    // The semaphore is never closed, so this always holds a permit.
+    let _permit = permits.acquire().await;
+    request.await
 }
 
 #[async_trait]
 impl Store for Bounded {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.send(self.inner.get(key)).await
+        send(&self.others, self.inner.get(key)).await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.send(self.inner.get_if_changed(key, etag)).await
+        send(&self.others, self.inner.get_if_changed(key, etag)).await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.send(self.inner.get_range(key, range)).await
+        send(&self.others, self.inner.get_range(key, range)).await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.send(self.inner.put(key, bytes)).await
+        send(&self.writes, self.inner.put(key, bytes)).await
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.send(self.inner.create(key, bytes)).await
+        send(&self.writes, self.inner.create(key, bytes)).await
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.send(self.inner.replace(key, bytes, etag)).await
+        send(&self.writes, self.inner.replace(key, bytes, etag)).await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.send(self.inner.copy(from, to)).await
+        send(&self.others, self.inner.copy(from, to)).await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        self.send(self.inner.delete(key)).await
+        send(&self.others, self.inner.delete(key)).await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.send(self.inner.list(query)).await
+        send(&self.others, self.inner.list(query)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::store::memory;
+
+    #[tokio::test]
+    async fn a_write_does_not_wait_behind_reads() {
+        let store = Bounded::new(memory(), 4);
+        let _running_reads = store.others.acquire_many(3).await.unwrap();
+        assert!(store.get("key").now_or_never().is_none());
+        store.create("key", Bytes::new()).await.unwrap();
     }
 }
