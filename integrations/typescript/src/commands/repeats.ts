@@ -183,8 +183,9 @@ export class EarlierCommand {
       throw this.#inUse("This call has another input and another due time. Another command needs another id.");
     }
     const difference = compareDueTimes(decided, this.#stored, this.#client.connection.storeTimeMs);
-    if (difference?.kind === "conflict")
+    if (difference?.kind === "conflict") {
       throw this.#inUse(`This call cannot count as a retry, because ${difference.message}.`);
+    }
     if (difference) this.#warn(`This call counts as a retry, although ${difference.message}.`);
   }
 
