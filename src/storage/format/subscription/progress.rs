@@ -156,7 +156,7 @@ pub(crate) struct Progress {
     pub(crate) timers: Option<Timers>,
     /// How many erasures in the basin have met an answer of the receiver, or a running call. An answer is kept only while this
     /// number stays the same. `None` until a process has removed the answers that erasures of releases up to 0.1.7 left in the basin.
-    /// Those releases drop the field.
+    /// A commit by a release up to 0.1.7 drops this field.
     #[prost(uint64, optional, tag = "16")]
     pub(crate) erasures: Option<u64>,
     /// Releases up to 0.1.7 drop the warnings.
