@@ -59,7 +59,7 @@ pub mod types;
 pub use crate::compat::root::*;
 pub use library::{
     AppendError, Basin, Builder, CommandInput, Event, Events, Feed, FeedError, Leat, Matches,
-    Model, OpenError, Records, Stream,
+    Model, OpenError, ReadStream, Records, Stream, reactions, testing, typed,
 };
 #[doc(inline)]
 pub use service::{Error, Result};

@@ -7,10 +7,12 @@ use std::process::ExitCode;
 
 /// A busy server frees the memory of hundreds of requests at once. With the allocator of glibc, that takes a quarter of its time.
 /// mimalloc is a little faster than jemalloc, but keeps freed memory for each thread, and so needs ten times as much under bulk loads.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// All threads use the memory that any of them has freed. With more arenas, a process needs far more than its `--memory-mib`.
+#[cfg(feature = "jemalloc")]
 #[expect(unsafe_code, reason = "jemalloc reads its settings from this symbol")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_SETTINGS: &[u8; 10] = b"narenas:1\0";

@@ -59,6 +59,7 @@ use crate::api::http::uri::echo;
 use crate::api::middleware::RouteRules;
 use crate::api::state::Api;
 pub use crate::api::state::ApiOptions;
+pub(crate) use crate::api::subscriptions::requests::check_subscription;
 pub(crate) use crate::api::subscriptions::webhooks::{HttpWebhooks, Loopback, Receivers};
 use crate::service::Service;
 use crate::types::{access::Operation, name::BucketName};

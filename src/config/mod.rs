@@ -409,10 +409,8 @@ fn variable(name: &str) -> Option<String> {
     Some(std::env::var_os(name)?.to_string_lossy().into_owned())
 }
 
-/// The size and time of the running executable, which tell its builds apart.
-pub(crate) fn executable_version() -> Option<String> {
-    let file = std::env::current_exe().ok()?.metadata().ok()?;
-    Some(format!("{} {:?}", file.len(), file.modified().ok()?))
+fn executable() -> Option<PathBuf> {
+    std::env::current_exe().ok()
 }
 
 fn working_folder() -> PathBuf {

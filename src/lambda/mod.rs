@@ -23,6 +23,7 @@ mod delivery_message;
 mod embedded_metrics;
 mod empty_body;
 mod event;
+pub(crate) mod invocation_time;
 mod runtime;
 #[cfg(test)]
 mod sample_events;

@@ -4,12 +4,12 @@
 //! it starts neither sweeps nor a journal, because the process is frozen between invocations. Some other process must
 //! then sweep the store, or expired data is never removed.
 
-use std::time::Duration;
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use crate::config::library::LibraryConfig;
+use crate::config::library::{DeliveryConfig, LibraryConfig};
 use crate::config::stores::{self, BoxError};
 use crate::engine::{self, JournalOptions};
-use crate::library::{Leat, Process};
+use crate::library::{Leat, Process, testing::TestClock};
 use crate::service::Options;
 use crate::{serve, types::time::Clock};
 
@@ -34,6 +34,9 @@ pub struct Builder {
     express_url: Option<String>,
     memory_mib: Option<usize>,
     sweep_interval: Option<Duration>,
+    deliveries: DeliveryConfig,
+    // Released programs may rely on the builder being unwind safe. A panic cannot leave the clock half changed.
+    test_clock: Option<Arc<AssertUnwindSafe<TestClock>>>,
 }
 
 impl Builder {
@@ -43,6 +46,8 @@ impl Builder {
             express_url: None,
             memory_mib: None,
             sweep_interval: Some(SWEEP_INTERVAL),
+            deliveries: DeliveryConfig::default(),
+            test_clock: None,
         }
     }
 
@@ -70,15 +75,60 @@ impl Builder {
         }
     }
 
+    /// Lets this program deliver the subscriptions of the store, also to receivers on its own machine. So reactions need
+    /// no second process. A Lambda function cannot do that.
+    ///
+    /// The signing key then comes from the store alone, so whoever can read the store can sign requests.
+    pub fn deliver_locally(mut self) -> Self {
+        self.deliveries.is_local = true;
+        self
+    }
+
+    /// Wakes Leat's delivery function on AWS after appends, through its queue. Give the output `DeliveryQueueArn` of
+    /// Leat's template, or the queue's URL. Without it, events wait for the next sweep.
+    ///
+    /// An append to a stream with subscriptions then sends a message before it returns, at most about once a second. If
+    /// that fails, the append still succeeds, and the error is logged.
+    pub fn delivery_queue(mut self, queue: &str) -> Self {
+        self.deliveries.queue = Some(queue.to_owned());
+        self
+    }
+
+    /// Allows subscriptions to private hosts, such as `mailer.internal:8080`, and to the queues with these URLs or ARNs.
+    /// The process that delivers must allow them, too.
+    pub fn allow_receivers(
+        mut self,
+        receivers: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        let receivers = receivers.into_iter().map(Into::into);
+        self.deliveries.receivers.extend(receivers);
+        self
+    }
+
+    /// Gives the store `memory:` a clock that the test moves. Only [`TestClock::run_for`] then delivers subscriptions,
+    /// and the other settings for deliveries have no effect.
+    pub fn test_clock(mut self, clock: &TestClock) -> Self {
+        self.test_clock = Some(Arc::new(AssertUnwindSafe(clock.clone())));
+        self
+    }
+
     /// Opens the store: see [`Leat::open`].
     pub async fn open(self) -> Result<Leat, OpenError> {
-        let config = LibraryConfig::check(&self.url, self.express_url.as_deref(), self.memory_mib);
+        let express_url = self.express_url.as_deref();
+        let config = LibraryConfig::check(&self.url, express_url, self.memory_mib, self.deliveries);
         let LibraryConfig {
             stores,
             memory_bytes,
             is_function,
+            deliveries,
         } = config.map_err(|problems| OpenError(problems.join("; ").into()))?;
-        let (process, journal) = if is_function {
+        let (process, journal) = if self.test_clock.is_some() {
+            if stores.main.bucket().is_some() || stores.main.is_folder() || express_url.is_some() {
+                let why = "test_clock needs the store `memory:`, because it would give lasting events wrong times";
+                return Err(OpenError(why.into()));
+            }
+            (Process::Test, None)
+        } else if is_function {
             (Process::Function, None)
         } else {
             let sweep_interval = self.sweep_interval;
@@ -86,7 +136,8 @@ impl Builder {
             (process, Some(JournalOptions::default()))
         };
         serve::install_crypto();
-        let clock = Clock::system();
+        let test_clock = self.test_clock.as_deref();
+        let clock = test_clock.map_or_else(Clock::system, |test| test.clock.clone());
         let (store, _) = Box::pin(stores::open(&stores, process.open_mode(), &clock))
             .await
             .map_err(OpenError)?;
@@ -99,6 +150,11 @@ impl Builder {
             engine,
             ..Options::default()
         };
-        Ok(Leat::start(store, &stores, clock, options, process))
+        let leat = Leat::start(store, &stores, clock, options, process);
+        match test_clock {
+            Some(test) => leat.service().subscriptions().set_webhooks(test.webhooks()),
+            None => leat.set_up_deliveries(deliveries),
+        }
+        Ok(leat)
     }
 }

@@ -17,13 +17,16 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 
-use crate::library::command_id::{CommandId, StoredCommand, without_copied_tags};
+use crate::library::Stream;
+use crate::library::command_id::{
+    CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
+};
+use crate::library::event_error::{EventError, EventResult};
 use crate::library::folding::{Bounds, FoldState, Folding};
 use crate::library::model::{Model, Provisional, matches};
 use crate::library::turns::{HOLD_TIME_MAX, Turn};
-use crate::library::{AppendError, Stream};
-use crate::service::{Error, Result};
-use crate::types::event::{Appended, Condition, Declined, NewEvent};
+use crate::service::Error;
+use crate::types::event::{Appended, Condition, Declined, NewEvent, StoredEvent};
 use crate::types::id::{random_below, random_hex};
 use crate::types::limits::TOLERATED_MAX;
 use crate::types::query::{Query, QueryItem};
@@ -36,7 +39,13 @@ const FIRST_PAUSE_MS: u64 = 10;
 /// How stale a read may be after the command has waited for another one, which has just read or committed the stream.
 const AGE_AFTER_WAIT: Duration = Duration::from_secs(1);
 
-type Decision<E> = std::result::Result<Vec<NewEvent>, E>;
+type Decision<E> = Result<Vec<NewEvent>, E>;
+
+/// What a command needs to know about typed events, which another release of the application may have stored.
+pub(super) trait TypedEvents: Sync {
+    /// Rewrites a stored event as this release would write it, so that it can be compared with a `decided` one.
+    fn restate(&self, stored: &mut StoredEvent, decided: &NewEvent) -> EventResult<()>;
+}
 
 /// How an attempt has ended, unless it has failed.
 enum Attempt<E> {
@@ -63,6 +72,7 @@ pub(super) struct Command<'a, S> {
     /// The items of the queries of all parts.
     items: Vec<QueryItem>,
     id: Option<CommandId>,
+    types: Option<&'a dyn TypedEvents>,
     foldings: Vec<Folding<'a>>,
     deadline: Deadline,
 }
@@ -72,7 +82,7 @@ impl<'a, S> Command<'a, S> {
         stream: &'a Stream,
         model: &'a Model<S>,
         id: Option<CommandId>,
-    ) -> Result<Self> {
+    ) -> EventResult<Self> {
         let deadline = Deadline::after(RETRY_TIME_MAX);
         let parts = model.parts.iter();
         let foldings = parts.map(|part| Folding::new(stream, part, deadline));
@@ -82,16 +92,30 @@ impl<'a, S> Command<'a, S> {
             model,
             items: items.cloned().collect(),
             id,
-            foldings: foldings.collect::<Result<_>>()?,
+            types: None,
+            foldings: foldings.collect::<EventResult<_>>()?,
             deadline,
         })
     }
 
-    /// Reads the model's current state, with all parts as of the same moment.
-    pub(super) async fn state(&self) -> Result<S> {
+    pub(super) fn with_types(mut self, types: &'a dyn TypedEvents) -> Self {
+        self.types = Some(types);
+        self
+    }
+
+    /// Reads the model's state with all parts as of the same moment: now, or after the event at the position `last`.
+    pub(super) async fn state(&self, last: Option<u64>) -> EventResult<S> {
+        let bounds = Bounds {
+            max_age: Duration::ZERO,
+            before: last.map(|last| last.saturating_add(1)),
+        };
         let mut failures = 0;
         loop {
-            let parts = self.fold(Bounds::default()).await?;
+            let parts = self.fold(bounds).await?;
+            let events = next_position(&parts);
+            if let Some(after) = last.filter(|last| *last >= events) {
+                return Err(Declined::BeyondEnd { after, events }.into());
+            }
             if let Some(aligned) = self.align(parts).await? {
                 return self.model.state_of(&json_of(&aligned));
             }
@@ -102,11 +126,11 @@ impl<'a, S> Command<'a, S> {
         }
     }
 
-    /// Decides until the events are stored, or the decision has none.
-    pub(super) async fn decide<E: From<AppendError>>(
+    /// Decides until the events are stored, or the decision has none. The inner error is that of the decision.
+    pub(super) async fn decide<E>(
         &self,
         mut decide: impl FnMut(&S) -> Decision<E>,
-    ) -> std::result::Result<Option<Appended>, E> {
+    ) -> EventResult<Result<Option<Appended>, E>> {
         let mut keys: Vec<_> = self.foldings.iter().map(Folding::turn_key).collect();
         keys.sort();
         keys.dedup();
@@ -125,19 +149,19 @@ impl<'a, S> Command<'a, S> {
             };
             needs_current_state = true;
             let conflict = match self.attempt(turn, max_age, &mut decide).await {
-                Ok(Attempt::Appended(appended)) => return Ok(Some(appended)),
-                Ok(Attempt::Refused(error)) => return error.map_or(Ok(None), Err),
+                Ok(Attempt::Appended(appended)) => return Ok(Ok(Some(appended))),
+                Ok(Attempt::Refused(error)) => return Ok(error.map_or(Ok(None), Err)),
                 Ok(Attempt::RefusedOnOldState) => continue,
-                Ok(Attempt::Misaligned) => AppendError::from(self.keeps_changing()),
+                Ok(Attempt::Misaligned) => self.keeps_changing(),
                 Err(
-                    conflict @ AppendError::Declined(
+                    conflict @ EventError::Declined(
                         Declined::ConditionFailed { .. } | Declined::OtherHistory,
                     ),
                 ) => conflict,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             };
             if self.deadline.has_passed() {
-                return Err(conflict.into());
+                return Err(conflict);
             }
             pause(&mut failures).await;
         }
@@ -149,7 +173,7 @@ impl<'a, S> Command<'a, S> {
         turn: Turn<'_>,
         max_age: Duration,
         decide: &mut impl FnMut(&S) -> Decision<E>,
-    ) -> std::result::Result<Attempt<E>, AppendError> {
+    ) -> EventResult<Attempt<E>> {
         let mut bounds = Bounds {
             max_age,
             before: None,
@@ -157,7 +181,7 @@ impl<'a, S> Command<'a, S> {
         if let Some(id) = self.id.as_ref().filter(|id| id.has_input()) {
             if let Some(earlier) = id.find(self.stream, &self.items, max_age).await? {
                 drop(turn);
-                return Ok(Attempt::Appended(self.repeat(&earlier, decide).await?));
+                return Ok(Attempt::Appended(self.repeat(earlier, decide).await?));
             }
             // The search has just loaded the stream, so the next reads need not ask the store again.
             bounds.max_age = AGE_AFTER_WAIT;
@@ -169,7 +193,7 @@ impl<'a, S> Command<'a, S> {
             && let Some(earlier) = id.find(self.stream, &self.items, bounds.max_age).await?
         {
             drop(turn);
-            return Ok(Attempt::Appended(self.repeat(&earlier, decide).await?));
+            return Ok(Attempt::Appended(self.repeat(earlier, decide).await?));
         }
         let mut parts = parts?;
         // The parts were read at different moments. Usually the append condition catches any change in between. They
@@ -203,13 +227,13 @@ impl<'a, S> Command<'a, S> {
         Ok(Attempt::Appended(appended))
     }
 
-    async fn fold(&self, bounds: Bounds) -> Result<Vec<FoldState>> {
+    async fn fold(&self, bounds: Bounds) -> EventResult<Vec<FoldState>> {
         try_join_all(self.foldings.iter().map(|folding| folding.run(bounds))).await
     }
 
     /// Advances all parts to the highest position that any has read, so that they show one moment. `None` if an erasure
     /// or a new history has intervened.
-    async fn align(&self, parts: Vec<FoldState>) -> Result<Option<Vec<FoldState>>> {
+    async fn align(&self, parts: Vec<FoldState>) -> EventResult<Option<Vec<FoldState>>> {
         if are_in_step(&parts) {
             return Ok(Some(parts));
         }
@@ -227,7 +251,7 @@ impl<'a, S> Command<'a, S> {
         Ok(has_existed.then_some(aligned))
     }
 
-    fn try_events(&self, decided: Vec<NewEvent>, parts: &[FoldState]) -> Result<Approval> {
+    fn try_events(&self, decided: Vec<NewEvent>, parts: &[FoldState]) -> EventResult<Approval> {
         let events = self.with_own_tag(decided);
         let provisional = Provisional {
             position: next_position(parts),
@@ -251,6 +275,7 @@ impl<'a, S> Command<'a, S> {
             .map(|event| without_copied_tags(event, &self.items));
         match &self.id {
             Some(id) => events.map(|event| id.tag(event)).collect(),
+            None if self.types.is_some() => events.map(with_clear_last_tag).collect(),
             None => events.collect(),
         }
     }
@@ -259,9 +284,9 @@ impl<'a, S> Command<'a, S> {
     /// before the stored command, gives the same events. An equal input can spare that check.
     async fn repeat<E>(
         &self,
-        earlier: &StoredCommand,
+        mut earlier: StoredCommand,
         decide: &mut impl FnMut(&S) -> Decision<E>,
-    ) -> std::result::Result<Appended, AppendError> {
+    ) -> EventResult<Appended> {
         if let Some(appended) = earlier.recognise(self.now_ms()) {
             return Ok(appended);
         }
@@ -283,6 +308,11 @@ impl<'a, S> Command<'a, S> {
             Err(_) => Err(Declined::IdInUse { position }),
         };
         let mut decided = decide_or_refuse()?;
+        if let Some(types) = self.types {
+            for (stored, decided) in earlier.events.iter_mut().zip(&decided) {
+                types.restate(stored, decided)?;
+            }
+        }
         if earlier.may_have_random_tags(&decided) {
             earlier.replace_random_tags(&mut decided, &decide_or_refuse()?);
         }
@@ -290,7 +320,7 @@ impl<'a, S> Command<'a, S> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.stream.leat.service().engine().clock().now_ms()
+        self.stream.leat.now_ms()
     }
 
     /// Appends the events of a decision on these parts.
@@ -299,7 +329,7 @@ impl<'a, S> Command<'a, S> {
         approval: Approval,
         parts: &[FoldState],
         turn: Turn<'_>,
-    ) -> std::result::Result<Appended, AppendError> {
+    ) -> EventResult<Appended> {
         let Approval {
             mut events,
             mut items,
@@ -339,15 +369,15 @@ impl<'a, S> Command<'a, S> {
         events: &[NewEvent],
         condition: &Condition,
         mut oldest: u64,
-    ) -> std::result::Result<Option<Appended>, AppendError> {
+    ) -> EventResult<Option<Appended>> {
         while oldest < condition.first_position() {
             let is_empty = Condition::no_match(Query::all())
                 .after(oldest.checked_sub(1))
                 .in_history(condition.history);
             let append = self.stream.append_as_given(events.to_vec(), Some(is_empty));
             match append.await {
-                Err(AppendError::Declined(Declined::ConditionFailed { .. })) => break,
-                Err(AppendError::Declined(Declined::EventsGone { oldest: later }))
+                Err(EventError::Declined(Declined::ConditionFailed { .. })) => break,
+                Err(EventError::Declined(Declined::EventsGone { oldest: later }))
                     if later > oldest =>
                 {
                     oldest = later;
@@ -358,8 +388,8 @@ impl<'a, S> Command<'a, S> {
         Ok(None)
     }
 
-    fn keeps_changing(&self) -> Error {
-        Error::TransactionConflict(self.stream.target.name.to_string())
+    fn keeps_changing(&self) -> EventError {
+        Error::TransactionConflict(self.stream.target.name.to_string()).into()
     }
 }
 

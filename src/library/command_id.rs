@@ -63,7 +63,7 @@ enum InputMatch {
 /// A command that has stored events under an id.
 pub(super) struct StoredCommand {
     tag: String,
-    events: Vec<StoredEvent>,
+    pub(super) events: Vec<StoredEvent>,
     input: InputMatch,
     /// Whether the call has the same input, names a tag of the events, and reads no entity that those lack.
     is_same_request: bool,
@@ -379,7 +379,7 @@ fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {
 }
 
 /// Whether two events have equal data, as bytes or as JSON. An erased event matches any data.
-fn has_same_data(decided: &NewEvent, stored: &StoredEvent) -> bool {
+pub(super) fn has_same_data(decided: &NewEvent, stored: &StoredEvent) -> bool {
     let json = |data: &[u8]| serde_json::from_slice::<Value>(data).ok();
     stored.is_erased
         || decided.data == stored.data
@@ -401,6 +401,33 @@ pub(super) fn unmark(event: &mut StoredEvent) {
         }
         marked.is_none() && header.name != INPUT_HASH
     });
+}
+
+/// Removes the tag and the metadata of its command from a typed event, and returns the command's id.
+///
+/// An erasure removes the metadata that names the tag. So in an erased event, the last tag counts if it has the prefix.
+pub(super) fn take_command_id(event: &mut StoredEvent) -> Option<String> {
+    let StoredEvent { tags, metadata, .. } = event;
+    let is_marked = |tag: &String| {
+        let mut marks = metadata.iter().filter(|header| header.name == MARK);
+        marks.any(|mark| mark.value == tag) || (event.is_erased && tags.last() == Some(tag))
+    };
+    let index = tags
+        .iter()
+        .rposition(|tag| tag.starts_with(PREFIX) && is_marked(tag))?;
+    metadata.retain(|header| header.name != MARK && header.name != INPUT_HASH);
+    let id = tags.remove(index).split_off(PREFIX.len());
+    (!id.is_empty()).then_some(id)
+}
+
+/// Adds the tag of a command without an id if the application's own last tag has the prefix. Otherwise that tag would
+/// pass for a command's once the event is erased.
+pub(super) fn with_clear_last_tag(event: NewEvent) -> NewEvent {
+    if event.tags.last().is_some_and(|tag| tag.starts_with(PREFIX)) {
+        event.with_tag(PREFIX).with_metadata(MARK, PREFIX)
+    } else {
+        event
+    }
 }
 
 /// The event without the tags of other commands. It keeps those by which these items would find it the next time.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use crate::library::matches::{AtEnd, Matches};
+use crate::library::{ReadStream, event_error::EventError};
 use crate::library::{Records, Stream, of_basin};
 use crate::service::{Error, Result};
 use crate::types::erasure::{Erase, Erased};
@@ -138,7 +139,8 @@ impl Feed {
     async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {
         let Stream { leat, target, .. } = &self.stream;
         let service = leat.open_service()?.with_feed_filter(self.filter.clone());
-        let matches = Matches::open(leat, &service, target, read, at_end).await?;
+        let opened = Matches::open(leat, &service, target, read, at_end).await;
+        let matches = opened.map_err(EventError::into_untyped)?;
         // Check after opening: if the feed has not been replaced by now, the read has opened the right one.
         self.check_is_current().await?;
         Ok(matches)
@@ -249,6 +251,14 @@ impl Events {
                 }
             }
         }
+    }
+
+    /// The remaining events as a [`futures::Stream`], each with the [position](Self::position) that follows it.
+    pub fn into_stream(self) -> ReadStream<(Event, u64), FeedError> {
+        ReadStream::new(self, |mut reader| async move {
+            let next = reader.next().await?;
+            Ok(next.map(|event| ((event, reader.position), reader)))
+        })
     }
 
     /// The position from which a later read continues. It also advances over events that do not match.

@@ -19,11 +19,11 @@ use futures::FutureExt;
 use quick_cache::{Weighter, sync::Cache};
 use serde::Serialize;
 
-use crate::config::executable_version;
-use crate::library::command_id::unmark;
+use crate::config::library::executable_version;
+use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::{Beginning, Part};
 use crate::library::{Stream, invalid};
-use crate::service::{Error, Result};
+use crate::service::Error;
 use crate::storage::key::long_hash;
 use crate::types::error::describe;
 use crate::types::event::{EventPage, EventRead, History};
@@ -153,7 +153,7 @@ enum OnChange {
 }
 
 impl<'a> Folding<'a> {
-    pub(super) fn new(stream: &'a Stream, part: &'a Part, deadline: Deadline) -> Result<Self> {
+    pub(super) fn new(stream: &'a Stream, part: &'a Part, deadline: Deadline) -> EventResult<Self> {
         StateName::new(part.name.clone()).map_err(invalid)?;
         let version = match &stream.code_version {
             Some(version) => version.as_str(),
@@ -179,7 +179,7 @@ impl<'a> Folding<'a> {
     }
 
     /// Folds the events that follow a cached state, a saved state, or the start of the stream.
-    pub(super) async fn run(&self, bounds: Bounds) -> Result<FoldState> {
+    pub(super) async fn run(&self, bounds: Bounds) -> EventResult<FoldState> {
         match self.cache().get(&self.key) {
             Some(cached) => self.advance(cached, bounds).await,
             None => self.run_from(Start::Saved, bounds).await,
@@ -187,7 +187,11 @@ impl<'a> Folding<'a> {
     }
 
     /// Folds the events that follow a state, if that is of use.
-    pub(super) async fn advance(&self, folded: FoldState, bounds: Bounds) -> Result<FoldState> {
+    pub(super) async fn advance(
+        &self,
+        folded: FoldState,
+        bounds: Bounds,
+    ) -> EventResult<FoldState> {
         let is_early_enough = bounds.before.is_none() || folded.head < bounds.before;
         let start = if is_early_enough && folded.is_sound() {
             Start::Cached(folded)
@@ -197,7 +201,7 @@ impl<'a> Folding<'a> {
         self.run_from(start, bounds).await
     }
 
-    async fn run_from(&self, mut start: Start, bounds: Bounds) -> Result<FoldState> {
+    async fn run_from(&self, mut start: Start, bounds: Bounds) -> EventResult<FoldState> {
         for _ in 0..STRICT_ATTEMPTS {
             start = match self.attempt(start, bounds, OnChange::Restart).await? {
                 Attempt::Finished(pass) => return Ok(self.keep(pass.folded, bounds).await),
@@ -209,7 +213,7 @@ impl<'a> Folding<'a> {
 
     /// Folds from the first event, whatever the editions are, until a pass finds the events of the one before unchanged. An erasure
     /// is final, so these events were the same at the moment between the two.
-    async fn run_across_editions(&self, bounds: Bounds) -> Result<FoldState> {
+    async fn run_across_editions(&self, bounds: Bounds) -> EventResult<FoldState> {
         let mut earlier: Option<Pass> = None;
         let mut attempts = 0;
         // Make at least two passes, even after the deadline, because a result needs a second pass to confirm it.
@@ -228,10 +232,15 @@ impl<'a> Folding<'a> {
             earlier = Some(pass);
         }
         let stream = self.stream.target.name.to_string();
-        Err(Error::TransactionConflict(stream))
+        Err(Error::TransactionConflict(stream).into())
     }
 
-    async fn attempt(&self, start: Start, bounds: Bounds, on_change: OnChange) -> Result<Attempt> {
+    async fn attempt(
+        &self,
+        start: Start,
+        bounds: Bounds,
+        on_change: OnChange,
+    ) -> EventResult<Attempt> {
         let (mut folded, mut saved_name) = match start {
             Start::Cached(cached) => (Some(cached), None),
             Start::Saved => (None, Some(self.name.clone())),
@@ -263,13 +272,13 @@ impl<'a> Folding<'a> {
                 }
                 cut_before(&mut page, before);
             }
-            page.events.iter_mut().for_each(unmark);
             let erased_events = page.events.iter().filter(|event| event.is_erased);
             erased.extend(erased_events.map(|event| event.position));
-            let Some(mut next) = self.apply(folded, &page)? else {
+            let has_more = page.has_more;
+            let Some(mut next) = self.apply(folded, page)? else {
                 return Ok(Attempt::Restart(Start::FirstEvent));
             };
-            if !page.has_more {
+            if !has_more {
                 return Ok(Attempt::Finished(Pass {
                     folded: next,
                     erased,
@@ -307,22 +316,25 @@ impl<'a> Folding<'a> {
     }
 
     /// Loads the saved state, if it is usable and further ahead than `progress`.
-    async fn later_saved_state(&self, progress: &FoldState) -> Result<Option<FoldState>> {
+    async fn later_saved_state(&self, progress: &FoldState) -> EventResult<Option<FoldState>> {
         let mut read = EventRead::from(self.part.query.clone());
         read.state = Some(self.name.clone());
         let is_later =
             |page: &EventPage| page.state.as_ref().map(|state| state.position) > progress.head;
-        let Some(mut page) = self.first_page(read, 1).await?.filter(is_later) else {
+        let Some(page) = self.first_page(read, 1).await?.filter(is_later) else {
             return Ok(None);
         };
-        page.events.iter_mut().for_each(unmark);
-        self.apply(None, &page)
+        self.apply(None, page)
     }
 
     /// The first page of a read; `None` if its position does not fit the stream any more.
     ///
     /// Each page needs a read of its own. The later pages of a read keep its edition, although they can show a later erasure.
-    async fn first_page(&self, read: EventRead, events_max: usize) -> Result<Option<EventPage>> {
+    async fn first_page(
+        &self,
+        read: EventRead,
+        events_max: usize,
+    ) -> EventResult<Option<EventPage>> {
         let events = self.stream.leat.open_service()?.events();
         let mut reader = events
             .open_reader(&self.stream.target, read)
@@ -333,30 +345,31 @@ impl<'a> Folding<'a> {
     }
 
     /// The state after a page; `None` if the model cannot use the state before it.
-    fn apply(&self, before: Option<FoldState>, page: &EventPage) -> Result<Option<FoldState>> {
+    fn apply(&self, before: Option<FoldState>, page: EventPage) -> EventResult<Option<FoldState>> {
         if page.is_incomplete_feed && self.part.beginning == Beginning::Start {
-            return Err(Error::invalid(INCOMPLETE_FEED.to_owned()));
+            return Err(Error::invalid(INCOMPLETE_FEED.to_owned()).into());
         }
         if page.oldest > 0 && self.part.beginning == Beginning::Start {
-            return Err(Error::invalid(format!(
-                "the events before position {} were trimmed or have expired, so the state of `{}` may be wrong: if it is right without them, use `Model::beginning_at_oldest`",
-                page.oldest, self.part.name
-            )));
+            return Err(EventError::Trimmed {
+                oldest: page.oldest,
+                model: self.part.name.clone(),
+            });
         }
         if let Some(lost) = page.events.iter().find(|event| event.is_lost) {
-            return Err(Error::invalid(format!(
-                "position {} stands for a lost event, so the state of `{}` may be wrong: restore the stream, or erase that position to accept the loss",
-                lost.position, self.part.name
-            )));
+            let position = lost.position;
+            return Err(EventError::Lost { position });
         }
+        let applied = page.events.len();
         let json = match &before {
             Some(before) => Some(&*before.json),
             None => page.state.as_ref().map(SavedState::data),
         };
-        let json = match self.part.apply(json, &page.events) {
+        let json = match self.part.apply(json, page.events) {
             Ok(json) => json,
             // The model fails even without events, so the earlier state is unusable. Start over from the first event.
-            Err(_) if json.is_some() && self.part.apply(json, &[]).is_err() => return Ok(None),
+            Err(_) if json.is_some() && self.part.apply(json, Vec::new()).is_err() => {
+                return Ok(None);
+            }
             Err(error) => return Err(error),
         };
         let has_other_edition =
@@ -368,7 +381,7 @@ impl<'a> Folding<'a> {
             edition: page.edition,
             has_several_editions: before.as_ref().is_some_and(has_other_edition),
             oldest: page.oldest,
-            unsaved: before.map_or(0, |before| before.unsaved) + page.events.len(),
+            unsaved: before.map_or(0, |before| before.unsaved) + applied,
         }))
     }
 
@@ -399,7 +412,7 @@ impl<'a> Folding<'a> {
         &self.stream.leat.0.states.0
     }
 
-    async fn save(&self, edition: Edition, position: u64, json: &str) -> Result<()> {
+    async fn save(&self, edition: Edition, position: u64, json: &str) -> EventResult<()> {
         let fold = Fold {
             name: &self.name,
             query: &self.part.query,

@@ -9,7 +9,8 @@ use std::{time::Duration, vec};
 use futures::FutureExt;
 
 use crate::library::command_id::{unmark, warn_of_copied_tags};
-use crate::library::{Leat, closed};
+use crate::library::event_error::{EventError, EventResult};
+use crate::library::{Leat, ReadStream, closed};
 use crate::service::{Error, Result, Service};
 use crate::service::{events::EventReader, s2::StreamRef};
 use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
@@ -44,7 +45,7 @@ pub struct Matches {
     oldest: u64,
     history: Option<History>,
     /// The error that ended the read. Every later call returns it again, so that a failed read never looks complete.
-    failure: Option<Error>,
+    failure: Option<EventError>,
 }
 
 impl Matches {
@@ -55,7 +56,7 @@ impl Matches {
         target: &StreamRef,
         read: EventRead,
         at_end: AtEnd,
-    ) -> Result<Self> {
+    ) -> EventResult<Self> {
         warn_of_copied_tags(&read.query);
         let query = read.query.clone();
         let direction = read.direction;
@@ -82,6 +83,14 @@ impl Matches {
     /// An error is final. To continue, read again after [`head`](Self::head). [`Error::Invalid`] says that this is not possible,
     /// because the next events have expired or the stream has another history.
     pub async fn next(&mut self) -> Result<Option<StoredEvent>> {
+        let next = self.next_with_command().await;
+        let mut event = next.map_err(EventError::into_untyped)?;
+        event.iter_mut().for_each(unmark);
+        Ok(event)
+    }
+
+    /// Like [`next`](Self::next), but the event keeps the metadata of its command.
+    pub(super) async fn next_with_command(&mut self) -> EventResult<Option<StoredEvent>> {
         loop {
             if let Some(event) = self.page.next() {
                 return Ok(Some(event));
@@ -101,29 +110,32 @@ impl Matches {
             self.failure = match loaded {
                 Some(loaded) => loaded.err(),
                 None if self.at_end == AtEnd::Wait => return Ok(None),
-                None => Some(closed()),
+                None => Some(closed().into()),
             };
         }
     }
 
     /// Loads the next page. At the end, it first waits for a change.
-    async fn load(&mut self) -> Result<()> {
+    async fn load(&mut self) -> EventResult<()> {
         // `has_more` is set before the wait, so that a change is not missed if the future is dropped.
         if !std::mem::replace(&mut self.has_more, true) {
             self.reader.wait_for_change(WAIT_MAX).boxed().await?;
         }
         let EventPage {
-            mut events,
+            events,
             head,
             has_more,
             oldest,
             history,
             ..
-        } = self.reader.read_page(self.page_events_max).boxed().await?;
+        } = self
+            .reader
+            .try_next_page(self.page_events_max)
+            .boxed()
+            .await??;
         self.page_events_max = (4 * self.page_events_max).min(BATCH_RECORDS_MAX);
         // `max`, because in a backward read the first page has the highest head.
         self.head = self.head.max(head);
-        events.iter_mut().for_each(unmark);
         self.page = events.into_iter();
         self.has_more = has_more;
         self.oldest = oldest;
@@ -140,6 +152,13 @@ impl Matches {
             all.push(event);
         }
         Ok(all)
+    }
+
+    /// The remaining events as a [`futures::Stream`].
+    pub fn into_stream(self) -> ReadStream<StoredEvent, Error> {
+        ReadStream::new(self, |mut reader| async move {
+            Ok(reader.next().await?.map(|item| (item, reader)))
+        })
     }
 
     /// The position up to which all matches were returned, or `None` before the first position. It also advances over events

@@ -14,16 +14,23 @@ mod builder;
 mod command;
 mod command_id;
 mod command_input;
+mod event_error;
 mod feed;
 mod folding;
 #[cfg(test)]
 mod full_disk;
 mod matches;
 mod model;
+pub mod reactions;
+mod read_stream;
 mod stream;
+mod subscription;
+pub mod testing;
 mod turns;
+pub mod typed;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::{Extension, Router};
 use parking_lot::Mutex;
@@ -35,14 +42,17 @@ pub use command_input::CommandInput;
 pub use feed::{Event, Events, Feed, FeedError};
 pub use matches::Matches;
 pub use model::Model;
+pub use read_stream::ReadStream;
 pub use stream::{AppendError, Records, Stream};
 
 use crate::api::{
     self, Allowed, ApiOptions, Auth, BrowserAccess, HttpWebhooks, Loopback, Receivers, RootToken,
 };
 use crate::config::Stores;
+use crate::config::library::DeliveryConfig;
 use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
+use crate::lambda::Queue;
 use crate::service::subscriptions::{run_deliveries, take_over_deliveries};
 use crate::service::{DurableError, Error, Options, Result, Service};
 use crate::storage::startup::OpenMode;
@@ -74,6 +84,8 @@ pub(crate) enum Process {
     /// A Lambda Web Function. It is not frozen, but may end at any time, and leaves sweeps and deliveries to other
     /// functions.
     WebFunction,
+    /// A test with its own clock, which also runs the deliveries.
+    Test,
 }
 
 impl Process {
@@ -82,7 +94,7 @@ impl Process {
             Self::Server { .. } => OpenMode::Probe,
             // Another process has usually tested the store's conditional writes already, and a cold start should be
             // fast.
-            Self::Function | Self::WebFunction => OpenMode::ReuseProbe,
+            Self::Function | Self::WebFunction | Self::Test => OpenMode::ReuseProbe,
         }
     }
 }
@@ -105,6 +117,9 @@ struct Shared {
     tasks: Mutex<JoinSet<()>>,
     states: folding::StateCache,
     turns: turns::Turns,
+    handlers: reactions::HandlerState,
+    /// What a [`Builder`] has set. The program `leat` sets up its deliveries itself.
+    deliveries: OnceLock<DeliveryConfig>,
 }
 
 impl Leat {
@@ -137,7 +152,7 @@ impl Leat {
         }
         let store: Arc<dyn Store> = match process {
             Process::WebFunction => Arc::new(BoundedStore::new(store, WEB_STORE_REQUESTS_MAX)),
-            Process::Server { .. } | Process::Function => store,
+            Process::Server { .. } | Process::Function | Process::Test => store,
         };
         let service = Service::new(Arc::new(Retrying::new(store)), clock, options);
         let mut tasks = JoinSet::new();
@@ -153,7 +168,7 @@ impl Leat {
             let successor = service.clone();
             tasks.spawn(async move { take_over_deliveries(successor.subscriptions()).await });
         }
-        if process != Process::Function {
+        if matches!(process, Process::Server { .. } | Process::WebFunction) {
             let usage = service.metering().writer().clone();
             tasks.spawn(async move { usage.write_usage_regularly().await });
         }
@@ -179,6 +194,8 @@ impl Leat {
             process,
             states: folding::StateCache::default(),
             turns: turns::Turns::default(),
+            handlers: reactions::HandlerState::default(),
+            deliveries: OnceLock::new(),
             draining: watch::Sender::new(false),
             stop_deliveries,
             tasks: tasks.into(),
@@ -197,8 +214,10 @@ impl Leat {
     pub fn router(&self, root_token: &str) -> Result<Router> {
         let token =
             RootToken::new(root_token).map_err(|error| Error::invalid(error.to_string()))?;
+        let auth = Auth::Token(token);
+        self.allow_receivers(&auth, self.receivers(), Loopback::IfNamed);
         let options = ApiOptions {
-            auth: Auth::Token(token),
+            auth,
             ..self.api_options()
         };
         Ok(api::router(self.service().clone(), options).layer(Extension(self.clone())))
@@ -207,7 +226,7 @@ impl Leat {
     /// Like [`Leat::router`], but without authentication, for tests. Serve it on a loopback address
     /// only. It refuses web pages of other machines.
     pub fn local_router(&self) -> Router {
-        self.allow_receivers(&Auth::Open, Vec::new(), Loopback::Allowed);
+        self.allow_receivers(&Auth::Open, self.receivers(), Loopback::Allowed);
         let local = Allowed::LocalAnd(Vec::new());
         let browsers = BrowserAccess {
             hosts: local.clone(),
@@ -225,12 +244,24 @@ impl Leat {
     pub async fn wait_until_idle(&self) {
         self.service().metering().writer().write_usage_if_due();
         self.service().wait_until_idle().await;
+        self.announce_appends().await;
+    }
+
+    /// Wakes the delivery function for the appends of this process, if the builder has named its queue.
+    async fn announce_appends(&self) {
+        let config = self.0.deliveries.get();
+        if config.is_some_and(|config| config.queue.is_some()) {
+            let subscriptions = self.service().subscriptions().clone();
+            // Other appends share this announcement, so it needs a task that no caller can stall or cancel.
+            let _ = tokio::spawn(async move { subscriptions.announce_appends().await }).await;
+        }
     }
 
     /// Ends followers and background work, and hands the streams over to other processes. Later calls fail, also those of clones
     /// and routers. A program that ends without it loses no acknowledged record.
     pub async fn close(&self) {
         self.stop(DELETION_TIMEOUT).await;
+        self.announce_appends().await;
         self.hand_over(DELIVERY_TIMEOUT_MIN).await;
     }
 
@@ -275,20 +306,54 @@ impl Leat {
 
     /// Sets the key for webhooks, and allows private hosts and the URLs of queues. Call it before a router is created.
     pub(crate) fn allow_receivers(&self, auth: &Auth, receivers: Vec<String>, loopback: Loopback) {
+        let webhooks = self.allow(auth, receivers, loopback);
+        self.service().subscriptions().set_webhooks(webhooks);
+    }
+
+    /// Allows the queues among the receivers, and returns a sender of webhooks that may call the hosts among them.
+    fn allow(&self, auth: &Auth, receivers: Vec<String>, loopback: Loopback) -> Arc<HttpWebhooks> {
         let (queues, hosts) = receivers
             .into_iter()
             .partition(|receiver| receiver.contains('/'));
         self.service().subscriptions().allow_queues(queues);
         let loopback = match self.0.process {
-            Process::Server { .. } => loopback,
+            Process::Server { .. } | Process::Test => loopback,
             Process::Function | Process::WebFunction => Loopback::Never,
         };
-        self.service()
-            .subscriptions()
-            .set_webhooks(Arc::new(HttpWebhooks::new(
-                auth.clone(),
-                Receivers { hosts, loopback },
-            )));
+        Arc::new(HttpWebhooks::new(
+            auth.clone(),
+            Receivers { hosts, loopback },
+        ))
+    }
+
+    /// Applies the settings of a [`Builder`] for subscriptions.
+    fn set_up_deliveries(&self, config: DeliveryConfig) {
+        let config = self.0.deliveries.get_or_init(|| config);
+        let subscriptions = self.service().subscriptions();
+        if config.queue.is_some() {
+            subscriptions.set_delivery_queue(Arc::new(Queue(config.queue.clone())));
+        }
+        if config.is_local {
+            self.allow_receivers(&Auth::Open, self.receivers(), Loopback::Allowed);
+        } else {
+            subscriptions.set_url_check(self.allow(
+                &Auth::Open,
+                self.receivers(),
+                Loopback::IfNamed,
+            ));
+        }
+    }
+
+    /// The private hosts and the queues that the builder has allowed.
+    fn receivers(&self) -> Vec<String> {
+        let config = self.0.deliveries.get();
+        config
+            .map(|config| config.receivers.clone())
+            .unwrap_or_default()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.service().engine().clock().now_ms()
     }
 
     /// The options of the HTTP API that follow from the process.
@@ -301,7 +366,7 @@ impl Leat {
             ..ApiOptions::default()
         };
         match self.0.process {
-            Process::Server { .. } => options,
+            Process::Server { .. } | Process::Test => options,
             Process::Function => ApiOptions {
                 scheme: "https",
                 token_age_max: FUNCTION_TOKEN_AGE_MAX,

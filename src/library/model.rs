@@ -16,12 +16,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::library::command_id::{item_without_copied_tags, query_without_copied_tags, unmark};
-use crate::service::{Error, Result};
+use crate::library::event_error::{EventError, EventResult};
 use crate::types::event::{NewEvent, StoredEvent};
 use crate::types::query::{Query, QueryItem, Terms};
 
 /// Applies events to a state in JSON, or to the initial one.
-type Apply = dyn Fn(Option<&str>, &[StoredEvent]) -> serde_json::Result<String> + Send + Sync;
+type Apply = dyn Fn(Option<&str>, Vec<StoredEvent>) -> EventResult<String> + Send + Sync;
 /// Builds a state from the JSON of its parts.
 type Decode<S> = dyn Fn(&[Arc<str>]) -> serde_json::Result<S> + Send + Sync;
 /// The units of a resource that a state has left.
@@ -73,14 +73,13 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Applies events to a state in JSON, or to the initial one.
-    pub(super) fn apply(&self, json: Option<&str>, events: &[StoredEvent]) -> Result<Arc<str>> {
-        (self.apply)(json, events).map(Arc::from).map_err(|why| {
-            Error::invalid(format!(
-                "the state of `{}` does not survive the way through JSON: {why}",
-                self.name
-            ))
-        })
+    /// Applies events to a state in JSON, or to the initial one. The events must still have the metadata of their commands.
+    pub(super) fn apply(
+        &self,
+        json: Option<&str>,
+        events: Vec<StoredEvent>,
+    ) -> EventResult<Arc<str>> {
+        (self.apply)(json, events).map(Arc::from)
     }
 }
 
@@ -129,23 +128,40 @@ where
         initial: S,
         apply: impl Fn(&mut S, &StoredEvent) + Send + Sync + 'static,
     ) -> Self {
-        let types = (type_name::<S>(), type_name_of_val(&apply));
-        let code = format!("{} {types:?} {}", Location::caller(), sorted_json(&initial));
-        let apply = move |json: Option<&str>, events: &[StoredEvent]| {
+        let code = fingerprint(&initial, type_name_of_val(&apply));
+        let apply = move |state: &mut S, mut event: StoredEvent| {
+            unmark(&mut event);
+            apply(state, &event);
+            Ok(())
+        };
+        Self::of_fold(name.into(), &query.into(), code, initial, apply)
+    }
+
+    /// A model with one fold, which can fail. `code` is the [`fingerprint`] of that fold.
+    pub(super) fn of_fold(
+        name: String,
+        query: &Query,
+        code: String,
+        initial: S,
+        apply: impl Fn(&mut S, StoredEvent) -> EventResult<()> + Send + Sync + 'static,
+    ) -> Self {
+        let fault = format!("the state of `{name}` does not survive the way through JSON");
+        let apply = move |json: Option<&str>, events: Vec<StoredEvent>| {
+            let refused = |why| EventError::BadModel(format!("{fault}: {why}"));
             let mut state = match json {
-                Some(json) => serde_json::from_str(json)?,
+                Some(json) => serde_json::from_str(json).map_err(refused)?,
                 None => initial.clone(),
             };
             for event in events {
-                apply(&mut state, event);
+                apply(&mut state, event)?;
             }
-            to_faithful_json(&state)
+            to_faithful_json(&state).map_err(refused)
         };
-        let query = query_without_copied_tags(&query.into());
+        let query = query_without_copied_tags(query);
         let items = items_of(&query);
         Self {
             parts: vec![Part {
-                name: name.into(),
+                name,
                 query,
                 code,
                 beginning: Beginning::Start,
@@ -243,9 +259,9 @@ impl<S: 'static> Model<S> {
 
 impl<S> Model<S> {
     /// The state whose parts have this JSON.
-    pub(super) fn state_of(&self, parts: &[Arc<str>]) -> Result<S> {
+    pub(super) fn state_of(&self, parts: &[Arc<str>]) -> EventResult<S> {
         (self.decode)(parts)
-            .map_err(|why| Error::invalid(format!("a state cannot be read from JSON: {why}")))
+            .map_err(|why| EventError::BadModel(format!("a state cannot be read from JSON: {why}")))
     }
 
     /// Applies the events of a command to a state, and returns the items of its condition. Their tolerances may exceed the limit.
@@ -256,7 +272,7 @@ impl<S> Model<S> {
         mut parts: Vec<Arc<str>>,
         events: &[NewEvent],
         provisional: Provisional,
-    ) -> Result<Vec<QueryItem>> {
+    ) -> EventResult<Vec<QueryItem>> {
         let mut items = self.strict.clone();
         if self.resources.is_empty() {
             self.apply_new(&mut parts, events, provisional)?;
@@ -297,7 +313,7 @@ impl<S> Model<S> {
         parts: &mut [Arc<str>],
         events: &[NewEvent],
         provisional: Provisional,
-    ) -> Result<()> {
+    ) -> EventResult<()> {
         for (part, json) in self.parts.iter().zip(parts) {
             let items = items_of(&part.query);
             let own: Vec<_> = (events.iter().zip(provisional.position..))
@@ -305,14 +321,14 @@ impl<S> Model<S> {
                 .map(|(event, position)| as_stored(event, position, provisional.timestamp))
                 .collect();
             if !own.is_empty() {
-                *json = part.apply(Some(&**json), &own)?;
+                *json = part.apply(Some(&**json), own)?;
             }
         }
         Ok(())
     }
 
     /// The units that a state has left of each resource.
-    fn units_left(&self, parts: &[Arc<str>]) -> Result<Vec<u64>> {
+    fn units_left(&self, parts: &[Arc<str>]) -> EventResult<Vec<u64>> {
         let state = self.state_of(parts)?;
         let resources = self.resources.iter();
         Ok(resources.map(|resource| (resource.left)(&state)).collect())
@@ -320,7 +336,7 @@ impl<S> Model<S> {
 
     /// Fails if an event takes more `units` than concurrent commands assume: one if it is counted, and none otherwise.
     /// An uncounted event that fails their conditions may take any number.
-    fn check_taken(&self, uses: &QueryItem, event: &NewEvent, units: u64) -> Result<()> {
+    fn check_taken(&self, uses: &QueryItem, event: &NewEvent, units: u64) -> EventResult<()> {
         let is_counted = matches(uses, event);
         let is_strict = self.strict.iter().any(|item| matches(item, event));
         let rule = if is_counted && units > 1 {
@@ -330,17 +346,17 @@ impl<S> Model<S> {
         } else {
             return Ok(());
         };
-        Err(Error::invalid(format!(
+        Err(EventError::BadModel(format!(
             "the new event `{}` takes {units} of the units that its model counts, but {rule}",
             event.event_type
         )))
     }
 }
 
-/// The event as a read would return it.
+/// The event as it would be stored.
 fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
     let event = event.clone();
-    let mut stored = StoredEvent {
+    StoredEvent {
         position,
         timestamp,
         event_type: Some(event.event_type),
@@ -354,9 +370,14 @@ fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
         due_at: event
             .due_at
             .and_then(|ms| ms.checked_next_multiple_of(1_000)),
-    };
-    unmark(&mut stored);
-    stored
+    }
+}
+
+/// Identifies a fold by the place that creates it, the type of its function, and its initial state.
+#[track_caller]
+pub(super) fn fingerprint<S: Serialize>(initial: &S, function: &str) -> String {
+    let types = (type_name::<S>(), function);
+    format!("{} {types:?} {}", Location::caller(), sorted_json(initial))
 }
 
 /// The JSON of a state, whatever the order of a `HashMap` is. It is empty if the state has none, which its first fold reports.

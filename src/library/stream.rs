@@ -10,11 +10,14 @@ use futures::FutureExt;
 
 use crate::library::command::Command;
 use crate::library::command_id::{CommandId, query_without_copied_tags, without_copied_tags};
+use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
-use crate::library::{CommandInput, Leat, closed, invalid};
+use crate::library::{CommandInput, Leat, ReadStream, closed, invalid};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
-use crate::service::{Error, Result};
+use crate::service::{Error, Result, ServiceError};
+use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
+use crate::types::encryption::EncryptionKey;
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{
     Appended, Condition, Declined, EventRead, IndexStatus, NewEvent, StoredEvent,
@@ -24,7 +27,6 @@ use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
     SequencedRecord, StreamPosition,
 };
-use crate::types::{config::StreamConfigLayer, encryption::EncryptionKey};
 
 /// A stream of a basin: records with the sequence numbers 0, 1, 2, …
 #[derive(Clone, Debug)]
@@ -59,9 +61,9 @@ impl Stream {
 
     /// Names the version of the code that models run. States of another version are not used.
     ///
-    /// The default is the size and time of the executable, so each build folds its models once. Set it if your builds or packages
-    /// give files a fixed time, or if several programs should share their states. Change it when a model, or code that it calls,
-    /// changes.
+    /// The default tells the builds of the executable apart, so each build folds its models once. In a Lambda function, that
+    /// takes a hash of the whole executable at each cold start, because deployments do not keep the times of files. Set a version
+    /// to spare that, or if several programs should share their states. Change it when a model, or code that it calls, changes.
     #[must_use]
     pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
         self.code_version = Some(version.into());
@@ -77,6 +79,35 @@ impl Stream {
             .ensure_config(basin, name, config)
             .boxed()
             .await?;
+        Ok(())
+    }
+
+    /// Creates the basin and the stream with infinite retention, and leaves existing ones as they are.
+    pub(super) async fn create_for_events(&self) -> Result<()> {
+        let StreamRef { basin, name, .. } = &self.target;
+        let service = self.leat.open_service()?;
+        let unless_existing = |error| match error {
+            ServiceError::AlreadyExists { .. } => Ok(()),
+            error => Err(error),
+        };
+        let config = BasinConfig::event_store();
+        let forever = config.default_stream_config;
+        let created = service
+            .basins()
+            .create_basin(basin, config, None)
+            .boxed()
+            .await;
+        created.map(drop).or_else(unless_existing)?;
+        let created = service
+            .streams()
+            .create_stream(basin, name, forever, None)
+            .boxed()
+            .await;
+        created.map(drop).or_else(unless_existing)?;
+        let config = service.streams().stream_config(basin, name).boxed().await?;
+        if let RetentionPolicy::Age(seconds) = config.retention_policy {
+            tracing::warn!(stream = %name, seconds, "the stream deletes old events: give it an infinite `retention_policy`");
+        }
         Ok(())
     }
 
@@ -120,11 +151,9 @@ impl Stream {
         let input =
             AppendInput::new(records, seq_num, self.fencing_token.clone()).map_err(invalid)?;
         let service = self.leat.open_service()?;
-        Ok(service
-            .records()
-            .append(&self.target, input)
-            .boxed()
-            .await?)
+        let appended = service.records().append(&self.target, input).boxed().await;
+        self.leat.announce_appends().await;
+        Ok(appended?)
     }
 
     /// The sequence number of the next record, and the timestamp of the last.
@@ -202,7 +231,8 @@ impl Stream {
             .into_iter()
             .map(|event| without_copied_tags(event, given.items()))
             .collect();
-        self.append_as_given(events, condition).await
+        let appended = self.append_as_given(events, condition).await;
+        appended.map_err(AppendError::of)
     }
 
     /// Appends events as they are, without removing the tags of commands.
@@ -210,7 +240,7 @@ impl Stream {
         &self,
         events: Vec<NewEvent>,
         condition: Option<Condition>,
-    ) -> std::result::Result<Appended, AppendError> {
+    ) -> EventResult<Appended> {
         if self.fencing_token.is_some() {
             let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
             return Err(Error::Invalid(why.to_owned()).into());
@@ -219,7 +249,9 @@ impl Stream {
         let append = service
             .events()
             .append_events(&self.target, events, condition);
-        Ok(append.boxed().await.map_err(Error::from)??)
+        let appended = append.boxed().await;
+        self.leat.announce_appends().await;
+        Ok(appended.map_err(Error::from)??)
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would
@@ -242,8 +274,13 @@ impl Stream {
     /// # Ok(()) }
     /// ```
     pub async fn read_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
+        self.matches(read.into(), AtEnd::Stop).await
+    }
+
+    async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {
         let service = self.leat.open_service()?;
-        Matches::open(&self.leat, service, &self.target, read.into(), AtEnd::Stop).await
+        let opened = Matches::open(&self.leat, service, &self.target, read, at_end).await;
+        opened.map_err(EventError::into_untyped)
     }
 
     /// The last event that matches a query, if there is one.
@@ -257,7 +294,8 @@ impl Stream {
     /// Fails if events were trimmed or have expired, unless the model [allows that](Model::beginning_at_oldest), and at the
     /// placeholder of a lost event until that is [erased](Self::erase).
     pub async fn state<S>(&self, model: &Model<S>) -> Result<S> {
-        Command::new(self, model, None)?.state().await
+        let command = Command::new(self, model, None).map_err(EventError::into_untyped)?;
+        command.state(None).await.map_err(EventError::into_untyped)
     }
 
     /// Passes the state of a model to `decide`, and appends the events that it returns, unless other events have made the decision
@@ -271,8 +309,8 @@ impl Stream {
         model: &Model<S>,
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
     ) -> std::result::Result<Option<Appended>, E> {
-        let command = Command::new(self, model, None).map_err(AppendError::from)?;
-        command.decide(decide).await
+        let command = Command::new(self, model, None).map_err(AppendError::of)?;
+        command.decide(decide).await.map_err(AppendError::of)?
     }
 
     /// Like [`decide`](Self::decide), but of all commands with this id only one appends, also among those of other clients. Its
@@ -302,8 +340,8 @@ impl Stream {
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
     ) -> std::result::Result<Option<Appended>, E> {
         let id = CommandId::new(command_id, None).map_err(AppendError::from)?;
-        let command = Command::new(self, model, Some(id)).map_err(AppendError::from)?;
-        command.decide(decide).await
+        let command = Command::new(self, model, Some(id)).map_err(AppendError::of)?;
+        command.decide(decide).await.map_err(AppendError::of)?
     }
 
     /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a repeat without a fold or a decision,
@@ -333,8 +371,8 @@ impl Stream {
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
     ) -> std::result::Result<Option<Appended>, E> {
         let id = CommandId::new(command_id, Some(input)).map_err(AppendError::from)?;
-        let command = Command::new(self, model, Some(id)).map_err(AppendError::from)?;
-        command.decide(decide).await
+        let command = Command::new(self, model, Some(id)).map_err(AppendError::of)?;
+        command.decide(decide).await.map_err(AppendError::of)?
     }
 
     /// Drops the saved states of the stream. Each process then folds its models again, beginning with its next read.
@@ -346,8 +384,7 @@ impl Stream {
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes
     /// backwards, or has reached its `before`, ends.
     pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
-        let service = self.leat.open_service()?;
-        Matches::open(&self.leat, service, &self.target, read.into(), AtEnd::Wait).await
+        self.matches(read.into(), AtEnd::Wait).await
     }
 
     /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
@@ -414,6 +451,15 @@ pub enum AppendError {
     Error(#[from] Error),
 }
 
+impl AppendError {
+    fn of(error: EventError) -> Self {
+        match error {
+            EventError::Declined(declined) => Self::Declined(declined),
+            error => Self::Error(error.into_untyped()),
+        }
+    }
+}
+
 /// Records in the order of their sequence numbers. They are loaded in batches.
 #[derive(Debug)]
 pub struct Records {
@@ -459,6 +505,13 @@ impl Records {
                 None => return Ok(Poll::Ready(None)),
             }
         }
+    }
+
+    /// The remaining records as a [`futures::Stream`].
+    pub fn into_stream(self) -> ReadStream<SequencedRecord, Error> {
+        ReadStream::new(self, |mut reader| async move {
+            Ok(reader.next().await?.map(|item| (item, reader)))
+        })
     }
 
     /// All records up to the end.

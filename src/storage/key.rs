@@ -177,6 +177,12 @@ pub(crate) fn long_hash(text: &[u8]) -> String {
     blake3::hash(text).to_hex().to_string()
 }
 
+/// Like [`long_hash`], for content that need not fit into memory.
+pub(crate) fn long_hash_of(content: impl std::io::Read) -> std::io::Result<String> {
+    let hash = blake3::Hasher::new().update_reader(content)?.finalize();
+    Ok(hash.to_hex().to_string())
+}
+
 /// Data class of a chunk: a key prefix for which a lifecycle rule of the bucket deletes objects by age.
 ///
 /// A chunk is in the class with the shortest lifetime that exceeds the retention of its stream by two days. So S3 deletes

@@ -104,6 +104,10 @@ impl Clock {
         }
     }
 
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn is_manual(&self) -> bool {
         matches!(self.0.source, Source::Manual { .. })
     }

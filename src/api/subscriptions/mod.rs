@@ -4,7 +4,7 @@
 //! records to an outside receiver, and a change can skip or resend events. So every change is authorized and written to
 //! the audit log. The delivery itself is in `service/subscriptions`: see `docs/design/subscriptions.md`.
 
-mod requests;
+pub(super) mod requests;
 pub(super) mod webhooks;
 
 use axum::{Router, response::Response, routing::get};

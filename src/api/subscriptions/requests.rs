@@ -87,6 +87,15 @@ fn invalid(Invalid(why): Invalid) -> Error {
     Error::invalid(why)
 }
 
+/// Validates the JSON of a request that creates a subscription, for the library. See [`Create::check`].
+pub(crate) fn check_subscription(json: &str) -> std::result::Result<(Settings, Tuning), Invalid> {
+    let request: Create = serde_json::from_str(json).map_err(|why| Invalid(why.to_string()))?;
+    request.check().map_err(|error| match error {
+        Error::Coded(error) => Invalid(error.message),
+        error => Invalid(format!("{error:?}")),
+    })
+}
+
 impl Create {
     /// Validates the request. Returns the settings with their defaults, and the tuning that the caller applies to them.
     pub(super) fn check(self) -> Result<(Settings, Tuning)> {

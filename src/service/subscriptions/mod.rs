@@ -78,7 +78,7 @@ pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
 pub(crate) use scheduler::{deliver, deliver_topic};
 pub(crate) use server::{run_deliveries, take_over_deliveries};
-pub(crate) use signing::{Keys, Ticket};
+pub(crate) use signing::{Keys, PublishedKey, Ticket};
 pub(crate) use status::Status;
 pub use webhooks::{Answer, Call, Webhooks};
 pub(crate) use workers::{Lease, Report};
@@ -134,6 +134,8 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 struct ProcessState {
     webhooks: SetOnce<Arc<dyn Webhooks>>,
+    /// Checks the URLs of new subscriptions in a process that sends no webhooks.
+    url_check: OnceLock<Arc<dyn Webhooks>>,
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
@@ -158,6 +160,7 @@ impl ProcessState {
     fn new(context: &Context) -> Self {
         Self {
             webhooks: SetOnce::new(),
+            url_check: OnceLock::new(),
             queue: OnceLock::new(),
             calls_end: SetOnce::new(),
             signing_seed: OnceCell::new(),
@@ -231,6 +234,11 @@ impl Subscriptions {
     /// Sets how webhooks are sent. Only the first call counts, and `api::router` makes one, for public addresses.
     pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         let _ = self.shared.webhooks.set(webhooks);
+    }
+
+    /// Lets a process subscribe without delivering, which [`Self::set_webhooks`] would start.
+    pub(crate) fn set_url_check(&self, webhooks: Arc<dyn Webhooks>) {
+        self.shared.url_check.get_or_init(|| webhooks);
     }
 
     /// Sets where this process asks for deliveries. Only the first call counts.
@@ -308,8 +316,11 @@ impl Subscriptions {
     /// Checks that this process may call a URL, if there is one.
     async fn check_url(&self, url: Option<&str>) -> Result<()> {
         let Some(url) = url else { return Ok(()) };
-        let checked = self.webhooks()?.check(url).await;
-        checked.map_err(Error::UrlRejected)
+        let webhooks = match (self.webhooks(), self.shared.url_check.get()) {
+            (Err(_), Some(url_check)) => &**url_check,
+            (webhooks, _) => webhooks?,
+        };
+        webhooks.check(url).await.map_err(Error::UrlRejected)
     }
 
     async fn request_delivery(&self, topic: &Topic) {
@@ -326,6 +337,11 @@ impl Subscriptions {
         let former_keys = &self.shared.former_keys;
         former_keys.add_to(&mut keys, &self.context).await;
         Ok(keys)
+    }
+
+    /// Loads the public keys that the signing processes have listed in the store. It needs no root token.
+    pub(crate) async fn listed_keys(&self) -> Result<Vec<PublishedKey>> {
+        Ok(signing::listed_keys(&self.context).await?)
     }
 
     async fn signing_seed(&self) -> Result<&Bytes> {

@@ -34,7 +34,7 @@ pub(super) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Resu
     });
     let refused = || {
         Error::invalid(
-            "`queue` is not allowed; the operator can allow it with --subscription-queues, or SubscriptionQueues of the template",
+            "`queue` is not allowed; the operator can allow it with --subscription-queues, SubscriptionQueues of the template, or `allow_receivers` of the Rust library",
         )
     };
     let first = found.next().ok_or_else(refused)?;

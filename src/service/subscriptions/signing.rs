@@ -126,10 +126,7 @@ impl KeyList {
     /// Adds the `own` keys to the stored list, and lets all others expire. The PUT is unconditional: if another process
     /// overwrites it, the next update makes the change again.
     async fn update(&mut self, own: &[String], context: &Context) -> store::Result<()> {
-        let object = context.store().get(PUBLIC_KEYS).await?;
-        self.until_ms = object
-            .and_then(|object| serde_json::from_slice(&object.bytes).ok())
-            .unwrap_or_default();
+        self.until_ms = load_key_list(context).await?;
         let stored = self.until_ms.clone();
         let now_ms = context.now_ms();
         self.until_ms
@@ -142,6 +139,19 @@ impl KeyList {
         }
         Ok(())
     }
+}
+
+/// Loads each listed public key with the end of its publication. A damaged list counts as empty, and is written again.
+async fn load_key_list(context: &Context) -> store::Result<BTreeMap<String, Option<u64>>> {
+    let object = context.store().get(PUBLIC_KEYS).await?;
+    let list = object.and_then(|object| serde_json::from_slice(&object.bytes).ok());
+    Ok(list.unwrap_or_default())
+}
+
+pub(super) async fn listed_keys(context: &Context) -> store::Result<Vec<PublishedKey>> {
+    let mut list = load_key_list(context).await?;
+    list.retain(|_, until_ms| until_ms.is_none_or(|until_ms| until_ms > context.now_ms()));
+    Ok(list.into_keys().map(PublishedKey::from).collect())
 }
 
 /// Signs a body as the Standard Webhooks specification says, and returns the signature with the headers that it covers.

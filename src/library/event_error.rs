@@ -1,0 +1,148 @@
+//! The error of calls with typed events, which models and commands also use inside the library.
+//!
+//! The released [`Error`] cannot get further variants, so it reports many causes as [`Error::Invalid`]. [`EventError`]
+//! tells them apart, and the released calls convert it when they return.
+
+use crate::service::{Error, ServiceError};
+use crate::types::event::Declined;
+
+pub(super) type EventResult<T> = Result<T, EventError>;
+
+/// Why a call of an [`EventStream`](crate::typed::EventStream) has failed. Nothing was stored, unless the error
+/// [is indefinite](Self::is_indefinite).
+///
+/// Messages name fields but not their values, because an erasure cannot remove personal data from a log.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EventError {
+    /// The data of a stored event does not fit its variant, or the input of its upcaster.
+    #[error("the event `{event_type}` at position {position} cannot be decoded: {reason}")]
+    #[non_exhaustive]
+    BadEvent {
+        /// The position of the event.
+        position: u64,
+        /// The type under which the event is stored.
+        event_type: String,
+        /// What is wrong with the data.
+        reason: String,
+    },
+    /// A stored event has a version for which the application has no upcaster or downcaster.
+    #[error(
+        "the event `{event_type}` at position {position} has {}: deploy a release that reads it, or declare an upcaster or a downcaster",
+        version.map_or("a malformed version".to_owned(), |version| format!("the unknown version {version}"))
+    )]
+    #[non_exhaustive]
+    UnknownVersion {
+        /// The position of the event.
+        position: u64,
+        /// The type under which the event is stored.
+        event_type: String,
+        /// The stored version, or `None` if it is not a number.
+        version: Option<u32>,
+    },
+    /// A stored event has a type for which the enum has no variant.
+    #[error(
+        "the event at position {position} has the undeclared type `{event_type}`: add a variant for it, name the wanted types in the query, or set `DomainEvent::UNDECLARED`"
+    )]
+    #[non_exhaustive]
+    UndeclaredType {
+        /// The position of the event.
+        position: u64,
+        /// The type under which the event is stored. It is empty if the record has none.
+        event_type: String,
+    },
+    /// The application needed the data of an erased event.
+    #[error(transparent)]
+    Erased(#[from] ErasedEvent),
+    /// A repair has found an event damaged, and left a placeholder that matches every query.
+    #[error(
+        "position {position} stands for a lost event, so the result may be wrong: restore the stream, or erase that position to accept the loss"
+    )]
+    #[non_exhaustive]
+    Lost {
+        /// The position of the placeholder.
+        position: u64,
+    },
+    /// A model needs events that were trimmed or have expired.
+    #[error(
+        "the events before position {oldest} were trimmed or have expired, so the state of `{model}` may be wrong: if it is right without them, use `Model::beginning_at_oldest`"
+    )]
+    #[non_exhaustive]
+    Trimmed {
+        /// The first position that the stream still has.
+        oldest: u64,
+        /// The name of the model.
+        model: String,
+    },
+    /// A new event cannot be written as JSON, or could not be read again.
+    #[error("{0}")]
+    BadNewEvent(String),
+    /// The enum of the events, or one of its declarations, is wrong.
+    #[error("{0}")]
+    BadDeclaration(String),
+    /// A query names a type for which the enum has no variant.
+    #[error("{0}")]
+    BadQuery(String),
+    /// A state does not survive the way through JSON, or a command breaks the rules of a counted resource.
+    #[error("{0}")]
+    BadModel(String),
+    /// A subscription exists with a setting that this call may not change.
+    #[error("{0}")]
+    OtherSubscription(String),
+    /// An append condition has failed, an id is in use, or a position does not fit the stream.
+    #[error(transparent)]
+    Declined(#[from] Declined),
+    /// An error that any call can have, such as an outage of the object store.
+    // Not transparent, so that a handler finds an outage among the sources of the application's own error.
+    #[error("{0}")]
+    Store(#[from] Error),
+}
+
+impl EventError {
+    /// Whether nobody can know if the events were stored. Only a command or an event with an id is safe to retry then.
+    #[must_use]
+    pub fn is_indefinite(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_indefinite())
+    }
+
+    /// The error that the calls without types return.
+    pub(super) fn into_untyped(self) -> Error {
+        match self {
+            Self::Store(error) => error,
+            Self::Declined(Declined::OtherHistory) => ServiceError::OtherHistory.into(),
+            error => Error::invalid(error.to_string()),
+        }
+    }
+}
+
+impl From<ServiceError> for EventError {
+    fn from(error: ServiceError) -> Self {
+        match error {
+            ServiceError::OtherHistory => Declined::OtherHistory.into(),
+            error => Self::Store(error.into()),
+        }
+    }
+}
+
+/// Takes the place of the data of an event that was erased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the event at position {position} was erased: if the application can do without its data, handle the `Err` in its field `data`"
+)]
+#[non_exhaustive]
+pub struct ErasedEvent {
+    /// The position of the event.
+    pub position: u64,
+}
+
+/// Why a command has not succeeded. `R` is the error of the application's decision.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CommandError<R> {
+    /// The decision has refused the command on a current state. Nothing was stored.
+    #[error("{0}")]
+    Refused(R),
+    /// The state could not be read, or the events could not be appended.
+    #[error("{0}")]
+    Failed(#[from] EventError),
+}

@@ -1,0 +1,182 @@
+//! The handler that an application builds from its reactions, and mounts in axum or in a Lambda function.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, post};
+use futures::FutureExt;
+
+use crate::lambda::invocation_time::time_until;
+use crate::library::reactions::error::{DeliveryError, ReactionError};
+use crate::library::reactions::reactor::{MissingEvents, ReactionContext, Reactor, TimeLimit};
+use crate::library::reactions::sqs::{FailureReport, Invocation, SqsBatch, SqsResponse};
+use crate::library::reactions::webhook::{Parallelism, Webhook};
+use crate::library::typed::{DomainEvent, EventStream, RecordedEvent};
+
+/// Receives the deliveries of subscriptions, and runs one reaction for each event. See [the module](crate::reactions).
+#[must_use]
+pub struct Handler<E> {
+    reactor: Arc<Reactor<E>>,
+    parallelism: Parallelism,
+    report: FailureReport,
+}
+
+impl<E: DomainEvent> Handler<E> {
+    /// A handler for the subscriptions of a stream. It refuses deliveries until it has [a reaction](Self::on) for them.
+    pub fn new(stream: &EventStream<E>) -> Self {
+        Self {
+            reactor: Arc::new(Reactor {
+                stream: stream.clone(),
+                reactions: BTreeMap::new(),
+                on_missing: None,
+            }),
+            parallelism: Parallelism {
+                concurrency: 1,
+                key_prefix: String::new(),
+            },
+            report: FailureReport::Error,
+        }
+    }
+
+    /// Adds the reaction to the events of a subscription. It can get an event more than once, and is cancelled when
+    /// [its time](ReactionContext::time_left) is over. An erased timer is skipped.
+    ///
+    /// A closure gives each reaction its own clone of a service: `move |event, context| mail(event, context, mailer.clone())`.
+    ///
+    /// # Panics
+    ///
+    /// If the subscription has a reaction already.
+    #[track_caller]
+    pub fn on<F>(
+        mut self,
+        subscription: &str,
+        reaction: impl Fn(RecordedEvent<E>, ReactionContext<E>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), ReactionError>> + Send + 'static,
+    {
+        let reactions = &mut Arc::make_mut(&mut self.reactor).reactions;
+        let reaction = Arc::new(move |event, context| reaction(event, context).boxed());
+        let former = reactions.insert(subscription.to_owned(), reaction);
+        assert!(
+            former.is_none(),
+            "the subscription `{subscription}` has two reactions: give each a subscription of its own"
+        );
+        self
+    }
+
+    /// Sets the function that is told about events that were lost, trimmed or have expired before their delivery. If it
+    /// succeeds, the subscription goes on. Without it, such events fail.
+    pub fn on_missing<F>(
+        mut self,
+        report: impl Fn(MissingEvents, ReactionContext<E>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), ReactionError>> + Send + 'static,
+    {
+        let report = Arc::new(move |missing, context| report(missing, context).boxed());
+        Arc::make_mut(&mut self.reactor).on_missing = Some(report);
+        self
+    }
+
+    /// Lets a webhook run up to `concurrency` reactions of a subscription at once. Each tag that begins with
+    /// `key_prefix`, such as `order:`, is a key. Events that share a key keep their order, and so do all without one.
+    ///
+    /// For a queue, use [`Subscription::group_by_tag`](crate::reactions::Subscription::group_by_tag) instead.
+    ///
+    /// # Panics
+    ///
+    /// If `concurrency` is 0.
+    #[track_caller]
+    pub fn in_parallel(mut self, concurrency: usize, key_prefix: impl Into<String>) -> Self {
+        assert!(concurrency > 0, "`concurrency` must be at least 1");
+        self.parallelism = Parallelism {
+            concurrency,
+            key_prefix: key_prefix.into(),
+        };
+        self
+    }
+
+    /// Lets [`handle_sqs`](Self::handle_sqs) list the failed messages in its response, so that only those come again.
+    /// **A trigger without `ReportBatchItemFailures` ignores that list, and deletes them.**
+    pub fn report_batch_item_failures(mut self) -> Self {
+        self.report = FailureReport::BatchItems;
+        self
+    }
+
+    /// The webhook as a route for axum 0.8. It accepts only requests that Leat has signed within the last five minutes.
+    ///
+    /// Under `lambda_http`, it also keeps the deadline of the invocation.
+    pub fn route<S: Clone + Send + Sync + 'static>(&self) -> MethodRouter<S> {
+        let handler = self.clone();
+        post(move |request: Request| async move { handler.respond(request).await })
+    }
+
+    pub(in crate::library) async fn respond(&self, request: Request) -> Response {
+        let webhook = Webhook {
+            reactor: &self.reactor,
+            parallelism: &self.parallelism,
+        };
+        webhook.respond(request).await.into_response()
+    }
+
+    /// Runs the reactions for the messages of a queue, one at a time. `deadline_ms` is the `deadline` in Lambda's
+    /// context. Return the result from the function, so that the queue delivers failed messages again.
+    ///
+    /// ```no_run
+    /// # use leat::{reactions::Handler, typed::DomainEvent};
+    /// use lambda_runtime::{Error, LambdaEvent, service_fn};
+    /// use leat::reactions::SqsBatch;
+    ///
+    /// # async fn run<E: DomainEvent>(handler: &Handler<E>) -> Result<(), Error> {
+    /// lambda_runtime::run(service_fn(|event: LambdaEvent<SqsBatch>| async move {
+    ///     Ok::<_, Error>(handler.handle_sqs(event.payload, event.context.deadline).await?)
+    /// }))
+    /// .await
+    /// # }
+    /// ```
+    pub async fn handle_sqs(
+        &self,
+        batch: SqsBatch,
+        deadline_ms: u64,
+    ) -> Result<SqsResponse, DeliveryError> {
+        let limit = TimeLimit::new(time_until(deadline_ms));
+        let response = Invocation::new(&self.reactor, limit)
+            .handle(batch, self.report)
+            .await;
+        // Lambda freezes the process after the response. Appends are durable even if this wait is cut short.
+        let idle = self.stream().untyped().leat.wait_until_idle();
+        let _ = tokio::time::timeout(limit.cut.remaining(), idle).await;
+        response
+    }
+
+    pub(in crate::library) fn stream(&self) -> &EventStream<E> {
+        &self.reactor.stream
+    }
+
+    pub(in crate::library) fn subscriptions(&self) -> Vec<String> {
+        self.reactor.reactions.keys().cloned().collect()
+    }
+}
+
+impl<E> Clone for Handler<E> {
+    fn clone(&self) -> Self {
+        Self {
+            reactor: self.reactor.clone(),
+            parallelism: self.parallelism.clone(),
+            report: self.report,
+        }
+    }
+}
+
+impl<E> fmt::Debug for Handler<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handler")
+            .field("stream", &self.reactor.stream)
+            .field("subscriptions", &self.reactor.reactions.keys())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,200 @@
+//! Handles one webhook request: checks it, runs its reactions, and responds with the first unfinished event.
+//!
+//! Leat keeps one position for a subscription, so a response can acknowledge only the events before the first unfinished
+//! one. No reaction begins in the second half of the time, so that the running ones can finish.
+//!
+//! Each reaction has a task, which is cancelled when the time is over or the connection closes. After a crash or a lost
+//! response, finished events come again. See `docs/design/handlers.md`.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use http::{Request, StatusCode, request::Parts};
+use tokio::{task::JoinSet, time::timeout};
+
+use crate::lambda::invocation_time::{age_of, time_left_in, without_reserve};
+use crate::library::reactions::call_order::{Admission, Sending};
+use crate::library::reactions::envelope::Envelope;
+use crate::library::reactions::reactor::{Batch, Reactor, TimeLimit};
+use crate::library::reactions::response::{Failure, Reply, Stop};
+use crate::library::reactions::schedule::Schedule;
+use crate::library::reactions::signatures::Signature;
+use crate::library::typed::DomainEvent;
+use crate::service::subscriptions::TIMEOUT_MS_MAX;
+
+/// The largest `batch_bytes` of a subscription.
+const BODY_BYTES_MAX: usize = 8 << 20;
+/// A handler keeps this much of Leat's timeout for the network, in both directions.
+const NETWORK_RESERVE: Duration = Duration::from_secs(1);
+/// If a batch of this size has no key, the prefix is probably misspelt.
+const KEYLESS_EVENTS_MIN: usize = 10;
+
+/// How many reactions may run at once, and the prefix of the tags whose events keep their order.
+#[derive(Clone, Debug)]
+pub(super) struct Parallelism {
+    pub(super) concurrency: usize,
+    pub(super) key_prefix: String,
+}
+
+pub(super) struct Webhook<'a, E> {
+    pub(super) reactor: &'a Arc<Reactor<E>>,
+    pub(super) parallelism: &'a Parallelism,
+}
+
+impl<E: DomainEvent> Webhook<'_, E> {
+    /// The error is the response to a request that has begun no reaction.
+    pub(super) async fn respond(&self, request: Request<Body>) -> Result<Reply, Reply> {
+        let (parts, body) = request.into_parts();
+        let timeout_ms = count_in(&parts, "leat-timeout-ms").map_or(TIMEOUT_MS_MAX, u64::from);
+        let sender_waits = without_reserve(Duration::from_millis(timeout_ms), NETWORK_RESERVE);
+        let time = sender_waits.saturating_sub(age_of(&parts.extensions));
+        let limit = TimeLimit::new(time.min(time_left_in(&parts.extensions)));
+
+        let leat = &self.reactor.stream.untyped().leat;
+        let signature = Signature::new(header(&parts, "webhook-signature"), leat.now_ms())?;
+        let Ok(opened) = timeout(limit.end.remaining(), self.open(&signature, body)).await else {
+            let text = "the request could not be checked in time";
+            return Err(Reply::new(StatusCode::SERVICE_UNAVAILABLE, text));
+        };
+        let envelope = opened?;
+        // Leat sends an empty batch to tell an unavailable receiver from a bad event.
+        if envelope.events.is_empty() {
+            return Ok(Reply::new(StatusCode::OK, ""));
+        }
+        let sending = Sending {
+            signed_at_ms: signature.signed_at_ms,
+            timeout_ms,
+        };
+        // The response must reach Leat in time. Without one, Leat would blame the events of this request.
+        let admitted = leat
+            .0
+            .handlers
+            .order
+            .admit(&envelope, sending, limit.half.remaining());
+        let admission = admitted.await.map_err(|obstacle| {
+            tracing::warn!(
+                subscription = envelope.subscription,
+                "no reaction has begun: {obstacle}"
+            );
+            Reply::new(StatusCode::SERVICE_UNAVAILABLE, obstacle)
+        })?;
+        let batch = Arc::new(Batch {
+            envelope,
+            attempt: count_in(&parts, "leat-attempt"),
+            limit,
+        });
+        let schedule = self.run(&batch, &admission).await;
+        Ok(conclude(&batch, &schedule))
+    }
+
+    /// Returns the batch in a body that Leat has signed for one of the reactions.
+    async fn open(&self, signature: &Signature<'_>, body: Body) -> Result<Envelope, Reply> {
+        let leat = &self.reactor.stream.untyped().leat;
+        let subscriptions = leat.service().subscriptions();
+        let key = leat
+            .0
+            .handlers
+            .keys
+            .key_of(signature, subscriptions)
+            .await?;
+        let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
+            let text = "the body exceeds 8 MiB, or is incomplete";
+            return Err(Reply::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        };
+        signature.verify(key, &body)?;
+        // Leat has signed this request, so no stranger can fill the log with it.
+        let opened = self.reactor.open(&body);
+        opened.inspect_err(|reply| tracing::warn!("{}", reply.text))
+    }
+
+    /// Runs reactions until all have ended and no other may begin, or until the time is over.
+    async fn run(&self, batch: &Arc<Batch>, admission: &Admission) -> Schedule<Failure> {
+        let mut schedule = self.schedule(&batch.envelope);
+        let mut running = JoinSet::new();
+        loop {
+            while has_time_for_more(batch, &schedule)
+                && let Some(index) = schedule.begin()
+            {
+                let reactor = self.reactor.clone();
+                let batch = batch.clone();
+                // A reaction that blocks its thread cannot be cancelled, so later requests must wait for it.
+                let admission = admission.clone();
+                running.spawn(async move {
+                    let outcome = reactor.react(&batch, index).await;
+                    drop(admission);
+                    (index, outcome)
+                });
+            }
+            match timeout(batch.limit.cut.remaining(), running.join_next()).await {
+                Ok(Some(Ok((index, Ok(()))))) => schedule.succeed(index),
+                Ok(Some(Ok((index, Err(failure))))) => schedule.fail(index, failure),
+                Ok(None | Some(Err(_))) | Err(_) => return schedule,
+            }
+        }
+    }
+
+    fn schedule(&self, envelope: &Envelope) -> Schedule<Failure> {
+        static WARNING: Once = Once::new();
+        let Parallelism {
+            concurrency,
+            key_prefix,
+        } = self.parallelism;
+        let keys = envelope.events.iter().map(|event| event.keys(key_prefix));
+        let lacks_keys = || keys.clone().flatten().all(|keys| keys.is_empty());
+        if *concurrency > 1 && keys.len() >= KEYLESS_EVENTS_MIN && lacks_keys() {
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    subscription = envelope.subscription,
+                    key_prefix,
+                    "no event of a batch has a tag with the prefix of `in_parallel`, so they run one at a time"
+                );
+            });
+        }
+        Schedule::new(keys, *concurrency)
+    }
+}
+
+/// Whether another reaction may begin. A sender that names no attempt repeats unfinished batches as a whole, so its
+/// requests use all their time.
+fn has_time_for_more(batch: &Batch, schedule: &Schedule<Failure>) -> bool {
+    if schedule.begun == 0 || batch.attempt.is_none() {
+        !batch.limit.end.has_passed()
+    } else {
+        !batch.limit.half.has_passed()
+    }
+}
+
+/// Builds the response from the first unfinished event.
+fn conclude(batch: &Batch, schedule: &Schedule<Failure>) -> Reply {
+    let Some(next) = batch.envelope.events.get(schedule.done) else {
+        return Reply::new(StatusCode::OK, "");
+    };
+    let stop = Stop {
+        position: next.position,
+        has_progress: schedule.done > 0,
+        keeps_progress: batch.attempt.is_some(),
+    };
+    if let Some(failure) = schedule.failure() {
+        Reply::to_failure(failure, stop)
+    } else if schedule.begun == 0 {
+        // The response names no event, because Leat would count that as a failure of the event.
+        Reply::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "the time was over before a reaction could begin",
+        )
+    } else if schedule.begun == schedule.done && stop.keeps_progress {
+        Reply::to_progress(stop)
+    } else {
+        Reply::to_failure(&batch.overdue(schedule.done), stop)
+    }
+}
+
+fn header<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
+    parts.headers.get(name)?.to_str().ok()
+}
+
+fn count_in(parts: &Parts, name: &str) -> Option<u32> {
+    header(parts, name)?.parse().ok().map(NonZeroU32::get)
+}

@@ -1,0 +1,375 @@
+//! Creates, changes and deletes the subscriptions of a stream.
+//!
+//! An application subscribes at each deployment, so the call brings an existing subscription to the given settings. It
+//! commits only if they differ, because each change ends the backoff after a failed delivery. A change that could lose
+//! events or send them early is refused, unless the caller asks for it explicitly.
+//!
+//! The settings pass the validation of the HTTP API, so that both have the same limits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::api;
+use crate::library::event_error::{EventError, EventResult};
+use crate::library::{Stream, invalid, of_basin};
+use crate::service::subscriptions::{self, Change, Settings, Subscription as Document, Tuning};
+use crate::service::{Error, Service};
+use crate::types::event::{Declined, History};
+use crate::types::{
+    config::Patch, name::ContainerName, query::Query, subscription::SubscriptionName,
+};
+
+/// Attempts to subscribe while other processes create or delete the same subscription.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Which events Leat delivers, when, and to which receiver. Pass it to
+/// [`EventStream::subscribe`](crate::typed::EventStream::subscribe).
+///
+/// Limits that you leave out keep the values of the existing subscription.
+#[derive(Clone)]
+#[must_use]
+#[non_exhaustive]
+pub struct Subscription {
+    pub(super) query: Query,
+    options: Options,
+}
+
+#[derive(Clone, Default)]
+struct Options {
+    url: Option<String>,
+    queue: Option<String>,
+    group_by_tag: Option<String>,
+    has_timers: bool,
+    may_change_query: bool,
+    position: Option<u64>,
+    history: Option<History>,
+    delay_ms: Option<u64>,
+    timeout_ms: Option<u64>,
+    park_after: Option<u64>,
+    batch_events: Option<u64>,
+    batch_bytes: Option<u64>,
+    headers: Option<BTreeMap<String, String>>,
+}
+
+impl Subscription {
+    /// Delivers all new events to a webhook, at which the application serves
+    /// [`Handler::route`](crate::reactions::Handler::route).
+    ///
+    /// The URL must be public and begin with `https://`, unless the store was opened with
+    /// [`deliver_locally`](crate::Builder::deliver_locally) or [`allow_receivers`](crate::Builder::allow_receivers).
+    pub fn to_url(url: impl Into<String>) -> Self {
+        Self::new(Options {
+            url: Some(url.into()),
+            ..Options::default()
+        })
+    }
+
+    /// Delivers all new events to a queue of Amazon SQS, which is given by its name, URL or ARN. The store must be opened
+    /// with that queue in [`allow_receivers`](crate::Builder::allow_receivers).
+    pub fn to_queue(queue: impl Into<String>) -> Self {
+        Self::new(Options {
+            queue: Some(queue.into()),
+            ..Options::default()
+        })
+    }
+
+    fn new(options: Options) -> Self {
+        let query = Query::all();
+        Self { query, options }
+    }
+
+    /// Delivers only the events that match a query.
+    pub fn query(mut self, query: impl Into<Query>) -> Self {
+        self.query = query.into();
+        self
+    }
+
+    /// Gives an existing subscription the new query, for the events after its position. Without this, another query
+    /// fails the call. Remove it after the deployment, so that a rollback cannot narrow the query again.
+    pub fn change_query(mut self) -> Self {
+        self.options.may_change_query = true;
+        self
+    }
+
+    /// Delivers each event at its [due time](crate::typed::DomainEvent::due_at), or at once if it has none. This cannot
+    /// change later.
+    pub fn when_due(mut self) -> Self {
+        self.options.has_timers = true;
+        self
+    }
+
+    /// Delivers each event this long after its append. Once a subscription has a delay, each call must give one.
+    /// [`Duration::ZERO`] removes it, so that all waiting events come at once.
+    pub fn delay(mut self, delay: Duration) -> Self {
+        self.options.delay_ms = Some(millis(delay));
+        self
+    }
+
+    /// Lets a new subscription begin at this position instead of the end of the stream. 0 is the first event.
+    pub fn start_at(mut self, position: u64) -> Self {
+        self.options.position = Some(position);
+        self
+    }
+
+    /// Demands that the stream still has the history in which the position of [`start_at`](Self::start_at) was read.
+    pub fn in_history(mut self, history: impl Into<Option<History>>) -> Self {
+        self.options.history = history.into();
+        self
+    }
+
+    /// Parks (dead-letters) an event after it has failed this often. By default, it blocks all later events.
+    pub fn park_after(mut self, failures: u64) -> Self {
+        self.options.park_after = Some(failures);
+        self
+    }
+
+    /// Lets a FIFO queue keep the order only among the events whose first tag with this prefix is equal. This cannot
+    /// change later.
+    pub fn group_by_tag(mut self, prefix: impl Into<String>) -> Self {
+        self.options.group_by_tag = Some(prefix.into());
+        self
+    }
+
+    /// Sets how long Leat waits for the response of a webhook: 1 to 30 seconds, which is the default.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout_ms = Some(millis(timeout));
+        self
+    }
+
+    /// Limits the number of events in one request.
+    pub fn batch_events(mut self, events: u64) -> Self {
+        self.options.batch_events = Some(events);
+        self
+    }
+
+    /// Limits the size of one request. The handler reads a larger event from the stream.
+    pub fn batch_bytes(mut self, bytes: u64) -> Self {
+        self.options.batch_bytes = Some(bytes);
+        self
+    }
+
+    /// Adds a header to each request, such as the key for a gateway.
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        let headers = self.options.headers.get_or_insert_default();
+        headers.insert(name.into(), value.into());
+        self
+    }
+
+    /// Validates the options. Returns the settings of a new subscription, and the tuning that they still lack.
+    fn check(&self, stream: &str) -> EventResult<(Settings, Tuning)> {
+        self.query.check().map_err(invalid)?;
+        let options = &self.options;
+        let request = json!({
+            "stream": stream,
+            "format": "events",
+            "query": self.query,
+            "url": options.url,
+            "queue": options.queue,
+            "group_by_tag": options.group_by_tag,
+            "when": options.has_timers.then_some("due"),
+            "delay_ms": options.delay_ms,
+            "timeout_ms": options.timeout_ms,
+            "park_after": options.park_after,
+            "batch_events": options.batch_events,
+            "batch_bytes": options.batch_bytes,
+            "headers": options.headers,
+        });
+        Ok(api::check_subscription(&request.to_string()).map_err(invalid)?)
+    }
+}
+
+/// Shows only the query, because the URL and the headers can be secrets.
+impl fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription")
+            .field("query", &self.query)
+            .finish_non_exhaustive()
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Manages the subscription with one name, on behalf of one stream.
+pub(super) struct Subscriber<'a> {
+    service: &'a Service,
+    stream: &'a Stream,
+    basin: ContainerName,
+    name: SubscriptionName,
+}
+
+impl<'a> Subscriber<'a> {
+    pub(super) fn new(stream: &'a Stream, name: &str) -> EventResult<Self> {
+        Ok(Self {
+            service: stream.leat.open_service()?,
+            stream,
+            basin: (&stream.target.basin).into(),
+            name: name.try_into().map_err(invalid)?,
+        })
+    }
+
+    pub(super) async fn subscribe(&self, wanted: &Subscription) -> EventResult<()> {
+        use subscriptions::Error::{NotFound, Taken};
+        for _ in 0..ATTEMPTS_MAX {
+            let (settings, tuning) = wanted.check(self.stream.target.name.as_str())?;
+            let outcome = match self.find().await? {
+                None => Box::pin(self.create(settings, &tuning, &wanted.options)).await,
+                Some(found) => {
+                    self.check_may_change(&found, wanted)?;
+                    Box::pin(self.change(&found, tuning, wanted)).await
+                }
+            };
+            if !matches!(outcome, Err(Taken(_) | NotFound(_))) {
+                return Ok(outcome?);
+            }
+        }
+        Err(Error::TransactionConflict(self.name.to_string()).into())
+    }
+
+    pub(super) async fn unsubscribe(&self) -> EventResult<()> {
+        if self.find().await?.is_some() {
+            let manage = self.service.subscriptions().manage();
+            Box::pin(manage.unsubscribe(&self.basin, &self.name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Loads the subscription, unless it has ended with its stream. Fails if it follows another stream.
+    pub(super) async fn find(&self) -> EventResult<Option<Document>> {
+        let manage = self.service.subscriptions().manage();
+        let found = match manage.subscription(&self.basin, &self.name).await {
+            Err(subscriptions::Error::NotFound(_)) => return Ok(None),
+            found => found?,
+        };
+        if Box::pin(manage.has_ended(&found)).await? {
+            return Ok(None);
+        }
+        let own = self.stream.target.name.as_str();
+        match found.settings.stream.as_deref() {
+            Some(stream) if stream == own => Ok(Some(found)),
+            Some(other) => Err(self.differs(&format!("follows `{other}`, and not `{own}`"))),
+            None => Err(self.differs(&format!("follows the feed, and not `{own}`"))),
+        }
+    }
+
+    async fn create(
+        &self,
+        mut settings: Settings,
+        tuning: &Tuning,
+        options: &Options,
+    ) -> subscriptions::Result<()> {
+        let subscriptions = self.service.subscriptions();
+        tuning.apply(subscriptions, &mut settings).await?;
+        let manage = subscriptions.manage();
+        let unindexed = Box::pin(manage.stream_to_index(&self.basin, &settings)).await?;
+        if unindexed.is_some() {
+            Box::pin(self.service.events().build_index(&self.stream.target)).await?;
+        }
+        let Options {
+            position, history, ..
+        } = *options;
+        Box::pin(manage.subscribe(&self.basin, &self.name, settings, position, history)).await?;
+        Ok(())
+    }
+
+    fn check_may_change(&self, found: &Document, wanted: &Subscription) -> EventResult<()> {
+        let Subscription { query, options } = wanted;
+        let stored = &found.settings;
+        let fixed = [
+            (
+                "the kind of its receiver",
+                stored.url.is_some() == options.url.is_some(),
+            ),
+            ("`when_due`", stored.has_timers == options.has_timers),
+            (
+                "`group_by_tag`",
+                stored.group_by_tag == options.group_by_tag,
+            ),
+            ("its format", stored.has_event_format),
+        ];
+        if let Some((setting, _)) = fixed.iter().find(|(_, is_equal)| !is_equal) {
+            return Err(self.differs(&format!(
+                "differs in {setting}, which cannot change: choose a new name, and keep this subscription until it has sent its waiting events"
+            )));
+        }
+        if !options.may_change_query && !is_same_query(&stored.to_query(), query) {
+            return Err(self.differs(&format!(
+                "has the query {}, and this call needs {}: confirm that with `change_query`, unless a later release of the application has added types",
+                json!(stored.to_query()),
+                json!(query)
+            )));
+        }
+        if let (Some(delay_ms), None) = (stored.delay_ms, options.delay_ms) {
+            return Err(self.differs(&format!(
+                "has a delay of {delay_ms} ms: give its `delay` in each call, or a delay of zero to send all waiting events now"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn change(
+        &self,
+        found: &Document,
+        mut tuning: Tuning,
+        wanted: &Subscription,
+    ) -> subscriptions::Result<()> {
+        // Resuming would let a trial restore call the real receivers, and would overrule an operator.
+        if found.progress.is_paused {
+            tracing::warn!(
+                subscription = %self.name,
+                "the subscription is paused, as after a restore, and sends nothing until you resume it in the console"
+            );
+        }
+        let subscriptions = self.service.subscriptions();
+        let stored = &found.settings;
+        let mut tuned = stored.clone();
+        tuning.apply(subscriptions, &mut tuned).await?;
+        let url = wanted.options.url.clone();
+        let has_new_query = !is_same_query(&stored.to_query(), &wanted.query);
+        if tuned == *stored && url == stored.url && !has_new_query {
+            return Ok(());
+        }
+        if tuned.delay_ms == stored.delay_ms {
+            tuning.delay_ms = Patch::Keep;
+        }
+        let change = Change {
+            url,
+            query: has_new_query.then(|| wanted.query.clone()),
+            tuning,
+            ..Change::default()
+        };
+        Box::pin(subscriptions.manage().change_subscription(found, &change)).await?;
+        Ok(())
+    }
+
+    fn differs(&self, how: &str) -> EventError {
+        EventError::OtherSubscription(format!("the subscription `{}` {how}", self.name))
+    }
+}
+
+/// Whether two queries are equal apart from the order of their items, types and tags.
+fn is_same_query(one: &Query, other: &Query) -> bool {
+    let unordered = |query: &Query| -> BTreeSet<_> {
+        let items = query.items().iter().cloned();
+        items
+            .map(|item| [item.types, item.tags].map(BTreeSet::from_iter))
+            .collect()
+    };
+    (one.is_unrestricted() && other.is_unrestricted()) || unordered(one) == unordered(other)
+}
+
+impl From<subscriptions::Error> for EventError {
+    fn from(error: subscriptions::Error) -> Self {
+        match error {
+            subscriptions::Error::OtherHistory => Declined::OtherHistory.into(),
+            subscriptions::Error::UrlRejected(_) => Self::Store(Error::invalid(format!(
+                "{error} (the library allows private hosts with `Builder::deliver_locally` or `Builder::allow_receivers`)"
+            ))),
+            error => of_basin(error.into()).into(),
+        }
+    }
+}

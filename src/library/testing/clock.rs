@@ -1,0 +1,212 @@
+//! A clock that a test moves, and that delivers subscriptions on the way.
+//!
+//! The store has no background deliveries, so a test is deterministic. The clock stops at each time at which a timer, a
+//! delayed event or a retry is due. So a reaction sees the time that it would see in production, and a timer that it
+//! sets can become due in the same run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use crate::library::Stream;
+use crate::library::event_error::EventResult;
+use crate::library::reactions::{DeliveryError, Handler};
+use crate::library::subscription::Subscriber;
+use crate::library::testing::receiver::{Respond, TestReceiver};
+use crate::library::typed::DomainEvent;
+use crate::service::subscriptions::{Status, Webhooks, deliver_topic};
+use crate::types::time::{Clock, Deadline, wall_ms};
+
+/// Requests at one point in time after which reactions count as an endless loop.
+const REQUESTS_MAX: usize = 1_000;
+/// Real time after which one round of deliveries begins no further request.
+const ROUND_TIME: Duration = Duration::from_secs(20);
+
+/// The time of a store in memory, for [`Builder::test_clock`](crate::Builder::test_clock). It stands still until the
+/// test moves it. Clones share the time.
+///
+/// ```
+/// # use std::time::Duration;
+/// # use leat::reactions::{Handler, Subscription};
+/// # use leat::typed::{DomainEvent, EventDraft, EventStream};
+/// # use leat::{Leat, QueryItem, testing::TestClock};
+/// # #[derive(serde::Serialize, serde::Deserialize)]
+/// # #[serde(rename_all = "kebab-case")]
+/// # enum TrialEvent { Started, Ended }
+/// # impl DomainEvent for TrialEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+///
+/// let clock = TestClock::new();
+/// let leat = Leat::builder("memory:").test_clock(&clock).open().await?;
+/// let trials = EventStream::<TrialEvent>::new(&leat, "my-trials", "events")?;
+/// trials.set_up().await?;
+///
+/// let started = Subscription::to_url("https://example.com/reactions").query(QueryItem::of_type("started"));
+/// trials.subscribe("ends", started.delay(30 * DAY)).await?;
+/// let handler = Handler::new(&trials).on("ends", async |_event, context| {
+///     context.stream.append([EventDraft::new(TrialEvent::Ended).with_id("end")]).await?;
+///     Ok(())
+/// });
+///
+/// trials.append([TrialEvent::Started]).await?;
+/// clock.run_for(29 * DAY, &handler).await?;
+/// assert!(trials.last(QueryItem::of_type("ended")).await?.is_none());
+/// clock.run_for(DAY, &handler).await?;
+/// assert!(trials.last(QueryItem::of_type("ended")).await?.is_some());
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct TestClock {
+    pub(in crate::library) clock: Clock,
+    receiver: Arc<TestReceiver>,
+}
+
+impl TestClock {
+    /// A clock that shows the present second.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::at(wall_ms() / 1_000 * 1_000)
+    }
+
+    /// A clock that shows this time, in milliseconds since 1970.
+    #[must_use]
+    pub fn at(now_ms: u64) -> Self {
+        Self {
+            clock: Clock::manual(now_ms),
+            receiver: Arc::default(),
+        }
+    }
+
+    /// The time in milliseconds since 1970.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.clock.now_ms()
+    }
+
+    /// Lets time pass without any delivery, as during an outage.
+    pub fn advance(&self, time: Duration) {
+        self.advance_to(self.time_after(time));
+    }
+
+    /// Delivers all that is due now to the handler, including what its reactions append. See [`run_for`](Self::run_for).
+    pub async fn deliver<E: DomainEvent>(&self, handler: &Handler<E>) -> Result<(), DeliveryError> {
+        self.run_for(Duration::ZERO, handler).await
+    }
+
+    /// Lets time pass, and delivers each event to the handler when it becomes due. The handler gets all subscriptions of
+    /// its stream, which may have any URL.
+    ///
+    /// If a reaction fails, the clock stops there, and this returns the error. Leat then parks the event, or retries it
+    /// once a further call has let its backoff pass.
+    pub async fn run_for<E: DomainEvent>(
+        &self,
+        time: Duration,
+        handler: &Handler<E>,
+    ) -> Result<(), DeliveryError> {
+        let own_handler = handler.clone();
+        let respond: Arc<Respond> = Arc::new(move |request| {
+            let handler = own_handler.clone();
+            async move { handler.respond(request).await }.boxed()
+        });
+        self.receiver.connect(&respond);
+        let stream = handler.stream().untyped();
+        self.run_until(self.time_after(time), stream, &handler.subscriptions())
+            .boxed()
+            .await
+    }
+
+    async fn run_until(
+        &self,
+        end_ms: u64,
+        stream: &Stream,
+        names: &[String],
+    ) -> Result<(), DeliveryError> {
+        let service = stream.leat.service();
+        if !service.engine().clock().is_clone_of(&self.clock) {
+            return Err(DeliveryError::of(
+                "the store of the handler was not opened with this `test_clock`",
+            ));
+        }
+        let mut requests = 0;
+        loop {
+            let statuses = statuses_of(stream, names)
+                .await
+                .map_err(DeliveryError::of)?;
+            let Some(topic) = statuses.first().map(|status| status.doc.topic()) else {
+                return Err(DeliveryError::of(format!(
+                    "none of the subscriptions {names:?} exists: call `subscribe` first"
+                )));
+            };
+            let round = deliver_topic(
+                service.subscriptions(),
+                &topic,
+                Deadline::after(ROUND_TIME),
+                None,
+            );
+            round.await.map_err(DeliveryError::of)?;
+            let sent = self.receiver.take_requests()?;
+            requests += sent;
+            if requests > REQUESTS_MAX {
+                return Err(DeliveryError::of(format!(
+                    "the reactions have caused over {REQUESTS_MAX} deliveries without any time passing, so they probably trigger each other"
+                )));
+            }
+            if sent > 0 {
+                continue;
+            }
+            if self.now_ms() >= end_ms {
+                return Ok(());
+            }
+            let statuses = statuses_of(stream, names)
+                .await
+                .map_err(DeliveryError::of)?;
+            let stops = statuses
+                .iter()
+                .flat_map(times_of)
+                .filter(|ms| *ms > self.now_ms());
+            self.advance_to(stops.fold(end_ms, u64::min));
+            requests = 0;
+        }
+    }
+
+    fn time_after(&self, time: Duration) -> u64 {
+        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        self.now_ms().saturating_add(millis)
+    }
+
+    fn advance_to(&self, time_ms: u64) {
+        self.clock.advance_ms(time_ms.saturating_sub(self.now_ms()));
+    }
+
+    pub(in crate::library) fn webhooks(&self) -> Arc<dyn Webhooks> {
+        self.receiver.clone()
+    }
+}
+
+impl Default for TestClock {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// The status of each of these subscriptions that exists.
+async fn statuses_of(stream: &Stream, names: &[String]) -> EventResult<Vec<Status>> {
+    let manage = stream.leat.service().subscriptions().manage();
+    let mut statuses = Vec::new();
+    for name in names {
+        if let Some(found) = Subscriber::new(stream, name)?.find().await? {
+            statuses.push(Box::pin(manage.subscription_status(found)).await?);
+        }
+    }
+    Ok(statuses)
+}
+
+/// The times at which a subscription has work: an event, a further search for timers, or a retry.
+fn times_of(status: &Status) -> impl Iterator<Item = u64> {
+    let retry_ms = status.doc.progress.wake.as_ref().map(|wake| wake.due_ms);
+    [status.due_ms, status.search_ms, retry_ms]
+        .into_iter()
+        .flatten()
+}

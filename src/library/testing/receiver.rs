@@ -1,0 +1,102 @@
+//! Passes the webhook requests of a test to its handler, without a network.
+//!
+//! Everything else is as in production: the real sender signs each request, and stores the outcome of its response.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::body::to_bytes;
+use axum::{extract::Request, response::Response};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::library::reactions::{DeliveryError, FailureKind};
+use crate::service::subscriptions::{Answer, Call, Webhooks};
+use crate::types::secret::SigningKey;
+
+pub(super) type Respond = dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync;
+
+/// The receiver of all webhooks of a store with a test clock, whatever their URLs are.
+#[derive(Default)]
+pub(super) struct TestReceiver {
+    /// The handler of the current run. The reference is weak, because the handler owns the store.
+    handler: Mutex<Option<Weak<Respond>>>,
+    outcomes: Mutex<Vec<Result<(), DeliveryError>>>,
+}
+
+impl TestReceiver {
+    pub(super) fn connect(&self, handler: &Arc<Respond>) {
+        *self.handler.lock() = Some(Arc::downgrade(handler));
+    }
+
+    /// The number of requests since the last call, or the first failure among them.
+    pub(super) fn take_requests(&self) -> Result<usize, DeliveryError> {
+        let outcomes = std::mem::take(&mut *self.outcomes.lock());
+        outcomes
+            .into_iter()
+            .try_fold(0, |count, outcome| outcome.map(|()| count + 1))
+    }
+}
+
+impl fmt::Debug for TestReceiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestReceiver").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl Webhooks for TestReceiver {
+    async fn root_keys(&self) -> Vec<SigningKey> {
+        Vec::new()
+    }
+
+    async fn check(&self, _url: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
+        Err("a test clock delivers only the subscriptions of streams".to_owned())
+    }
+
+    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+        let handler = self.handler.lock().as_ref().and_then(Weak::upgrade);
+        let handler = handler.ok_or("no handler is running")?;
+        let mut request = Request::builder().header("webhook-signature", call.signature);
+        if let Some(timeout) = call.timeout {
+            request = request.header("leat-timeout-ms", timeout.as_millis().to_string());
+        }
+        if let Some(attempt) = call.attempt {
+            request = request.header("leat-attempt", attempt);
+        }
+        let request = request
+            .body(call.body.into())
+            .map_err(|why| why.to_string())?;
+        let (parts, body) = handler(request).await.into_parts();
+        let header = |name| Some(parts.headers.get(name)?.to_str().ok()?.to_owned());
+        let pause_secs = header("retry-after").and_then(|text| text.parse().ok());
+        let answer = Answer {
+            status: parts.status.as_u16(),
+            body: to_bytes(body, usize::MAX).await.unwrap_or_default(),
+            retry_after: pause_secs.map(Duration::from_secs),
+            refused: header("leat-refused"),
+            next: header("leat-next"),
+        };
+        self.outcomes.lock().push(outcome_of(&answer));
+        Ok(answer)
+    }
+}
+
+fn outcome_of(answer: &Answer) -> Result<(), DeliveryError> {
+    let kind = match answer.status {
+        // A 413 only asks for the rest of the batch.
+        200 | 413 => return Ok(()),
+        422 => FailureKind::BadEvent,
+        503 => FailureKind::Unavailable,
+        _ => FailureKind::Other,
+    };
+    let message = String::from_utf8_lossy(&answer.body).into_owned();
+    Err(DeliveryError { kind, message })
+}

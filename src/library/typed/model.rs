@@ -1,0 +1,147 @@
+//! Models of typed events. They wrap the models without types, which keep all rules.
+//!
+//! The constructors return no `Result`, so that an application's functions for models stay short. A wrong query or
+//! declaration is kept, and fails each call that uses the model.
+
+use std::any::type_name_of_val;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::library::event_error::{EventError, EventResult};
+use crate::library::model::{Model as UntypedModel, fingerprint};
+use crate::library::typed::codec::Codec;
+use crate::library::typed::event::{DomainEvent, RecordedEvent};
+use crate::types::query::{Query, QueryItem};
+
+/// Folds the events of the enum `E` that match a query into a state `S`.
+///
+/// Leat keeps the state in memory and saves it with the stream as a snapshot, so a command reads only the newest events.
+///
+/// ```
+/// # use leat::typed::{DomainEvent, Model};
+/// # #[derive(serde::Serialize, serde::Deserialize)]
+/// # enum BankEvent { Deposited { cents: u64 }, Withdrawn { cents: u64 } }
+/// # impl DomainEvent for BankEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
+/// fn balance_of(wallet: &str) -> Model<u64, BankEvent> {
+///     let query = leat::Query::tag(format!("wallet:{wallet}"));
+///     Model::new("balance-1", query, 0, |balance, event| {
+///         match event.data? {
+///             BankEvent::Deposited { cents } => *balance += cents,
+///             BankEvent::Withdrawn { cents } => *balance -= cents,
+///         }
+///         Ok(())
+///     })
+/// }
+/// ```
+#[must_use]
+pub struct Model<S, E>(EventResult<(UntypedModel<S>, Arc<Codec<E>>)>);
+
+impl<S, E: DomainEvent> Model<S, E> {
+    /// A model that begins with `initial`, and passes each event that matches the query to `apply`.
+    ///
+    /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and
+    /// have the same [code version](crate::typed::EventStream::with_code_version). **Put the values that `apply`
+    /// captures into the name,** unless the query has them. `apply` can get an event more than once, so it should change
+    /// nothing but the state. A state that does not survive the way through JSON is refused.
+    #[track_caller]
+    pub fn new(
+        name: impl Into<String>,
+        query: impl Into<Query>,
+        initial: S,
+        apply: impl Fn(&mut S, RecordedEvent<E>) -> Result<(), EventError> + Send + Sync + 'static,
+    ) -> Self
+    where
+        S: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static,
+    {
+        let code = fingerprint(&initial, type_name_of_val(&apply));
+        Self::build(|codec| {
+            let code = code + &codec.fingerprint();
+            let query = codec.expand(&query.into())?;
+            let apply = move |state: &mut S, stored| apply(state, codec.decode(stored)?);
+            Ok(UntypedModel::of_fold(
+                name.into(),
+                &query,
+                code,
+                initial,
+                apply,
+            ))
+        })
+    }
+
+    fn build(make: impl FnOnce(Arc<Codec<E>>) -> EventResult<UntypedModel<S>>) -> Self {
+        let codec = Codec::new().map(Arc::new);
+        Self(codec.and_then(|codec| Ok((make(codec.clone())?, codec))))
+    }
+
+    fn map<T>(
+        self,
+        change: impl FnOnce(UntypedModel<S>, &Codec<E>) -> EventResult<UntypedModel<T>>,
+    ) -> Model<T, E> {
+        let changed = |(model, codec): (_, Arc<_>)| Ok((change(model, &codec)?, codec));
+        Model(self.0.and_then(changed))
+    }
+
+    pub(super) fn untyped(&self) -> EventResult<&UntypedModel<S>> {
+        let (model, _) = self.0.as_ref().map_err(Clone::clone)?;
+        Ok(model)
+    }
+}
+
+impl<E: DomainEvent> Model<u64, E> {
+    /// A resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes one,
+    /// also if it is erased. The state is the number of units that are left, and the rules of
+    /// [`counting`](Self::counting) apply.
+    pub fn capacity(uses: QueryItem, units: u64) -> Self {
+        Self::build(|codec| Ok(UntypedModel::capacity(codec.expand_item(uses)?, units)))
+    }
+}
+
+impl<S: 'static, E: DomainEvent> Model<S, E> {
+    /// Combines two models for one decision, which gets a pair of their states. Each keeps its own saved state.
+    pub fn and<T: 'static>(self, other: Model<T, E>) -> Model<(S, T), E> {
+        self.map(|model, _| Ok(model.and(other.0?.0)))
+    }
+
+    /// Declares that each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands
+    /// that take units then do not conflict with each other as long as there are enough.
+    ///
+    /// `uses` must be an item of the query, and the only one that matches these events. A decision may only ask whether
+    /// enough is left, and its events must not contain anything that was derived from the count.
+    pub fn counting(
+        self,
+        uses: QueryItem,
+        left: impl Fn(&S) -> u64 + Send + Sync + 'static,
+    ) -> Self {
+        self.map(|model, codec| Ok(model.counting(codec.expand_item(uses)?, left)))
+    }
+
+    /// Lets only the events that match this query conflict with a decision, and those that use up a
+    /// [counted](Self::counting) resource. A withdrawal need not be decided again because of a deposit.
+    pub fn conflicting_with(self, query: impl Into<Query>) -> Self {
+        self.map(|model, codec| Ok(model.conflicting_with(codec.expand(&query.into())?)))
+    }
+
+    /// Lets the model do without events that were trimmed or have expired. Otherwise it fails with
+    /// [`EventError::Trimmed`].
+    pub fn beginning_at_oldest(self) -> Self {
+        self.map(|model, _| Ok(model.beginning_at_oldest()))
+    }
+}
+
+impl<S: Clone, E> Clone for Model<S, E> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<S, E> fmt::Debug for Model<S, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Ok((model, _)) => model.fmt(f),
+            Err(error) => error.fmt(f),
+        }
+    }
+}

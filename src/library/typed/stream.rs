@@ -1,0 +1,248 @@
+//! The handle of a stream with typed events. Its calls convert events and queries, and pass them to a [`Stream`].
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures::{FutureExt, TryStreamExt};
+
+use crate::library::command::Command;
+use crate::library::command_id::{CommandId, with_clear_last_tag};
+use crate::library::event_error::{CommandError, EventError, EventResult};
+use crate::library::matches::{AtEnd, Matches};
+use crate::library::subscription::{Subscriber, Subscription};
+use crate::library::typed::codec::Codec;
+use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
+use crate::library::typed::model::Model;
+use crate::library::typed::reader::EventReader;
+use crate::library::{CommandInput, Leat, Stream};
+use crate::types::erasure::{Erase, Erased, Selector};
+use crate::types::event::{Appended, Condition, EventRead, NewEvent};
+
+/// A stream whose events are the variants of the enum `E`. Clones are cheap, and share caches and commits.
+///
+/// Queries name types as serde names the variants. A name that `E` lacks fails with [`EventError::BadQuery`].
+pub struct EventStream<E> {
+    stream: Stream,
+    pub(in crate::library) codec: Arc<Codec<E>>,
+}
+
+impl<E: DomainEvent> EventStream<E> {
+    /// The handle of a stream in a basin, which is a group of streams. It sends no request, and fails only if a name or
+    /// a declaration is wrong. The name of a basin has 8 to 48 lowercase letters, digits and hyphens.
+    pub fn new(leat: &Leat, basin: &str, stream: &str) -> Result<Self, EventError> {
+        Ok(Self {
+            stream: leat.basin(basin)?.stream(stream)?,
+            codec: Arc::new(Codec::new()?),
+        })
+    }
+
+    /// Names the version of the code that models run, such as your git commit. See [`Stream::with_code_version`].
+    #[must_use]
+    pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
+        self.stream = self.stream.with_code_version(version);
+        self
+    }
+
+    /// The same stream without types, for its configuration and for events in their stored form.
+    #[must_use]
+    pub fn untyped(&self) -> &Stream {
+        &self.stream
+    }
+
+    /// The time by which timers become due, in milliseconds since 1970. It follows the clock of the object store, or
+    /// the [`TestClock`](crate::testing::TestClock) in a test.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.stream.leat.now_ms()
+    }
+
+    /// Creates the basin and the stream if they are missing, so that events never expire. Call it once for each
+    /// deployment. It changes nothing that exists, and logs a warning if the stream deletes events.
+    pub async fn set_up(&self) -> Result<(), EventError> {
+        Ok(self.stream.create_for_events().boxed().await?)
+    }
+
+    /// Runs a command: passes the state of a model to `decide`, and appends the events that it returns.
+    ///
+    /// If other events have made the decision wrong meanwhile, it decides again, for up to 30 seconds. That is optimistic
+    /// concurrency control. So `decide` can run several times, and should change nothing else. It returns events of `E`,
+    /// or [`EventDraft`]s. The result is `None` if the decision has no events.
+    ///
+    /// The model gets the events on trial first, so nothing is stored that would make it fail afterwards.
+    pub async fn decide<S, D: Into<EventDraft<E>>, R>(
+        &self,
+        model: &Model<S, E>,
+        decide: impl FnMut(&S) -> Result<Vec<D>, R>,
+    ) -> Result<Option<Appended>, CommandError<R>> {
+        self.run(None, model, decide).await
+    }
+
+    /// Like [`decide`](Self::decide), but idempotent: of all commands with this id only one appends, also among those of
+    /// other programs. A retry returns the stored positions, with [`Appended::is_repeat`].
+    ///
+    /// In a retry, `decide` gets the state from before the stored command. It must then return the same events, or the
+    /// call fails with [`Declined::IdInUse`](crate::Declined::IdInUse).
+    pub async fn decide_once<S, D: Into<EventDraft<E>>, R>(
+        &self,
+        command_id: &str,
+        model: &Model<S, E>,
+        decide: impl FnMut(&S) -> Result<Vec<D>, R>,
+    ) -> Result<Option<Appended>, CommandError<R>> {
+        let id = CommandId::new(command_id, None).map_err(EventError::from)?;
+        self.run(Some(id), model, decide).await
+    }
+
+    /// Like [`decide_once`](Self::decide_once), but recognises a retry by its input, so the events may contain the
+    /// time. [`Stream::decide_with_input`] says what the input must have.
+    pub async fn decide_with_input<S, D: Into<EventDraft<E>>, R>(
+        &self,
+        command_id: &str,
+        input: &CommandInput,
+        model: &Model<S, E>,
+        decide: impl FnMut(&S) -> Result<Vec<D>, R>,
+    ) -> Result<Option<Appended>, CommandError<R>> {
+        let id = CommandId::new(command_id, Some(input)).map_err(EventError::from)?;
+        self.run(Some(id), model, decide).await
+    }
+
+    async fn run<S, D: Into<EventDraft<E>>, R>(
+        &self,
+        id: Option<CommandId>,
+        model: &Model<S, E>,
+        mut decide: impl FnMut(&S) -> Result<Vec<D>, R>,
+    ) -> Result<Option<Appended>, CommandError<R>> {
+        let command = Command::new(&self.stream, model.untyped()?, id)?.with_types(&*self.codec);
+        let decide_and_encode = |state: &S| {
+            let events = decide(state).map_err(CommandError::Refused)?;
+            Ok(self.encode(events)?)
+        };
+        Box::pin(command.decide(decide_and_encode)).await?
+    }
+
+    fn encode(
+        &self,
+        events: impl IntoIterator<Item = impl Into<EventDraft<E>>>,
+    ) -> EventResult<Vec<NewEvent>> {
+        let drafts = events.into_iter().map(Into::into);
+        drafts.map(|draft| self.codec.encode(draft)).collect()
+    }
+
+    /// The state of a model, with all events that were appended before this call.
+    pub async fn state<S>(&self, model: &Model<S, E>) -> Result<S, EventError> {
+        let command = Command::new(&self.stream, model.untyped()?, None)?;
+        Box::pin(command.state(None)).await
+    }
+
+    /// The state that a model had after the event at this position. Erased events stay erased.
+    pub async fn state_at<S>(&self, model: &Model<S, E>, position: u64) -> Result<S, EventError> {
+        let command = Command::new(&self.stream, model.untyped()?, None)?;
+        Box::pin(command.state(Some(position))).await
+    }
+
+    /// Appends up to 1,000 events and 1 MiB, all or none. They are durable when this returns.
+    ///
+    /// The append is safe to retry if its first event [has an id](EventDraft::with_id).
+    pub async fn append(
+        &self,
+        events: impl IntoIterator<Item = impl Into<EventDraft<E>>>,
+    ) -> Result<Appended, EventError> {
+        let events = self.encode(events)?;
+        self.append_encoded(events, None).await
+    }
+
+    /// Like [`append`](Self::append), but fails with [`Declined::ConditionFailed`](crate::Declined::ConditionFailed) if
+    /// an event matches the condition, which usually comes from [`EventReader::condition`].
+    pub async fn append_if(
+        &self,
+        mut condition: Condition,
+        events: impl IntoIterator<Item = impl Into<EventDraft<E>>>,
+    ) -> Result<Appended, EventError> {
+        condition.fail_if_events_match = self.codec.expand(&condition.fail_if_events_match)?;
+        let events = self.encode(events)?;
+        self.append_encoded(events, Some(condition)).await
+    }
+
+    async fn append_encoded(
+        &self,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+    ) -> EventResult<Appended> {
+        let events = events.into_iter().map(with_clear_last_tag).collect();
+        self.stream.append_as_given(events, condition).await
+    }
+
+    /// Reads the events that match a query, including all that were acknowledged before.
+    ///
+    /// If events were trimmed or have expired, the read fails with [`Declined::EventsGone`](crate::Declined::EventsGone),
+    /// unless it begins [`after`](EventRead::after) them.
+    pub async fn read(&self, read: impl Into<EventRead>) -> Result<EventReader<E>, EventError> {
+        self.reader(read.into(), AtEnd::Stop).await
+    }
+
+    /// Like [`read`](Self::read), but then waits for new events until the store is closed.
+    pub async fn follow(&self, read: impl Into<EventRead>) -> Result<EventReader<E>, EventError> {
+        self.reader(read.into(), AtEnd::Wait).await
+    }
+
+    /// The last event that matches a query, if there is one.
+    pub async fn last(
+        &self,
+        read: impl Into<EventRead>,
+    ) -> Result<Option<RecordedEvent<E>>, EventError> {
+        self.read(read.into().backwards()).await?.try_next().await
+    }
+
+    async fn reader(&self, mut read: EventRead, at_end: AtEnd) -> EventResult<EventReader<E>> {
+        read.query = self.codec.expand(&read.query)?;
+        let Stream { leat, target, .. } = &self.stream;
+        let open = Matches::open(leat, leat.open_service()?, target, read.clone(), at_end);
+        let matches = open.boxed().await?;
+        EventReader::new(self.codec.clone(), matches, &read)
+    }
+
+    /// Erases the data of events for good, under all stored names of their types. See [`Stream::erase`].
+    pub async fn erase(&self, mut request: Erase) -> Result<Erased, EventError> {
+        if let Selector::Query(query) = &mut request.selector {
+            *query = self.codec.expand(query)?;
+        }
+        Ok(self.stream.erase(request).await?)
+    }
+
+    /// Creates a subscription, which sends events to a [`Handler`](crate::reactions::Handler). Call it at each
+    /// deployment: an existing subscription keeps its position and its parked events, and gets the given settings.
+    ///
+    /// All streams of a basin share the names of subscriptions.
+    pub async fn subscribe(
+        &self,
+        name: &str,
+        mut subscription: Subscription,
+    ) -> Result<(), EventError> {
+        subscription.query = self.codec.expand(&subscription.query)?;
+        let subscriber = Subscriber::new(&self.stream, name)?;
+        subscriber.subscribe(&subscription).boxed().await
+    }
+
+    /// Deletes a subscription with its parked events, if it exists.
+    pub async fn unsubscribe(&self, name: &str) -> Result<(), EventError> {
+        let subscriber = Subscriber::new(&self.stream, name)?;
+        subscriber.unsubscribe().boxed().await
+    }
+}
+
+impl<E> Clone for EventStream<E> {
+    fn clone(&self) -> Self {
+        Self {
+            stream: self.stream.clone(),
+            codec: self.codec.clone(),
+        }
+    }
+}
+
+impl<E> fmt::Debug for EventStream<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EventStream")
+            .field("basin", &self.stream.target.basin)
+            .field("stream", &self.stream.target.name)
+            .finish()
+    }
+}

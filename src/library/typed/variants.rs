@@ -1,0 +1,121 @@
+//! Takes an enum apart into the name of a variant and its data, and puts it together again, with serde alone.
+//!
+//! In JSON, serde writes a variant as `{"name":data}`, or as `"name"` if it has no content. It has no call that lists
+//! the variants, but passes their names to the error for an unknown one. So a [`Probe`] asks for a variant that cannot
+//! exist, which spares applications a macro and a second list of names.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::value::StrDeserializer;
+use serde::de::{self, DeserializeOwned, Expected, IntoDeserializer, Unexpected};
+use serde_json::value::RawValue;
+
+/// What a derived `Deserialize` reveals when it refuses a variant.
+#[derive(Debug, thiserror::Error)]
+#[error("the variant was refused")]
+enum Probe {
+    UnknownName { known: &'static [&'static str] },
+    UnknownIndex,
+    Other,
+}
+
+impl de::Error for Probe {
+    fn custom<T: Display>(_: T) -> Self {
+        Self::Other
+    }
+
+    fn invalid_value(_: Unexpected<'_>, _: &dyn Expected) -> Self {
+        Self::UnknownIndex
+    }
+
+    fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {
+        Self::UnknownName { known }
+    }
+}
+
+/// The names of the variants of an enum. The error is the rule that the enum breaks.
+pub(super) fn names<E: DeserializeOwned>() -> Result<&'static [&'static str], &'static str> {
+    let Err(Probe::UnknownName { known }) = E::deserialize(StrDeserializer::new("")) else {
+        return Err(
+            "must be an enum without serde's `tag`, `content`, `untagged` or `other`, because Leat stores the name of the variant beside its data",
+        );
+    };
+    // The names include aliases, so with one there are fewer variants than names.
+    let last = u32::try_from(known.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    if let Err(Probe::UnknownIndex) = E::deserialize(last.into_deserializer())
+        && !known.is_empty()
+    {
+        return Err(
+            "must not give a variant an `alias`, whose events a query would miss: use `Declaration::stored_as`",
+        );
+    }
+    Ok(known)
+}
+
+/// The name of an event's variant, and its data. A variant without content has no data.
+pub(super) fn split(event: &impl Serialize) -> Result<(String, Bytes), String> {
+    let json = serde_json::to_string(event).map_err(|why| why.to_string())?;
+    if let Ok(name) = serde_json::from_str(&json) {
+        return Ok((name, Bytes::new()));
+    }
+    let mut variant: BTreeMap<String, &RawValue> = serde_json::from_str(&json).unwrap_or_default();
+    match variant.pop_first() {
+        Some((name, data)) if variant.is_empty() => Ok((name, data.get().to_owned().into())),
+        _ => Err("serde does not write it as a variant of an enum".to_owned()),
+    }
+}
+
+/// Builds the variant with this name from its data. The error says what is wrong with the data.
+pub(super) fn join<E: DeserializeOwned>(name: &str, data: &[u8]) -> Result<E, String> {
+    // A variant without content ignores data, as a struct ignores unknown fields. So a later release can add some.
+    if let Ok(event) = E::deserialize(StrDeserializer::<Probe>::new(name)) {
+        return Ok(event);
+    }
+    parse_with(data, |data| {
+        let json = serde_json::to_string(&BTreeMap::from([(name, data)]));
+        parse(&json.expect("the only key is text"))
+    })
+}
+
+/// Parses the data of an event. The error says what is wrong with the data.
+pub(super) fn parse_data<T: DeserializeOwned>(data: &[u8]) -> Result<T, String> {
+    parse_with(data, |data| parse(data.get()))
+}
+
+/// Passes data to `parse` if it is one JSON value. Missing data counts as `null`, or else as an object without fields.
+fn parse_with<T>(data: &[u8], parse: impl Fn(&RawValue) -> Result<T, String>) -> Result<T, String> {
+    let attempt = |data: &[u8]| match serde_json::from_slice(data) {
+        Ok(json) => parse(json),
+        Err(_) => Err("its data is not JSON".to_owned()),
+    };
+    if data.is_empty() {
+        attempt(b"null").or_else(|_| attempt(b"{}"))
+    } else {
+        attempt(data)
+    }
+}
+
+/// Parses JSON. The error names the field, but not its value, which serde would quote.
+fn parse<T: DeserializeOwned>(json: &str) -> Result<T, String> {
+    let mut deserializer = serde_json::Deserializer::from_str(json);
+    serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
+        let place = match error.path().iter().next() {
+            Some(_) => format!("`{}`", error.path()),
+            None => "the data".to_owned(),
+        };
+        let full = error.inner().to_string();
+        let message = full
+            .rsplit_once(" at line ")
+            .map_or(&*full, |parts| parts.0);
+        if let Some(field) = message.strip_prefix("missing field ") {
+            return format!("{place} lacks the field {field}");
+        }
+        match message.rsplit_once(", expected ") {
+            Some((_, expected)) => format!("{place} should be {expected}"),
+            None => format!("{place} has a value that its type refuses"),
+        }
+    })
+}
