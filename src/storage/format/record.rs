@@ -312,6 +312,8 @@ pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let (number, after) = match *rest {
         [low @ 0..0x80, after @ ..] => (u64::from(*low), after),
         [low, high @ 0..0x80, after @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, after),
+        // Each walk through the headers of a record ends here, and `decode_varint` would allocate an error.
+        [] => return None,
         long => take_long_varint(long)?,
     };
     *rest = after;
