@@ -219,20 +219,11 @@ pub(crate) fn open(path: &Path) -> io::Result<Option<(File, Version)>> {
         Err(absent) if means_absent(&absent) => return Ok(None),
         Err(failed) => return Err(failed),
     };
-    let mut start = Vec::new();
-    match (&mut file)
-        .take(VERSION_BYTES as u64)
-        .read_to_end(&mut start)
-    {
-        Ok(_) => {
-            // A file that was cut off is an object without content, so that only the readers of its content fail.
-            let mut version = [0; VERSION_BYTES];
-            version
-                .iter_mut()
-                .zip(start)
-                .for_each(|(to, from)| *to = from);
-            Ok(Some((file, Version(version))))
-        }
+    let mut version = [0; VERSION_BYTES];
+    let mut start = (&mut file).take(VERSION_BYTES as u64);
+    match io::copy(&mut start, &mut version.as_mut_slice()) {
+        // A file that was cut off is an object without content, so that only the readers of its content fail.
+        Ok(_) => Ok(Some((file, Version(version)))),
         // A folder can be opened, but not read.
         Err(folder) if folder.kind() == io::ErrorKind::IsADirectory => Ok(None),
         Err(failed) => Err(failed),
