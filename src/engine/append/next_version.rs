@@ -61,9 +61,7 @@ impl NextVersion<'_> {
                 next.log = log;
             }
         }
-        if next.log.durable.is_some() {
-            Box::pin(spill_producers(versions, self.base, &mut next)).await?;
-        }
+        spill_producers(versions, self.base, &mut next).await?;
         Ok(next)
     }
 

@@ -73,7 +73,8 @@ pub(crate) async fn spill_producers(
         None => None,
         Some(oldest_ms) => {
             let context = UploadContext::new(base, now_ms);
-            let object = put_side_object(versions, context, &producers::encode(&older)).await?;
+            let encoded = producers::encode(&older);
+            let object = Box::pin(put_side_object(versions, context, &encoded)).await?;
             next.classes_used |= context.class.bit();
             Some(ProducerPage { object, oldest_ms })
         }
