@@ -78,7 +78,8 @@ impl Builder {
     /// Lets this program deliver the subscriptions of the store, also to receivers on its own machine. So reactions need
     /// no second process. A Lambda function cannot do that.
     ///
-    /// The signing key then comes from the store alone, so whoever can read the store can sign requests.
+    /// The signing key then comes from the store alone, so whoever can read the store can sign requests. For
+    /// that reason it excludes [`Leat::router`], which delivers with a key from its token.
     pub fn deliver_locally(mut self) -> Self {
         self.deliveries.is_local = true;
         self
@@ -87,8 +88,9 @@ impl Builder {
     /// Wakes Leat's delivery function on AWS after appends, through its queue. Give the output `DeliveryQueueArn` of
     /// Leat's template, or the queue's URL. Without it, events wait for the next sweep.
     ///
-    /// An append to a stream with subscriptions then sends a message before it returns, at most about once a second. If
-    /// that fails, the append still succeeds, and the error is logged.
+    /// An append to a stream with subscriptions then sends a message before it returns, and the appends of a busy
+    /// second share one. If that fails or takes three seconds, the append still succeeds, and the error is logged. After
+    /// a call that was cancelled, [`Leat::wait_until_idle`] sends the message.
     pub fn delivery_queue(mut self, queue: &str) -> Self {
         self.deliveries.queue = Some(queue.to_owned());
         self

@@ -223,8 +223,10 @@ impl<'a, S> Command<'a, S> {
             }
             should_align = true;
         };
-        let appended = self.append(approval, &parts, turn).await?;
-        Ok(Attempt::Appended(appended))
+        let appended = self.append(approval, &parts, turn).await;
+        // The turn has ended, so the next command does not wait for the queue.
+        self.stream.leat.announce_appends().await;
+        Ok(Attempt::Appended(appended?))
     }
 
     async fn fold(&self, bounds: Bounds) -> EventResult<Vec<FoldState>> {

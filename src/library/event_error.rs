@@ -15,8 +15,8 @@ pub(super) type EventResult<T> = Result<T, EventError>;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EventError {
-    /// The data of a stored event does not fit its variant, or the input of its upcaster.
-    #[error("the event `{event_type}` at position {position} cannot be decoded: {reason}")]
+    /// The data of a stored event does not fit its variant, or an upcaster or a model has refused it.
+    #[error("the event `{event_type}` at position {position} cannot be used: {reason}")]
     #[non_exhaustive]
     BadEvent {
         /// The position of the event.
@@ -39,6 +39,8 @@ pub enum EventError {
         event_type: String,
         /// The stored version, or `None` if it is not a number.
         version: Option<u32>,
+        /// Marks the error for handlers.
+        source: UnknownEvent,
     },
     /// A stored event has a type for which the enum has no variant.
     #[error(
@@ -48,8 +50,10 @@ pub enum EventError {
     UndeclaredType {
         /// The position of the event.
         position: u64,
-        /// The type under which the event is stored. It is empty if the record has none.
+        /// The type under which the event is stored.
         event_type: String,
+        /// Marks the error for handlers.
+        source: UnknownEvent,
     },
     /// The application needed the data of an erased event.
     #[error(transparent)]
@@ -75,20 +79,40 @@ pub enum EventError {
         model: String,
     },
     /// A new event cannot be written as JSON, or could not be read again.
-    #[error("{0}")]
-    BadNewEvent(String),
+    #[error("{message}")]
+    #[non_exhaustive]
+    BadNewEvent {
+        /// What is wrong.
+        message: String,
+    },
     /// The enum of the events, or one of its declarations, is wrong.
-    #[error("{0}")]
-    BadDeclaration(String),
+    #[error("{message}")]
+    #[non_exhaustive]
+    BadDeclaration {
+        /// What is wrong.
+        message: String,
+    },
     /// A query names a type for which the enum has no variant.
-    #[error("{0}")]
-    BadQuery(String),
-    /// A state does not survive the way through JSON, or a command breaks the rules of a counted resource.
-    #[error("{0}")]
-    BadModel(String),
+    #[error("{message}")]
+    #[non_exhaustive]
+    BadQuery {
+        /// What is wrong.
+        message: String,
+    },
+    /// A state does not survive a JSON round trip, or a command breaks the rules of a counted resource.
+    #[error("{message}")]
+    #[non_exhaustive]
+    BadModel {
+        /// What is wrong.
+        message: String,
+    },
     /// A subscription exists with a setting that this call may not change.
-    #[error("{0}")]
-    OtherSubscription(String),
+    #[error("{message}")]
+    #[non_exhaustive]
+    OtherSubscription {
+        /// What is wrong.
+        message: String,
+    },
     /// An append condition has failed, an id is in use, or a position does not fit the stream.
     #[error(transparent)]
     Declined(#[from] Declined),
@@ -99,6 +123,20 @@ pub enum EventError {
 }
 
 impl EventError {
+    /// Lets a model report that it cannot use an event. A command with such an event stores nothing.
+    #[must_use]
+    pub fn bad_event(
+        position: u64,
+        event_type: impl Into<String>,
+        reason: impl Into<String>,
+    ) -> Self {
+        Self::BadEvent {
+            position,
+            event_type: event_type.into(),
+            reason: reason.into(),
+        }
+    }
+
     /// Whether nobody can know if the events were stored. Only a command or an event with an id is safe to retry then.
     #[must_use]
     pub fn is_indefinite(&self) -> bool {
@@ -123,6 +161,14 @@ impl From<ServiceError> for EventError {
         }
     }
 }
+
+/// The source of the errors for an event that another release of the application may be able to read.
+///
+/// A handler looks for it among the sources of a reaction's error, and then parks nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this release of the application does not know the event")]
+#[non_exhaustive]
+pub struct UnknownEvent;
 
 /// Takes the place of the data of an event that was erased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

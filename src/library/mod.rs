@@ -214,6 +214,15 @@ impl Leat {
     pub fn router(&self, root_token: &str) -> Result<Router> {
         let token =
             RootToken::new(root_token).map_err(|error| Error::invalid(error.to_string()))?;
+        if self
+            .0
+            .deliveries
+            .get()
+            .is_some_and(|config| config.is_local)
+        {
+            let why = "`deliver_locally` signs without a token: use `local_router`, or name the local receiver in `allow_receivers` instead";
+            return Err(Error::Invalid(why.to_owned()));
+        }
         let auth = Auth::Token(token);
         self.allow_receivers(&auth, self.receivers(), Loopback::IfNamed);
         let options = ApiOptions {

@@ -147,7 +147,9 @@ where
     ) -> Self {
         let fault = format!("the state of `{name}` does not survive the way through JSON");
         let apply = move |json: Option<&str>, events: Vec<StoredEvent>| {
-            let refused = |why| EventError::BadModel(format!("{fault}: {why}"));
+            let refused = |why| EventError::BadModel {
+                message: format!("{fault}: {why}"),
+            };
             let mut state = match json {
                 Some(json) => serde_json::from_str(json).map_err(refused)?,
                 None => initial.clone(),
@@ -260,8 +262,9 @@ impl<S: 'static> Model<S> {
 impl<S> Model<S> {
     /// The state whose parts have this JSON.
     pub(super) fn state_of(&self, parts: &[Arc<str>]) -> EventResult<S> {
-        (self.decode)(parts)
-            .map_err(|why| EventError::BadModel(format!("a state cannot be read from JSON: {why}")))
+        (self.decode)(parts).map_err(|why| EventError::BadModel {
+            message: format!("a state cannot be read from JSON: {why}"),
+        })
     }
 
     /// Applies the events of a command to a state, and returns the items of its condition. Their tolerances may exceed the limit.
@@ -346,10 +349,12 @@ impl<S> Model<S> {
         } else {
             return Ok(());
         };
-        Err(EventError::BadModel(format!(
-            "the new event `{}` takes {units} of the units that its model counts, but {rule}",
-            event.event_type
-        )))
+        Err(EventError::BadModel {
+            message: format!(
+                "the new event `{}` takes {units} of the units that its model counts, but {rule}",
+                event.event_type
+            ),
+        })
     }
 }
 

@@ -232,10 +232,11 @@ impl Stream {
             .map(|event| without_copied_tags(event, given.items()))
             .collect();
         let appended = self.append_as_given(events, condition).await;
+        self.leat.announce_appends().await;
         appended.map_err(AppendError::of)
     }
 
-    /// Appends events as they are, without removing the tags of commands.
+    /// Appends events as they are, without removing the tags of commands. The caller announces the append.
     pub(super) async fn append_as_given(
         &self,
         events: Vec<NewEvent>,
@@ -249,9 +250,7 @@ impl Stream {
         let append = service
             .events()
             .append_events(&self.target, events, condition);
-        let appended = append.boxed().await;
-        self.leat.announce_appends().await;
-        Ok(appended.map_err(Error::from)??)
+        Ok(append.boxed().await.map_err(Error::from)??)
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::api;
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::{Stream, invalid, of_basin};
+use crate::library::{Process, Stream, invalid, of_basin};
 use crate::service::subscriptions::{self, Change, Settings, Subscription as Document, Tuning};
 use crate::service::{Error, Service};
 use crate::types::event::{Declined, History};
@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: usize = 5;
 /// Which events Leat delivers, when, and to which receiver. Pass it to
 /// [`EventStream::subscribe`](crate::typed::EventStream::subscribe).
 ///
-/// Limits that you leave out keep the values of the existing subscription.
+/// Limits and headers that you leave out keep the values of the existing subscription.
 #[derive(Clone)]
 #[must_use]
 #[non_exhaustive]
@@ -133,7 +133,7 @@ impl Subscription {
         self
     }
 
-    /// Sets how long Leat waits for the response of a webhook: 1 to 30 seconds, which is the default.
+    /// Sets how long Leat waits for the response of a webhook: 1 to 30 seconds. The default is 30.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout_ms = Some(millis(timeout));
         self
@@ -151,10 +151,12 @@ impl Subscription {
         self
     }
 
-    /// Adds a header to each request, such as the key for a gateway.
-    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        let headers = self.options.headers.get_or_insert_default();
-        headers.insert(name.into(), value.into());
+    /// Sets the further headers of each request, such as the key for a gateway. An empty list removes them.
+    pub fn headers<'a>(mut self, headers: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        let owned = headers
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        self.options.headers = Some(owned.collect());
         self
     }
 
@@ -212,8 +214,16 @@ impl<'a> Subscriber<'a> {
         })
     }
 
-    pub(super) async fn subscribe(&self, wanted: &Subscription) -> EventResult<()> {
+    pub(super) async fn subscribe(&self, mut wanted: Subscription) -> EventResult<()> {
         use subscriptions::Error::{NotFound, Taken};
+        // A test clock passes all deliveries to its handler as webhooks.
+        if self.stream.leat.0.process == Process::Test
+            && let Some(queue) = wanted.options.queue.take()
+        {
+            wanted.options.url = Some(queue);
+            wanted.options.group_by_tag = None;
+        }
+        let wanted = &wanted;
         for _ in 0..ATTEMPTS_MAX {
             let (settings, tuning) = wanted.check(self.stream.target.name.as_str())?;
             let outcome = match self.find().await? {
@@ -347,7 +357,9 @@ impl<'a> Subscriber<'a> {
     }
 
     fn differs(&self, how: &str) -> EventError {
-        EventError::OtherSubscription(format!("the subscription `{}` {how}", self.name))
+        EventError::OtherSubscription {
+            message: format!("the subscription `{}` {how}", self.name),
+        }
     }
 }
 

@@ -53,6 +53,7 @@ async fn pages_on_the_same_machine_may_send_requests_and_read_the_headers() {
         .await
         .is(201);
     assert_eq!(answer.header("access-control-allow-origin"), PAGE);
+    assert_eq!(answer.header("timing-allow-origin"), PAGE);
     let exposed = answer.header("access-control-expose-headers");
     assert!(
         exposed.starts_with(

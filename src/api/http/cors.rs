@@ -43,7 +43,9 @@ impl Cors {
     /// Adds the headers with which the allowed origin can read a response.
     pub(crate) fn expose(&self, origin: Option<HeaderValue>, response: &mut HeaderMap) {
         // The list is longer than most responses, and of no use without an origin that may read them.
-        if origin.is_some() {
+        if let Some(origin) = &origin {
+            // Lets the client see whether it uses HTTP/2, where its long-polls need not share six connections.
+            response.insert("timing-allow-origin", origin.clone());
             response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
         }
         self.allow(origin, response);

@@ -8,7 +8,7 @@ use std::iter::successors;
 use std::time::Duration;
 
 use crate::library::AppendError;
-use crate::library::event_error::EventError;
+use crate::library::event_error::UnknownEvent;
 use crate::service::Error;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -28,8 +28,8 @@ pub enum FailureKind {
 
 /// Why a reaction has failed. `?` converts any error into one of the kind [`FailureKind::Other`].
 ///
-/// The exceptions are an outage of the store, and an event whose version or type only a later release knows. Those are
-/// [`FailureKind::Unavailable`], also as the [source](std::error::Error::source) of your own error.
+/// The exceptions are a failure of the store, and an event whose version or type only a later release knows. Those are
+/// [`FailureKind::Unavailable`], also if your own error has the [`EventError`](crate::typed::EventError) as its source.
 ///
 /// The message is logged, and the console shows it. So keep personal data out of it.
 #[derive(Debug)]
@@ -88,6 +88,7 @@ impl ReactionError {
                 error,
                 Some(
                     Error::Unavailable { .. }
+                        | Error::Storage { .. }
                         | Error::Indefinite { .. }
                         | Error::RateLimited(_)
                         | Error::TransactionConflict(_)
@@ -97,12 +98,7 @@ impl ReactionError {
     }
 
     fn needs_later_release(&self) -> bool {
-        self.causes().any(|cause| {
-            matches!(
-                cause.downcast_ref(),
-                Some(EventError::UnknownVersion { .. } | EventError::UndeclaredType { .. })
-            )
-        })
+        self.causes().any(|cause| cause.is::<UnknownEvent>())
     }
 }
 
@@ -134,8 +130,7 @@ pub struct DeliveryError {
 }
 
 impl DeliveryError {
-    pub(in crate::library) fn of(error: impl Into<ReactionError>) -> Self {
-        let error = error.into();
+    pub(in crate::library) fn of(error: &ReactionError) -> Self {
         Self {
             kind: error.kind,
             message: error.to_string(),

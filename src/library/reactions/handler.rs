@@ -147,9 +147,7 @@ impl<E: DomainEvent> Handler<E> {
         let response = Invocation::new(&self.reactor, limit)
             .handle(batch, self.report)
             .await;
-        // Lambda freezes the process after the response. Appends are durable even if this wait is cut short.
-        let idle = self.stream().untyped().leat.wait_until_idle();
-        let _ = tokio::time::timeout(limit.cut.remaining(), idle).await;
+        self.reactor.prepare_for_freeze(limit).await;
         response
     }
 

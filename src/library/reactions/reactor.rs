@@ -11,13 +11,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
 
-use crate::library::Stream;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::reactions::envelope::{Envelope, SentEvent};
 use crate::library::reactions::error::{FailureKind, ReactionError};
 use crate::library::reactions::response::{Failure, Reply};
 use crate::library::typed::{DomainEvent, EventStream, RecordedEvent};
+use crate::library::{Process, Stream};
 use crate::types::event::{Declined, EventRead, History, StoredEvent};
 use crate::types::time::Deadline;
 
@@ -47,7 +47,7 @@ pub struct ReactionContext<E> {
 }
 
 impl<E> ReactionContext<E> {
-    /// The time until the handler must respond. It then cancels the reaction, which counts as a failure of the event.
+    /// The time until the handler must respond. A reaction that still runs then is cancelled, and its event has failed.
     ///
     /// Use it as the timeout of a request to another service, and report that timeout as
     /// [`ReactionError::unavailable`].
@@ -162,6 +162,15 @@ impl<E: DomainEvent> Reactor<E> {
             return Err(Reply::new(StatusCode::FORBIDDEN, text));
         }
         Ok(envelope)
+    }
+
+    /// In a Lambda function, waits for background work, because the process is frozen after the response. Appends are
+    /// durable even if the time limit cuts this wait short.
+    pub(super) async fn prepare_for_freeze(&self, limit: TimeLimit) {
+        let leat = &self.stream.untyped().leat;
+        if leat.0.process == Process::Function {
+            let _ = tokio::time::timeout(limit.cut.remaining(), leat.wait_until_idle()).await;
+        }
     }
 
     /// Runs the reaction for the event with this index, and logs its failure. A panic is a failure, too.

@@ -103,7 +103,7 @@ impl<'a, E: DomainEvent> Invocation<'a, E> {
         // If no message has succeeded, an error repeats the same ones, and also shows in the metrics of the function.
         let can_report = report == FailureReport::BatchItems && batch_item_failures.len() < count;
         match first_error {
-            Some(error) if !can_report => Err(DeliveryError::of(error)),
+            Some(error) if !can_report => Err(DeliveryError::of(&error)),
             _ => Ok(SqsResponse {
                 batch_item_failures,
             }),

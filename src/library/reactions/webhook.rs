@@ -86,6 +86,7 @@ impl<E: DomainEvent> Webhook<'_, E> {
             limit,
         });
         let schedule = self.run(&batch, &admission).await;
+        self.reactor.prepare_for_freeze(limit).await;
         Ok(conclude(&batch, &schedule))
     }
 

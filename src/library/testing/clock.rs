@@ -10,16 +10,16 @@ use std::time::Duration;
 use futures::FutureExt;
 
 use crate::library::Stream;
-use crate::library::event_error::EventResult;
-use crate::library::reactions::{DeliveryError, Handler};
+use crate::library::reactions::{DeliveryError, Handler, ReactionError};
 use crate::library::subscription::Subscriber;
 use crate::library::testing::receiver::{Respond, TestReceiver};
 use crate::library::typed::DomainEvent;
-use crate::service::subscriptions::{Status, Webhooks, deliver_topic};
+use crate::service::Service;
+use crate::service::subscriptions::{Status, Topic, Webhooks, deliver_topic};
 use crate::types::time::{Clock, Deadline, wall_ms};
 
-/// Requests at one point in time after which reactions count as an endless loop.
-const REQUESTS_MAX: usize = 1_000;
+/// Rounds of deliveries at one point in time after which the reactions count as an endless loop.
+const ROUNDS_MAX: usize = 200;
 /// Real time after which one round of deliveries begins no further request.
 const ROUND_TIME: Duration = Duration::from_secs(20);
 
@@ -95,8 +95,8 @@ impl TestClock {
         self.run_for(Duration::ZERO, handler).await
     }
 
-    /// Lets time pass, and delivers each event to the handler when it becomes due. The handler gets all subscriptions of
-    /// its stream, which may have any URL.
+    /// Lets time pass, and delivers each event to the handler when it becomes due. The handler needs one reaction for
+    /// each subscription of its stream, whatever URL or queue that has.
     ///
     /// If a reaction fails, the clock stops there, and this returns the error. Leat then parks the event, or retries it
     /// once a further call has let its backoff pass.
@@ -115,6 +115,7 @@ impl TestClock {
         self.run_until(self.time_after(time), stream, &handler.subscriptions())
             .boxed()
             .await
+            .map_err(|error| DeliveryError::of(&error))
     }
 
     async fn run_until(
@@ -122,53 +123,48 @@ impl TestClock {
         end_ms: u64,
         stream: &Stream,
         names: &[String],
-    ) -> Result<(), DeliveryError> {
+    ) -> Result<(), ReactionError> {
         let service = stream.leat.service();
         if !service.engine().clock().is_clone_of(&self.clock) {
-            return Err(DeliveryError::of(
+            return Err(ReactionError::from(
                 "the store of the handler was not opened with this `test_clock`",
             ));
         }
-        let mut requests = 0;
+        let statuses = statuses_of(stream, names).await?;
+        let first = statuses.first().ok_or("the handler has no reaction")?;
+        let topic = first.doc.topic();
         loop {
-            let statuses = statuses_of(stream, names)
-                .await
-                .map_err(DeliveryError::of)?;
-            let Some(topic) = statuses.first().map(|status| status.doc.topic()) else {
-                return Err(DeliveryError::of(format!(
-                    "none of the subscriptions {names:?} exists: call `subscribe` first"
-                )));
-            };
-            let round = deliver_topic(
-                service.subscriptions(),
-                &topic,
-                Deadline::after(ROUND_TIME),
-                None,
-            );
-            round.await.map_err(DeliveryError::of)?;
-            let sent = self.receiver.take_requests()?;
-            requests += sent;
-            if requests > REQUESTS_MAX {
-                return Err(DeliveryError::of(format!(
-                    "the reactions have caused over {REQUESTS_MAX} deliveries without any time passing, so they probably trigger each other"
-                )));
-            }
-            if sent > 0 {
-                continue;
-            }
+            self.deliver_due(service, &topic).await?;
             if self.now_ms() >= end_ms {
                 return Ok(());
             }
-            let statuses = statuses_of(stream, names)
-                .await
-                .map_err(DeliveryError::of)?;
+            let statuses = statuses_of(stream, names).await?;
             let stops = statuses
                 .iter()
                 .flat_map(times_of)
                 .filter(|ms| *ms > self.now_ms());
             self.advance_to(stops.fold(end_ms, u64::min));
-            requests = 0;
         }
+    }
+
+    /// Delivers until a round sends nothing. A round takes a whole backlog, so only new events cause a further one.
+    async fn deliver_due(&self, service: &Service, topic: &Topic) -> Result<(), ReactionError> {
+        for _ in 0..ROUNDS_MAX {
+            deliver_topic(
+                service.subscriptions(),
+                topic,
+                Deadline::after(ROUND_TIME),
+                None,
+            )
+            .await?;
+            if self.receiver.take_requests()? == 0 {
+                return Ok(());
+            }
+        }
+        Err(format!(
+            "the reactions have triggered each other {ROUNDS_MAX} times without any time passing"
+        )
+        .into())
     }
 
     fn time_after(&self, time: Duration) -> u64 {
@@ -191,14 +187,15 @@ impl Default for TestClock {
     }
 }
 
-/// The status of each of these subscriptions that exists.
-async fn statuses_of(stream: &Stream, names: &[String]) -> EventResult<Vec<Status>> {
+async fn statuses_of(stream: &Stream, names: &[String]) -> Result<Vec<Status>, ReactionError> {
     let manage = stream.leat.service().subscriptions().manage();
     let mut statuses = Vec::new();
     for name in names {
-        if let Some(found) = Subscriber::new(stream, name)?.find().await? {
-            statuses.push(Box::pin(manage.subscription_status(found)).await?);
-        }
+        let found = Subscriber::new(stream, name)?.find().await?;
+        let found = found.ok_or_else(|| {
+            format!("the subscription `{name}` does not exist: call `subscribe` first")
+        })?;
+        statuses.push(Box::pin(manage.subscription_status(found)).await?);
     }
     Ok(statuses)
 }

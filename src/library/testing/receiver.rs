@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::library::reactions::{DeliveryError, FailureKind};
+use crate::library::reactions::ReactionError;
 use crate::service::subscriptions::{Answer, Call, Webhooks};
 use crate::types::secret::SigningKey;
 
@@ -24,7 +24,7 @@ pub(super) type Respond = dyn Fn(Request) -> BoxFuture<'static, Response> + Send
 pub(super) struct TestReceiver {
     /// The handler of the current run. The reference is weak, because the handler owns the store.
     handler: Mutex<Option<Weak<Respond>>>,
-    outcomes: Mutex<Vec<Result<(), DeliveryError>>>,
+    outcomes: Mutex<Vec<Result<(), ReactionError>>>,
 }
 
 impl TestReceiver {
@@ -33,7 +33,7 @@ impl TestReceiver {
     }
 
     /// The number of requests since the last call, or the first failure among them.
-    pub(super) fn take_requests(&self) -> Result<usize, DeliveryError> {
+    pub(super) fn take_requests(&self) -> Result<usize, ReactionError> {
         let outcomes = std::mem::take(&mut *self.outcomes.lock());
         outcomes
             .into_iter()
@@ -89,14 +89,13 @@ impl Webhooks for TestReceiver {
     }
 }
 
-fn outcome_of(answer: &Answer) -> Result<(), DeliveryError> {
-    let kind = match answer.status {
-        // A 413 only asks for the rest of the batch.
-        200 | 413 => return Ok(()),
-        422 => FailureKind::BadEvent,
-        503 => FailureKind::Unavailable,
-        _ => FailureKind::Other,
-    };
+fn outcome_of(answer: &Answer) -> Result<(), ReactionError> {
     let message = String::from_utf8_lossy(&answer.body).into_owned();
-    Err(DeliveryError { kind, message })
+    match answer.status {
+        // A 413 only asks for the rest of the batch.
+        200 | 413 => Ok(()),
+        422 => Err(ReactionError::bad_event(message)),
+        503 => Err(ReactionError::unavailable(message)),
+        _ => Err(message.into()),
+    }
 }

@@ -12,9 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use crate::library::command::TypedEvents;
 use crate::library::command_id::{has_same_data, take_command_id};
-use crate::library::event_error::{ErasedEvent, EventError, EventResult};
+use crate::library::event_error::{ErasedEvent, EventError, EventResult, UnknownEvent};
 use crate::library::typed::declaration::Declaration;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
 use crate::library::typed::variants;
@@ -31,7 +33,9 @@ pub(in crate::library) struct Codec<E> {
 
 impl<E: DomainEvent> Codec<E> {
     pub(super) fn new() -> EventResult<Self> {
-        let wrong = |why: &str| EventError::BadDeclaration(format!("`{}` {why}", type_name::<E>()));
+        let wrong = |why: &str| EventError::BadDeclaration {
+            message: format!("`{}` {why}", type_name::<E>()),
+        };
         let variants = variants::names::<E>().map_err(wrong)?;
         let mut declarations = E::declarations();
         for variant in variants {
@@ -84,11 +88,13 @@ impl<E: DomainEvent> Codec<E> {
             } else if E::UNDECLARED.is_some() {
                 stored_names.insert(name);
             } else {
-                return Err(EventError::BadQuery(format!(
-                    "a query names the type `{name}`, but `{}` has only the types {:?}",
-                    type_name::<E>(),
-                    self.by_name.keys()
-                )));
+                return Err(EventError::BadQuery {
+                    message: format!(
+                        "a query names the type `{name}`, but `{}` has only the types {:?}",
+                        type_name::<E>(),
+                        self.by_name.keys()
+                    ),
+                });
             }
         }
         item.types = stored_names.into_iter().collect();
@@ -98,7 +104,9 @@ impl<E: DomainEvent> Codec<E> {
     /// The stored form of a new event. An event that no reader could decode is refused, because it would block its
     /// models for good.
     pub(super) fn encode(&self, draft: EventDraft<E>) -> EventResult<NewEvent> {
-        let refused = |why| EventError::BadNewEvent(format!("a new event was not stored: {why}"));
+        let refused = |why| EventError::BadNewEvent {
+            message: format!("a new event was not stored: {why}"),
+        };
         let (name, data) = variants::split(&draft.data).map_err(refused)?;
         if let Err(why) = variants::join::<E>(&name, &data) {
             return Err(refused(format!(
@@ -140,6 +148,10 @@ impl<E: DomainEvent> Codec<E> {
         let mut event_type = stored.event_type.unwrap_or_default();
         if let Some(declaration) = self.by_name.get(&event_type) {
             event_type.clone_from(&declaration.name);
+            let declared_tags = data.as_ref().map(E::tags).unwrap_or_default();
+            if !declared_tags.iter().all(|tag| stored.tags.contains(tag)) {
+                warn_of_missing_tag(&event_type, position);
+            }
             stored.metadata.retain(|header| header.name != VERSION);
         }
         Ok(RecordedEvent {
@@ -159,11 +171,20 @@ impl<E: DomainEvent> Codec<E> {
         let position = stored.position;
         let event_type = stored.event_type.clone().unwrap_or_default();
         let Some(declaration) = self.by_name.get(&event_type) else {
-            let undeclared = E::UNDECLARED.ok_or(EventError::UndeclaredType {
-                position,
-                event_type,
-            })?;
-            return Ok(undeclared(stored.clone()));
+            return match E::UNDECLARED {
+                Some(variant) => Ok(variant(stored.clone())),
+                // No release can declare such a record, so a handler must be able to park it.
+                None if event_type.is_empty() => Err(EventError::bad_event(
+                    position,
+                    "",
+                    "the record has no type, so only `DomainEvent::UNDECLARED` can receive it",
+                )),
+                None => Err(EventError::UndeclaredType {
+                    position,
+                    event_type,
+                    source: UnknownEvent,
+                }),
+            };
         };
         let version = stored.version();
         let Some(version) = version.filter(|version| declaration.reads_version(*version)) else {
@@ -171,6 +192,7 @@ impl<E: DomainEvent> Codec<E> {
                 position,
                 event_type,
                 version,
+                source: UnknownEvent,
             });
         };
         let decoded = if declaration.stored_names.contains(&event_type) {
@@ -179,11 +201,19 @@ impl<E: DomainEvent> Codec<E> {
         } else {
             Err("its declaration lacks this name in `stored_as`, so queries miss it".to_owned())
         };
-        decoded.map_err(|reason| EventError::BadEvent {
-            position,
+        decoded.map_err(|reason| EventError::bad_event(position, event_type, reason))
+    }
+}
+
+/// Warns once for each type that a stored event lacks a tag which it would get now.
+fn warn_of_missing_tag(event_type: &str, position: u64) {
+    static REPORTED_TYPES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if REPORTED_TYPES.lock().insert(event_type.to_owned()) {
+        tracing::warn!(
             event_type,
-            reason,
-        })
+            position,
+            "an event lacks a tag that its type now gets: stored tags never change, so queries by that tag miss it"
+        );
     }
 }
 

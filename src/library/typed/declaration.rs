@@ -3,6 +3,7 @@
 //! Stored events never change, so each read converts them, one version at a time. See `docs/changes.md`.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
@@ -61,9 +62,19 @@ impl Declaration {
 
     /// Adds an upcaster, which turns the data of the version `from` into that of the next version.
     pub fn upcast<Old: DeserializeOwned, New: Serialize>(
-        mut self,
+        self,
         from: u32,
         upcaster: impl Fn(Old) -> New + Send + Sync + 'static,
+    ) -> Self {
+        self.try_upcast(from, move |data| Ok::<_, Infallible>(upcaster(data)))
+    }
+
+    /// Like [`upcast`](Self::upcast), for a function that can fail. Its error becomes the reason of
+    /// [`EventError::BadEvent`](crate::typed::EventError::BadEvent).
+    pub fn try_upcast<Old: DeserializeOwned, New: Serialize, X: fmt::Display>(
+        mut self,
+        from: u32,
+        upcaster: impl Fn(Old) -> Result<New, X> + Send + Sync + 'static,
     ) -> Self {
         self.upcasts.insert(from, through_json(upcaster));
         self
@@ -72,9 +83,19 @@ impl Declaration {
     /// Adds a downcaster, which turns the data of the version `from` into that of the version before. With it, this
     /// release of the application can read what the next one writes.
     pub fn downcast<New: DeserializeOwned, Old: Serialize>(
-        mut self,
+        self,
         from: u32,
         downcaster: impl Fn(New) -> Old + Send + Sync + 'static,
+    ) -> Self {
+        self.try_downcast(from, move |data| Ok::<_, Infallible>(downcaster(data)))
+    }
+
+    /// Like [`downcast`](Self::downcast), for a function that can fail. Its error becomes the reason of
+    /// [`EventError::BadEvent`](crate::typed::EventError::BadEvent).
+    pub fn try_downcast<New: DeserializeOwned, Old: Serialize, X: fmt::Display>(
+        mut self,
+        from: u32,
+        downcaster: impl Fn(New) -> Result<Old, X> + Send + Sync + 'static,
     ) -> Self {
         self.downcasts.insert(from, through_json(downcaster));
         self
@@ -140,12 +161,12 @@ impl fmt::Debug for Declaration {
     }
 }
 
-fn through_json<In: DeserializeOwned, Out: Serialize>(
-    cast: impl Fn(In) -> Out + Send + Sync + 'static,
+fn through_json<In: DeserializeOwned, Out: Serialize, X: fmt::Display>(
+    cast: impl Fn(In) -> Result<Out, X> + Send + Sync + 'static,
 ) -> Cast {
     Arc::new(move |data| {
-        let converted = serde_json::to_vec(&cast(parse_data(data)?));
-        converted
+        let converted = cast(parse_data(data)?).map_err(|why| why.to_string())?;
+        serde_json::to_vec(&converted)
             .map(Bytes::from)
             .map_err(|why| format!("the converted data is no JSON: {why}"))
     })

@@ -28,4 +28,4 @@ pub use model::Model;
 pub use reader::EventReader;
 pub use stream::EventStream;
 
-pub use crate::library::event_error::{CommandError, ErasedEvent, EventError};
+pub use crate::library::event_error::{CommandError, ErasedEvent, EventError, UnknownEvent};

@@ -45,7 +45,7 @@ impl<S, E: DomainEvent> Model<S, E> {
     /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and
     /// have the same [code version](crate::typed::EventStream::with_code_version). **Put the values that `apply`
     /// captures into the name,** unless the query has them. `apply` can get an event more than once, so it should change
-    /// nothing but the state. A state that does not survive the way through JSON is refused.
+    /// nothing but the state. A state that does not survive a JSON round trip is refused.
     #[track_caller]
     pub fn new(
         name: impl Into<String>,

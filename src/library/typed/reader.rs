@@ -12,6 +12,7 @@ use futures::StreamExt;
 
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::Matches;
+use crate::library::model::Beginning;
 use crate::library::read_stream::ReadStream;
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, RecordedEvent};
@@ -19,7 +20,8 @@ use crate::types::event::{Condition, Declined, Direction, EventRead, History, St
 
 /// The events that match a query, as a [`futures::Stream`]. It ends after its first error.
 ///
-/// Events are loaded in pages when the program asks for them. A reader that is not polled blocks no other call.
+/// Events are loaded in pages when the program asks for them. A reader that is not polled blocks no other call,
+/// but drop a follower before [`Leat::wait_until_idle`](crate::Leat::wait_until_idle).
 #[must_use = "a stream does nothing unless it is polled"]
 pub struct EventReader<E> {
     codec: Arc<Codec<E>>,
@@ -40,9 +42,10 @@ impl<E> EventReader<E> {
         codec: Arc<Codec<E>>,
         matches: Matches,
         read: &EventRead,
+        beginning: Beginning,
     ) -> EventResult<Self> {
         // With `after`, the service itself refuses a gap. A backward read meets the gap only at its end.
-        let needs_start = read.after.is_none();
+        let needs_start = read.after.is_none() && beginning == Beginning::Start;
         let is_backwards = read.direction == Direction::Backwards;
         if needs_start && !is_backwards {
             check_has_start(&matches)?;

@@ -9,6 +9,7 @@ use crate::library::command::Command;
 use crate::library::command_id::{CommandId, with_clear_last_tag};
 use crate::library::event_error::{CommandError, EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
+use crate::library::model::Beginning;
 use crate::library::subscription::{Subscriber, Subscription};
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
@@ -23,6 +24,8 @@ use crate::types::event::{Appended, Condition, EventRead, NewEvent};
 /// Queries name types as serde names the variants. A name that `E` lacks fails with [`EventError::BadQuery`].
 pub struct EventStream<E> {
     stream: Stream,
+    /// The first event that a read needs.
+    beginning: Beginning,
     pub(in crate::library) codec: Arc<Codec<E>>,
 }
 
@@ -32,6 +35,7 @@ impl<E: DomainEvent> EventStream<E> {
     pub fn new(leat: &Leat, basin: &str, stream: &str) -> Result<Self, EventError> {
         Ok(Self {
             stream: leat.basin(basin)?.stream(stream)?,
+            beginning: Beginning::Start,
             codec: Arc::new(Codec::new()?),
         })
     }
@@ -40,6 +44,14 @@ impl<E: DomainEvent> EventStream<E> {
     #[must_use]
     pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
         self.stream = self.stream.with_code_version(version);
+        self
+    }
+
+    /// Lets the reads of this handle leave out events that were trimmed or have expired. A model has
+    /// [its own setting](Model::beginning_at_oldest).
+    #[must_use]
+    pub fn reading_from_oldest(mut self) -> Self {
+        self.beginning = Beginning::Oldest;
         self
     }
 
@@ -168,13 +180,15 @@ impl<E: DomainEvent> EventStream<E> {
         condition: Option<Condition>,
     ) -> EventResult<Appended> {
         let events = events.into_iter().map(with_clear_last_tag).collect();
-        self.stream.append_as_given(events, condition).await
+        let appended = self.stream.append_as_given(events, condition).await;
+        self.stream.leat.announce_appends().await;
+        appended
     }
 
     /// Reads the events that match a query, including all that were acknowledged before.
     ///
     /// If events were trimmed or have expired, the read fails with [`Declined::EventsGone`](crate::Declined::EventsGone),
-    /// unless it begins [`after`](EventRead::after) them.
+    /// unless it begins [`after`](EventRead::after) them or the handle is [`reading_from_oldest`](Self::reading_from_oldest).
     pub async fn read(&self, read: impl Into<EventRead>) -> Result<EventReader<E>, EventError> {
         self.reader(read.into(), AtEnd::Stop).await
     }
@@ -197,7 +211,7 @@ impl<E: DomainEvent> EventStream<E> {
         let Stream { leat, target, .. } = &self.stream;
         let open = Matches::open(leat, leat.open_service()?, target, read.clone(), at_end);
         let matches = open.boxed().await?;
-        EventReader::new(self.codec.clone(), matches, &read)
+        EventReader::new(self.codec.clone(), matches, &read, self.beginning)
     }
 
     /// Erases the data of events for good, under all stored names of their types. See [`Stream::erase`].
@@ -219,7 +233,7 @@ impl<E: DomainEvent> EventStream<E> {
     ) -> Result<(), EventError> {
         subscription.query = self.codec.expand(&subscription.query)?;
         let subscriber = Subscriber::new(&self.stream, name)?;
-        subscriber.subscribe(&subscription).boxed().await
+        subscriber.subscribe(subscription).boxed().await
     }
 
     /// Deletes a subscription with its parked events, if it exists.
@@ -233,6 +247,7 @@ impl<E> Clone for EventStream<E> {
     fn clone(&self) -> Self {
         Self {
             stream: self.stream.clone(),
+            beginning: self.beginning,
             codec: self.codec.clone(),
         }
     }

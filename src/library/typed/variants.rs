@@ -76,13 +76,13 @@ pub(super) fn join<E: DeserializeOwned>(name: &str, data: &[u8]) -> Result<E, St
     }
     parse_with(data, |data| {
         let json = serde_json::to_string(&BTreeMap::from([(name, data)]));
-        parse(&json.expect("the only key is text"))
+        parse(&json.expect("the only key is text"), 1)
     })
 }
 
 /// Parses the data of an event. The error says what is wrong with the data.
 pub(super) fn parse_data<T: DeserializeOwned>(data: &[u8]) -> Result<T, String> {
-    parse_with(data, |data| parse(data.get()))
+    parse_with(data, |data| parse(data.get(), 0))
 }
 
 /// Passes data to `parse` if it is one JSON value. Missing data counts as `null`, or else as an object without fields.
@@ -98,13 +98,14 @@ fn parse_with<T>(data: &[u8], parse: impl Fn(&RawValue) -> Result<T, String>) ->
     }
 }
 
-/// Parses JSON. The error names the field, but not its value, which serde would quote.
-fn parse<T: DeserializeOwned>(json: &str) -> Result<T, String> {
+/// Parses JSON in which the data lies `depth` levels deep. The error names only the outermost field of the data,
+/// because values and the keys of inner maps can be personal data.
+fn parse<T: DeserializeOwned>(json: &str, depth: usize) -> Result<T, String> {
     let mut deserializer = serde_json::Deserializer::from_str(json);
     serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
-        let place = match error.path().iter().next() {
-            Some(_) => format!("`{}`", error.path()),
-            None => "the data".to_owned(),
+        let place = match error.path().iter().nth(depth) {
+            Some(field) => format!("its field `{field}`"),
+            None => "its data".to_owned(),
         };
         let full = error.inner().to_string();
         let message = full
@@ -114,7 +115,7 @@ fn parse<T: DeserializeOwned>(json: &str) -> Result<T, String> {
             return format!("{place} lacks the field {field}");
         }
         match message.rsplit_once(", expected ") {
-            Some((_, expected)) => format!("{place} should be {expected}"),
+            Some((_, expected)) => format!("{place} has a value that is not {expected}"),
             None => format!("{place} has a value that its type refuses"),
         }
     })
