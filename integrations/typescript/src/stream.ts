@@ -10,6 +10,7 @@
 import type { CommandClient } from "./commands/command.js";
 import { decide } from "./commands/decide.js";
 import { abortable } from "./common/iteration.js";
+import type { BySubject, ModelFor, OfType, Subject } from "./common/narrowing.js";
 import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
@@ -20,6 +21,8 @@ import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
 import { withFirstId, Writer } from "./events/append.js";
 import type { DeclaredEvents } from "./events/define.js";
 import { createLink } from "./events/links.js";
+import { checkTypedQuery } from "./events/matching.js";
+import type { Matching, TypedQuery } from "./events/matching.js";
 import { checkClientOptions, checkInterval, conditionOf, warnAboutUnknown } from "./events/options.js";
 import type { LenientMethod } from "./events/options.js";
 import { Reader, WAIT_SECS } from "./events/pages.js";
@@ -34,9 +37,10 @@ import { Watch } from "./models/watch.js";
 import { sqsHandler, WebhookHandlers } from "./reactions/handlers.js";
 import { Receiver, subscriptionsOf } from "./reactions/receiver.js";
 import { Subscriptions } from "./reactions/subscriptions.js";
+import { withTypeCheck } from "./reactions/type-check.js";
 import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHandler } from "./reactions/types.js";
 import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./reactions/types.js";
-import type { SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
+import type { ReactionContext, SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
 import { checkNotNested, OpenViews } from "./views/view.js";
 import type { EraseWithViewsOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
 
@@ -130,6 +134,28 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
+   * Returns the reads and `decide` for one query, with events that have only the types which the query names. It sends
+   * no request.
+   *
+   * @example
+   * const { event } = await shop.matching([{ types: ["registered"], tags: ["customer:ann"] }]).last();
+   * console.log(event?.data.email);
+   * @throws {TypeError} if the query is empty, or an item names no type.
+   */
+  matching<Type extends E["type"]>(query: TypedQuery<Type>): Matching<OfType<E, Type>, OnErased, In> {
+    checkTypedQuery(query);
+    const methods: Matching<E, OnErased, In> = {
+      read: (options) => this.read(query, options),
+      readBackwards: (options) => this.readBackwards(query, options),
+      last: (options) => this.last(query, options),
+      catchUp: (options) => this.catchUp(query, options),
+      follow: (options) => this.follow(query, options),
+      decide: (decision, options) => this.decide(query, decision, options),
+    };
+    return methods as unknown as Matching<OfType<E, Type>, OnErased, In>;
+  }
+
+  /**
    * Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has
    * saved. With `asOf`, it folds a state of the past from the first event, and does not keep it.
    *
@@ -139,7 +165,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {LeatError} with the codes of {@link read}, or `other_edition` if erasures keep changing its events.
    * @throws {TypeError} if the model is wrong, or its state does not survive JSON. An error of `apply` passes through.
    */
-  async state<State>(model: Model<State, E, OnErased>, options: StateOptions = {}): Promise<State> {
+  async state<State, Given = never>(
+    model: ModelFor<State, E, OnErased, Given>,
+    options: StateOptions = {},
+  ): Promise<State> {
     this.#warnAboutUnknown("state", options);
     const { states } = this.#client;
     const { asOf, signal } = options;
@@ -162,7 +191,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {LeatError} `authn` if the link has expired, `no_index`, and the codes of {@link read}.
    * @throws {TypeError} as {@link state} does, or at an unknown option. An error of `apply` passes through.
    */
-  watch<State>(model: Model<State, E, OnErased>, options: WatchOptions = {}): AsyncGenerator<State, void> {
+  watch<State, Given = never>(
+    model: ModelFor<State, E, OnErased, Given>,
+    options: WatchOptions = {},
+  ): AsyncGenerator<State, void> {
     return new Watch(this.#client, model, options).states() as AsyncGenerator<State, void>;
   }
 
@@ -344,6 +376,19 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     decision: Decision<ReadEvent<E, OnErased>[], In>,
     options?: DecideOptions,
   ): Promise<Appended | undefined>;
+  /**
+   * Takes any of the three forms, and also models that apply only the types of their queries.
+   *
+   * If no signature fits a call, the compiler reports the last one. This one accepts each right first argument, so the
+   * error names the mistake in the decision.
+   *
+   * @throws {LeatError} and the other errors of the three forms.
+   */
+  decide<State, States, Items, Queries extends Record<string, unknown>>(
+    subject: Subject<State, States, Items, Queries, E, OnErased>,
+    decision: Decision<BySubject<Items, Queries, State, States, ReadEvent<E, OnErased>[]>, In>,
+    options?: DecideOptions,
+  ): Promise<Appended | undefined>;
   async decide(
     subject: unknown,
     decision: Decision<never, In>,
@@ -401,6 +446,21 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   async receiveSqs(message: SqsMessage, options: ReceiveOptions): Promise<Delivery<E, OnErased>> {
     const envelope = this.#receiver.openMessage(message, subscriptionsOf("receiveSqs", options));
     return (await this.#receiver.resolve(envelope, options)) as Delivery<E, OnErased>;
+  }
+
+  /**
+   * Returns a reaction for a handler, whose function gets only events of these types. If the subscription sends another
+   * type, the reaction fails with `unknown_version`, so Leat retries that event and does not park it.
+   *
+   * @example
+   * shop.fetchHandler({ welcomes: shop.reaction(["registered"], ({ data }) => sendMail(data.email)) });
+   * @throws {TypeError} without a type or a function.
+   */
+  reaction<Type extends E["type"], Context = ReactionContext>(
+    types: readonly Type[],
+    react: (event: ReadEvent<OfType<E, Type>, OnErased>, context: Context) => unknown,
+  ): (event: ReadEvent<E, OnErased>, context: Context) => unknown {
+    return withTypeCheck(types, react);
   }
 
   /**
@@ -488,7 +548,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {TypeError} if the query matches every event, or at an unknown option.
    * @throws {LeatError} with the codes of {@link state}.
    */
-  link<State>(model: Model<State, E, OnErased>, options?: LinkOptions): Promise<Link>;
+  link<State, Given = never>(model: ModelFor<State, E, OnErased, Given>, options?: LinkOptions): Promise<Link>;
   async link(subject: unknown, options: LinkOptions = {}): Promise<Link> {
     if (!isModel(subject)) return createLink(this.#client, subject as Query, options);
     const { states } = this.#client;

@@ -66,7 +66,12 @@ export type Query<Type extends string = string> = readonly QueryItem<Type>[];
 /** Matches the events that have one of the `types` and all `tags`. */
 export type QueryItem<Type extends string = string> = { types?: readonly Type[]; tags?: readonly string[] };
 
-/** Folds the events of the type `E` that match a query into a `State`. */
+/**
+ * Folds the events of the type `E` that match a query into a `State`.
+ *
+ * `E` can be some of the events of a stream, such as `OfType<ShopEvent, "paid">`. Then give each item of the query its
+ * `types`, because an item without them also matches the other events, which the compiler does not notice.
+ */
 export type Model<State, E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Fold<
   State,
   E["type"],

@@ -1,9 +1,10 @@
 // Declares the types of events: their schemas, tags, versions and stored names.
 
+import type { FieldOf } from "../common/narrowing.js";
 import type { AnyEvent, DueTime } from "../common/types.js";
 import { checkOptions } from "../errors.js";
 
-const FIELDS = ["schema", "tags", "dueAt", "version", "upcast", "downcast", "storedAs"];
+const FIELDS = ["schema", "tags", "dueAt", "version", "versionSchemas", "upcast", "downcast", "storedAs"];
 
 /** A schema of Zod, Valibot, ArkType or any other library that follows https://standardschema.dev. */
 export type StandardSchema<Input = unknown, Output = Input> = {
@@ -31,8 +32,34 @@ type DataOf<Schema, Side extends "input" | "output", Otherwise> = Schema extends
 /** For each version, a function that takes its stored data, and returns that of the neighbouring version. */
 export type Casts = { readonly [version: number]: (data: Unchecked) => unknown };
 
-/** What `defineEvents` takes for one type of event. */
-export type EventDeclaration<Schema = unknown> = {
+/** A tuple of this length, with which the compiler can count. */
+type Tuple<Length, Items extends unknown[] = []> = `${Items["length"]}` extends `${Length & (number | string)}`
+  ? Items
+  : Tuple<Length, [...Items, unknown]>;
+
+type Neighbours<Version> = {
+  next: [...Tuple<Version>, unknown]["length"];
+  previous: Tuple<Version> extends [unknown, ...infer Rest] ? Rest["length"] : never;
+};
+
+/** The stored data of a version. `Versions` has no gap, so a neighbour that it lacks is the version of `Schema`. */
+type StoredData<Schema, Versions, Version> = DataOf<
+  Version extends keyof Versions ? Versions[Version] : Schema,
+  "input",
+  unknown
+>;
+
+/** Casts whose arguments and results follow from the schemas in `Versions`, as far as there are any. */
+type TypedCasts<Schema, Versions, Target extends "next" | "previous"> = undefined extends Versions
+  ? Casts
+  : Casts & {
+      readonly [Version in keyof Versions]?: (
+        data: StoredData<Schema, Versions, Version>,
+      ) => StoredData<Schema, Versions, Neighbours<Version>[Target]>;
+    };
+
+/** What `defineEvents` takes for one type of event. `Versions` is the type of its `versionSchemas`. */
+export type EventDeclaration<Schema = unknown, Versions = undefined> = {
   /**
    * Checks the data of each new and stored event. Its input is stored, and your code and `tags` get its output.
    *
@@ -49,17 +76,30 @@ export type EventDeclaration<Schema = unknown> = {
   dueAt?: (data: DataOf<Schema, "output", Unchecked>) => DueTime | undefined;
   /** The version that the client writes, and that `schema` describes. Default: 1. */
   version?: number;
+  /**
+   * The schemas of other versions, which must adjoin `version` without a gap. The compiler checks upcasters and
+   * downcasters with them, and the client checks the data before each cast. A cast still gets the stored data, without
+   * the defaults and transforms of the schema.
+   */
+  versionSchemas?: Versions & { readonly [version: number]: StandardSchema };
   /** `upcast[n]` turns the stored data of version n into that of version n + 1. */
-  upcast?: Casts;
+  upcast?: TypedCasts<Schema, Versions, "next">;
   /** `downcast[n]` turns version n into n - 1, so that this release can read what the next one writes. */
-  downcast?: Casts;
+  downcast?: TypedCasts<Schema, Versions, "previous">;
   /** The names in the stream, of which the first is written. Default: the name in the code. */
   storedAs?: readonly string[];
 };
 
+type AnyDeclaration = EventDeclaration<unknown, unknown>;
+
+/** The compiler infers one type parameter from each mapped type. */
+type WithVersions<Schemas, Versions> = {
+  [Name in keyof Schemas]: EventDeclaration<Schemas[Name], FieldOf<Versions, Name>>;
+} & { [Name in keyof Versions]: { versionSchemas?: Versions[Name] } };
+
 /** A declaration that has been checked, and has its defaults. */
-export type EventType = Required<Omit<EventDeclaration, "schema" | "tags" | "dueAt">> &
-  Pick<EventDeclaration, "schema" | "tags" | "dueAt"> & { name: string };
+export type EventType = Required<Omit<AnyDeclaration, "schema" | "tags" | "dueAt" | "versionSchemas">> &
+  Pick<AnyDeclaration, "schema" | "tags" | "dueAt" | "versionSchemas"> & { name: string };
 
 /** The option `events` of a client, which then reads events of the type `E`, and writes those of the type `In`. */
 export type DeclaredEvents<E extends AnyEvent = AnyEvent, In extends AnyEvent = E, OnErased = never> = {
@@ -112,11 +152,29 @@ type Written<Schemas> = {
 export function defineEvents<Schemas, Names extends string = never>(
   // If all declarations have only functions, the compiler infers nothing for `Schemas`, not even their names.
   declarations: Record<Names, unknown> & { [Name in keyof Schemas]: EventDeclaration<Schemas[Name]> },
-): DeclaredEvents<Read<Schemas & Record<Names, unknown>>, Written<Schemas & Record<Names, unknown>>> {
+): DeclaredEvents<Read<Schemas & Record<Names, unknown>>, Written<Schemas & Record<Names, unknown>>>;
+/**
+ * Declares types of events, of which some have `versionSchemas`. The compiler checks their upcasters and downcasters.
+ *
+ * @example
+ * const events = defineEvents({
+ *   deposited: {
+ *     schema: z.object({ cents: z.int() }),
+ *     version: 2,
+ *     versionSchemas: { 1: z.object({ euros: z.int() }) },
+ *     upcast: { 1: ({ euros }) => ({ cents: 100 * euros }) },
+ *   },
+ * });
+ * @throws {TypeError} if a declaration has an unknown or wrong field, a gap in its versions, or the name of another.
+ */
+export function defineEvents<Schemas, Names extends string = never, Versions = unknown>(
+  declarations: Record<Names, unknown> & WithVersions<Schemas, Versions>,
+): DeclaredEvents<Read<Schemas & Record<Names, unknown>>, Written<Schemas & Record<Names, unknown>>>;
+export function defineEvents(declarations: object): Pick<DeclaredEvents, "declared"> {
   if (typeof declarations !== "object" || declarations === null || Array.isArray(declarations)) {
     throw new TypeError("defineEvents needs an object with a declaration for the name of each type.");
   }
-  const entries = Object.entries(declarations) as [string, EventDeclaration][];
+  const entries = Object.entries(declarations) as [string, AnyDeclaration][];
   const declared = entries.map(([name, declaration]) => checkDeclaration(name, declaration));
   const names = declared.flatMap(({ name, storedAs }) => [...new Set([name, ...storedAs])]);
   const shared = names.find((name, index) => names.indexOf(name) < index);
@@ -126,7 +184,7 @@ export function defineEvents<Schemas, Names extends string = never>(
   return { declared };
 }
 
-function checkDeclaration(name: string, declaration: EventDeclaration): EventType {
+function checkDeclaration(name: string, declaration: AnyDeclaration): EventType {
   const title = `The declaration of ${JSON.stringify(name)}`;
   if (isSchema(declaration)) throw new TypeError(`${title} is a schema. Write { schema: … }.`);
   checkOptions(title, declaration, FIELDS);
@@ -134,7 +192,7 @@ function checkDeclaration(name: string, declaration: EventDeclaration): EventTyp
   const invalid = (rule: string) => new TypeError(`${title} is wrong: ${rule}.`);
   // An import that has not been initialised yet would otherwise switch the check off.
   if ("schema" in declaration && !isSchema(schema)) throw invalid("schema must be a Standard Schema");
-  if (schema && "async" in schema && schema.async === true) throw invalid("schema must not be asynchronous");
+  if (schema && isAsynchronous(schema)) throw invalid("schema must not be asynchronous");
   if (tags !== undefined && !isSynchronous(tags)) throw invalid("tags must be a function that returns an array");
   if (dueAt !== undefined && !isSynchronous(dueAt)) throw invalid("dueAt must be a function that returns a time");
   if (!Number.isSafeInteger(version) || version < 1) throw invalid("version must be a whole number of at least 1");
@@ -148,12 +206,24 @@ function checkDeclaration(name: string, declaration: EventDeclaration): EventTyp
   if (!isChain(downcast, version, 1)) {
     throw invalid(`downcast needs a synchronous function for each version from ${version + 1} to its last one`);
   }
+  const { versionSchemas = {} } = declaration;
+  if (typeof versionSchemas !== "object" || versionSchemas === null || isSchema(versionSchemas)) {
+    throw invalid("versionSchemas must be an object with a schema for each version, such as { 1: schema }");
+  }
+  for (const [key, other] of Object.entries(versionSchemas)) {
+    const field = `versionSchemas[${key}]`;
+    if (!isSchema(other) || isAsynchronous(other)) throw invalid(`${field} must be a synchronous Standard Schema`);
+    if (!(key in upcast || key in downcast)) throw invalid(`${field} needs an upcast or downcast for that version`);
+    const target = Number(key) + (key in upcast ? 1 : -1);
+    if (target !== version && !versionSchemas[target]) throw invalid(`${field} needs versionSchemas[${target}], too`);
+  }
   return {
     name,
     schema,
     tags,
     dueAt,
     version,
+    versionSchemas: { ...versionSchemas },
     upcast: { ...upcast },
     downcast: { ...downcast },
     storedAs: [...storedAs],
@@ -169,6 +239,10 @@ function isChain(casts: Casts, version: number, step: 1 | -1): boolean {
 
 function isSchema(value: unknown): boolean {
   return typeof (value as StandardSchema | undefined)?.["~standard"]?.validate === "function";
+}
+
+function isAsynchronous(schema: StandardSchema): boolean {
+  return "async" in schema && schema.async === true;
 }
 
 function isSynchronous(value: unknown): boolean {

@@ -11,7 +11,7 @@ const CLOCK_READS_MAX = 200_000;
 /** The output of a schema, or why there is none. `fault` has no data. */
 type Parsed = { value: unknown; fault?: undefined } | { fault: string; issues?: readonly SchemaIssue[] };
 
-export function parse({ schema }: EventType, data: unknown): Parsed {
+export function parse({ schema }: Pick<EventType, "schema">, data: unknown): Parsed {
   if (!schema) return { value: data };
   let result: ReturnType<(typeof schema)["~standard"]["validate"]>;
   try {

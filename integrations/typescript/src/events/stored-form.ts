@@ -81,7 +81,7 @@ export class Declarations {
     const matched = this.#matching(query);
     const types = matched.map((type) => JSON.stringify(signatureOf(type)));
     const casts = matched.flatMap(({ upcast, downcast }) => Object.values({ ...upcast, ...downcast }));
-    const schemas = matched.map(({ schema }) => `schema ${hashSchema(schema)}`);
+    const schemas = matched.flatMap(schemasOf).map((schema) => `schema ${hashSchema(schema)}`);
     // The result of a client that delivers undeclared events can contain some.
     const isOpen = itemsOf(query).some((item) => !item.types?.length || !item.types.every((name) => this.has(name)));
     if (isOpen && this.#undeclared === "error") types.push("no others");
@@ -264,7 +264,7 @@ export class Declarations {
 }
 
 /** Returns a copy of the stored data in the version that the declaration writes. */
-function cast({ schema, version, upcast, downcast }: EventType, stored: Found): unknown {
+function cast({ schema, version, versionSchemas, upcast, downcast }: EventType, stored: Found): unknown {
   const text = stored.metadata?.[VERSION_KEY] ?? "1";
   const isNumber = /^[1-9]\d*$/.test(text);
   const storedVersion = Number(text);
@@ -280,6 +280,7 @@ function cast({ schema, version, upcast, downcast }: EventType, stored: Found): 
   }
   let data = copyOf(stored.data);
   for (let from = storedVersion; from !== version; from += step) {
+    checkVersion(versionSchemas?.[from], from, stored, data);
     try {
       const result = casts[from]!(data);
       if (result === undefined && data !== undefined) throw new TypeError("It has returned nothing.");
@@ -291,6 +292,17 @@ function cast({ schema, version, upcast, downcast }: EventType, stored: Found): 
     }
   }
   return data;
+}
+
+/** Checks the data that a cast will get, if its version has a schema. That gets a copy, because it may change it. */
+function checkVersion(schema: EventType["schema"], version: number, stored: Found, data: unknown): void {
+  const parsed = schema && parse({ schema }, copyOf(data));
+  if (parsed?.fault === undefined) return;
+  throw withIssues(badEvent(stored, `in version ${version} ${parsed.fault}`), parsed.issues);
+}
+
+function schemasOf({ schema, versionSchemas = {} }: EventType): EventType["schema"][] {
+  return [schema, ...Object.values(versionSchemas)];
 }
 
 /**
