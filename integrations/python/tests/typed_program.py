@@ -6,7 +6,18 @@ from typing import Any, assert_type
 
 from pydantic import BaseModel
 
-from leat_events import Appended, AsyncEventStream, Batch, Event, EventStream, Model, StoredEvent, event_type, sqlite
+from leat_events import (
+    Appended,
+    AsyncEventStream,
+    Batch,
+    Event,
+    EventStream,
+    Model,
+    ReactionContext,
+    StoredEvent,
+    event_type,
+    sqlite,
+)
 
 
 @dataclass
@@ -63,6 +74,17 @@ def blocking(stream: EventStream) -> None:
     stream.append([TICKETS.event(Booked(1)), Event("plain", data={"a": 1})])
     stream.append([BOOKED.event(Cancelled(reason="ill"))])  # type: ignore[arg-type]
     stream.decide(SEATS, book)  # type: ignore[arg-type]
+
+
+def mail(event: StoredEvent[Booked], context: ReactionContext) -> None:
+    print(event.data.seat, context.attempt)
+
+
+def reacting(stream: EventStream) -> None:
+    stream.wsgi_handler({"mails": BOOKED.reaction(mail)})
+    stream.wsgi_handler({"mails": BOOKED.reaction(lambda event, _: assert_type(event.data, Booked))})
+    stream.wsgi_handler({"mails": BOOKED.reaction(lambda _, context: assert_type(context, ReactionContext))})
+    TICKETS.reaction(mail)  # type: ignore[arg-type]
 
 
 async def book(seats: int) -> list[Event]:

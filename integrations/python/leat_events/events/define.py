@@ -10,6 +10,7 @@ from .declared_type import Casts, Declared, refusal
 from .event_json import has_data
 from .stored_form import Declarations, read_as
 
+C = TypeVar("C")
 E = TypeVar("E")
 F = TypeVar("F")
 
@@ -25,6 +26,26 @@ class DeclaredQuery(TypedQuery[E]):
             return NotImplemented
         types = self.types | other.types
         return DeclaredQuery([*self.items, *other.items], types.decode, [*self.classes, *other.classes], types=types)
+
+
+@dataclass(frozen=True)
+class TypedReaction(Generic[C]):
+    """A reaction that takes only some types. `C` is the type of its context.
+
+    Another release or an operator can change the query of a subscription. An event of another type is then not at
+    fault, and skipping it would lose it. So the reaction fails with `unknown_version`, at which Leat parks nothing.
+    """
+
+    types: "EventTypes[Any]"
+    react: Callable[[StoredEvent, C], object]
+
+    def __call__(self, event: StoredEvent, context: C) -> object:
+        if self.types.declarations.named(event.type) is None:
+            names = [one.name for one in self.types.declarations.all]
+            fact = f"has the type {event.type!r}, but its reaction takes only {names}"
+            remedy = "Deploy a reaction for that type, or change the query of the subscription"
+            raise refusal("unknown_version", event, f"{fact}. {remedy}")
+        return self.react(self.types.decode(event), context)
 
 
 class EventTypes(Generic[E]):
@@ -80,6 +101,16 @@ class EventTypes(Generic[E]):
             ENROLLED.query("course:art") | ENROLLED.query("student:ann")
         """
         return DeclaredQuery([self.item(*tags)], self.decode, list(self._by_class), types=self)
+
+    def reaction(self, react: Callable[[StoredEvent[E], C], object]) -> Callable[[StoredEvent, C], object]:
+        """A reaction for a handler, whose function gets only events of these types, with instances as their data.
+
+        If the subscription sends another type, it fails with `unknown_version`, so Leat retries and parks nothing.
+
+        Example:
+            shop.wsgi_handler({"welcomes": REGISTERED.reaction(lambda event, _: send_mail(event.data.email))})
+        """
+        return TypedReaction(self, react)
 
     def decode(self, event: StoredEvent) -> StoredEvent[E]:
         """Gives an event in its stored form an instance as its data. An erased one keeps `None`.

@@ -21,6 +21,7 @@ from ..common.runtime import Background
 from ..common.types import StoredEvent
 from ..errors import LeatError
 from ..events.annotations import check_annotation
+from ..events.define import TypedReaction
 from ..events.routes import Routes, log
 from ..http.api import Json
 from .answers import (
@@ -284,6 +285,8 @@ class Reactor:
                 call.raise_if_ended()
 
     def _check_reaction(self, reaction: Reaction, what: str) -> None:
+        if isinstance(reaction, TypedReaction):
+            reaction = reaction.react
         if not callable(reaction):
             raise TypeError(f"{what} must be a function, but is {reaction!r}")
         if inspect.isgeneratorfunction(reaction) or inspect.isasyncgenfunction(reaction):
