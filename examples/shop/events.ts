@@ -6,6 +6,7 @@ import * as z from "zod";
 
 const Price = z.object({ cents: z.int(), currency: z.string() });
 const Sale = z.object({ order: z.string(), show: z.string(), customer: z.string(), price: Price });
+const Show = z.object({ show: z.string(), seats: z.int() });
 const Start = z.object({ show: z.string(), startsAt: z.iso.datetime() });
 const Reminder = Sale.extend(Start.shape);
 export type Price = z.infer<typeof Price>;
@@ -21,10 +22,11 @@ const sale = {
 export const events = defineEvents({
   registered: { schema: z.object({ email: z.string() }) },
   scheduled: {
-    schema: z.object({ show: z.string(), seats: z.int(), price: Price }),
+    schema: Show.extend({ price: Price }),
     tags: ({ show }) => [`show:${show}`],
     version: 2,
-    upcast: { 1: ({ cents, ...rest }) => ({ price: { cents, currency: "EUR" }, ...rest }) },
+    versionSchemas: { 1: Show.extend({ cents: z.int() }).or(Show.extend({ price: Price })) },
+    upcast: { 1: (old) => ("price" in old ? old : { ...old, price: { cents: old.cents, currency: "EUR" } }) },
   },
   ordered: sale,
   paid: sale,

@@ -2,7 +2,7 @@
 
 import { once } from "node:events";
 import { BadEventError, UnavailableError } from "leat-events";
-import type { Reactions, Target } from "leat-events";
+import type { OfType, Reactions, Target } from "leat-events";
 import { cancelIfUnpaid } from "./commands.ts";
 import type { Sale, Shop, ShopEvent, Start } from "./events.ts";
 import { codesOf, isRefusedAddress } from "./mail-errors.ts";
@@ -14,7 +14,7 @@ const MAIL_TIMEOUT_MS = 10_000;
 export type SendMail = (mail: { to: string; text: string; idempotencyKey: string; signal?: AbortSignal }) => unknown;
 
 /** A text, and the event that says that it was sent. */
-type Letter = { text: string; receipt: Extract<ShopEvent, { type: "mailed" | "reminded" }> & { id: string } };
+type Letter = { text: string; receipt: OfType<ShopEvent, "mailed" | "reminded"> & { id: string } };
 
 export async function subscribe(shop: Shop, target: Target, payWithinMs = 15 * 60_000): Promise<void> {
   await shop.subscribe("mails", { ...target, query: [{ types: ["paid"] }], parkAfter: 5 });
@@ -25,12 +25,11 @@ export async function subscribe(shop: Shop, target: Target, payWithinMs = 15 * 6
 
 export function reactions(shop: Shop, sendMail: SendMail): Reactions<ShopEvent> {
   return {
-    mails: ({ type, data }, { signal }) => type === "paid" && mailTicket(shop, data, sendMail, signal),
-    deadlines: ({ type, data }) => type === "ordered" && cancelIfUnpaid(shop, data),
-    async reminders({ type, data }, { signal }) {
-      if (type === "announced") await listGuests(shop, data);
-      if (type === "reminder-due") await remind(shop, data, sendMail, signal);
-    },
+    mails: shop.reaction(["paid"], ({ data }, { signal }) => mailTicket(shop, data, sendMail, signal)),
+    deadlines: shop.reaction(["ordered"], ({ data }) => cancelIfUnpaid(shop, data)),
+    reminders: shop.reaction(["announced", "reminder-due"], ({ type, data }, { signal }) =>
+      type === "announced" ? listGuests(shop, data) : remind(shop, data, sendMail, signal),
+    ),
   };
 }
 
@@ -44,8 +43,8 @@ async function mailTicket(shop: Shop, sale: Sale, sendMail: SendMail, call?: Abo
 
 async function remind(shop: Shop, data: Sale & Start, sendMail: SendMail, call?: AbortSignal): Promise<void> {
   // The show may have been moved during an outage of the mail service.
-  const { event: latest } = await shop.last([{ types: ["announced"], tags: [`show:${data.show}`] }]);
-  if (latest?.type !== "announced" || latest.data.startsAt !== data.startsAt) return;
+  const { event: latest } = await shop.matching([{ types: ["announced"], tags: [`show:${data.show}`] }]).last();
+  if (latest?.data.startsAt !== data.startsAt) return;
   const receipt = { type: "reminded", id: `reminded:${data.order}:${data.startsAt}`, data } as const;
   const { events } = await shop.read([{ types: ["reminded"], tags: [`order:${data.order}`] }]);
   if (events.some(({ id }) => id === receipt.id)) return;
@@ -54,9 +53,9 @@ async function remind(shop: Shop, data: Sale & Start, sendMail: SendMail, call?:
 
 async function send(shop: Shop, { text, receipt }: Letter, sendMail: SendMail, call?: AbortSignal): Promise<void> {
   const { id, data } = receipt;
-  const { event } = await shop.last([{ types: ["registered"], tags: [`customer:${data.customer}`] }]);
+  const { event } = await shop.matching([{ types: ["registered"], tags: [`customer:${data.customer}`] }]).last();
   // A customer who was forgotten has no address.
-  if (event?.type !== "registered") return;
+  if (!event) return;
   // A service that hangs must be reported while Leat still waits, or the event would get the blame.
   const timeout = AbortSignal.timeout(MAIL_TIMEOUT_MS);
   const signal = call ? AbortSignal.any([call, timeout]) : timeout;

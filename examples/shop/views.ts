@@ -2,6 +2,7 @@
 
 import { DummyDriver, Kysely, SqliteAdapter, SqliteIntrospector, SqliteQueryCompiler } from "kysely";
 import type { Compilable } from "kysely";
+import type { OfType } from "leat-events";
 import { view } from "leat-events/sqlite";
 import type { Db } from "leat-events/sqlite";
 import type { Price, Shop, ShopEvent } from "./events.ts";
@@ -10,13 +11,12 @@ export type Customer = { customer: string; email: string };
 export type Spending = { customer: string } & Price;
 export type Revenue = { show: string; tickets: number } & Price;
 
-export const customers = view<ShopEvent>({
+export const customers = view<OfType<ShopEvent, "registered">>({
   name: "customers",
   version: 1,
   query: [{ types: ["registered"] }],
   schema: "CREATE VIRTUAL TABLE customers USING fts5 (customer, email)",
-  apply(db, { type, position, tags, data }) {
-    if (type !== "registered") return;
+  apply(db, { position, tags, data }) {
     const customer = tags.find((tag) => tag.startsWith("customer:"))?.slice("customer:".length) ?? "";
     db.prepare("INSERT INTO customers (rowid, customer, email) VALUES (?, ?, ?)").run(position, customer, data.email);
   },
@@ -30,15 +30,14 @@ export function search(shop: Shop, text: string): Promise<Customer[]> {
 }
 
 /** It needs no `erase`, because the shop erases no sales. If somebody does, the view is built again. */
-export const spending = view<ShopEvent>({
+export const spending = view<OfType<ShopEvent, "paid">>({
   name: "spending",
   version: 1,
   query: [{ types: ["paid"] }],
   schema: `
     CREATE TABLE spending (customer TEXT, currency TEXT, cents INTEGER, PRIMARY KEY (customer, currency));
     CREATE INDEX by_cents ON spending (currency, cents DESC, customer)`,
-  apply(db, { type, data }) {
-    if (type !== "paid") return;
+  apply(db, { data }) {
     const sql = "INSERT INTO spending VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET cents = cents + excluded.cents";
     db.prepare(sql).run(data.customer, data.price.currency, data.price.cents);
   },
@@ -64,13 +63,12 @@ function run<Row>(db: Db, statement: Compilable<Row>): Row[] {
   return db.prepare(sql).all(...(parameters as (string | number)[])) as Row[];
 }
 
-export const revenue = view<ShopEvent>({
+export const revenue = view<OfType<ShopEvent, "paid">>({
   name: "revenue",
   version: 1,
   query: [{ types: ["paid"] }],
   schema: "CREATE TABLE revenue (show TEXT PRIMARY KEY, tickets INTEGER, cents INTEGER, currency TEXT)",
-  apply(db, { type, data }) {
-    if (type !== "paid") return;
+  apply(db, { data }) {
     const { cents, currency } = data.price;
     const statement = builder
       .insertInto("revenue")
