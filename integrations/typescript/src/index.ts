@@ -9,6 +9,6 @@ export type { Matching, TypedQuery } from "./events/matching.js";
 export { capacity } from "./models/model.js";
 export { BadEventError, UnavailableError } from "./reactions/answers.js";
 export { EventStream } from "./stream.js";
-export type { ModelFor, OfType } from "./common/narrowing.js";
+export type * from "./common/narrowing.js";
 export type * from "./common/types.js";
 export type { EraseWithViewsOptions, SelectOptions, View, ViewDefinition, ViewStatus } from "./views/view.js";

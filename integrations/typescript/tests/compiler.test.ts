@@ -8,8 +8,15 @@ import { test } from "node:test";
 const FOLDER = new URL("../compiler/", import.meta.url);
 const TSC = "../../node_modules/typescript/bin/tsc";
 
-const { stdout, stderr } = spawnSync(process.execPath, [TSC, "--pretty", "false"], { cwd: FOLDER, encoding: "utf8" });
-const errors = stdout.split(/\n(?=\S)/).map((text) => ({ text, line: Number(/^mistakes\.ts\((\d+)/.exec(text)?.[1]) }));
+function messagesOf(project: string): string {
+  const command = [TSC, "--pretty", "false", "--project", project];
+  const { stdout, stderr } = spawnSync(process.execPath, command, { cwd: FOLDER, encoding: "utf8" });
+  return stdout + stderr;
+}
+
+const errors = messagesOf("tsconfig.json")
+  .split(/\n(?=\S)/)
+  .map((text) => ({ text, line: Number(/^mistakes\.ts\((\d+)/.exec(text)?.[1]) }));
 const lines = readFileSync(new URL("mistakes.ts", FOLDER), "utf8").split("\n");
 const mistakes = lines.flatMap((text, index) => {
   const pattern = /^\/\/ error: (.+)/.exec(text)?.[1];
@@ -17,9 +24,7 @@ const mistakes = lines.flatMap((text, index) => {
 });
 
 test("released and narrowed programs compile", () => {
-  assert.equal(stderr, "");
-  const others = errors.filter(({ line }) => !(line > mistakes[0]!.line));
-  assert.equal(others.map(({ text }) => text).join("\n"), "");
+  assert.equal(messagesOf("tsconfig.valid.json"), "");
 });
 
 for (const [index, { pattern, line }] of mistakes.entries()) {

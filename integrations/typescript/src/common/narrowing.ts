@@ -3,6 +3,8 @@
 // Narrowing can break a program, because the compiler refuses a comparison with a type that cannot arrive. So a plain
 // query, and a model that is written inside a call, keep the union of all events. The types here only let further
 // programs compile. tests/compiler has the programs that must compile, and the messages for those that must not.
+//
+// The package exports all that this file exports, because a user's declaration files must be able to name these types.
 
 import type { AnyEvent, Fold, Model, Query, ReadEvent } from "./types.js";
 

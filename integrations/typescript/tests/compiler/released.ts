@@ -40,6 +40,9 @@ typeOf(ofState[0]).is<Model<unknown, ShopEvent>>(true);
 shop.decide(...ofDecide);
 shop.decide.call(shop, [{ types: ["paid"] }], (events) => events);
 
+// With the option `declaration`, the package must export each type in these signatures.
+export const bound = { decide: shop.decide.bind(shop), state: shop.state.bind(shop), link: shop.link.bind(shop) };
+
 // Generic wrappers, test doubles and subclasses.
 export async function run<State, E extends AnyEvent>(stream: EventStream<E>, model: Model<State, E>): Promise<State> {
   await stream.decide(model, () => []);
