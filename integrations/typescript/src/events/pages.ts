@@ -135,10 +135,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const ahead = new ReadAhead(LARGE_PAGE_EVENTS);
     let cursor = checkCursor(after);
     // The first request does not wait, so that a wrong cursor is noticed at once.
-    let next: PageOptions = {};
+    let next = () => this.page(query, cursor, { signal, ahead });
     try {
       for (;;) {
-        const page = await this.page(query, cursor, { ...next, signal, ahead });
+        const page = await next();
         for (const batch of batchesOf(page)) {
           signal?.throwIfAborted();
           yield batch;
@@ -146,7 +146,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
         if (!page.has_more && !waitSecs && !intervalMs) return;
         if (!page.has_more && intervalMs) await pause(intervalMs, signal);
         cursor = { position: page.head, history: page.history };
-        next = page.has_more ? { limit: LARGE_PAGE_EVENTS } : { waitSecs };
+        next = page.has_more
+          ? () => this.page(query, cursor, { limit: LARGE_PAGE_EVENTS, signal, ahead })
+          : () => this.pageAtEnd(query, cursor, { waitSecs, signal, ahead });
       }
     } finally {
       ahead.cancel();
@@ -158,6 +160,14 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const page = (await (options.answer ?? this.#fetchPage(query, cursor, options))) as Page<E>;
     if (!options.mayBeginLate || cursor.position !== null) this.#checkContinues(page, cursor);
     return page;
+  }
+
+  /** Returns the next page of a follower that has reached the end of the stream. In a browser, `Tab` schedules it. */
+  pageAtEnd(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    const { tab } = this.#connection;
+    if (!tab) return this.page(query, cursor, options);
+    // A prefetch would outlive the signal that the tab makes for this request.
+    return tab.follow(options, (timing) => this.page(query, cursor, { ...options, ...timing, ahead: undefined }));
   }
 
   /** Returns the event at a position, also if it is erased or lost. */

@@ -15,6 +15,7 @@ import { CurrentLink } from "./link.js";
 import { LongPoll, WaitLimit } from "./long-poll.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
 import { describeBody, isRedirect, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
+import { Tab } from "./tab.js";
 import { noteThrottling } from "./throttling.js";
 
 /** What ends the requests of a call early. */
@@ -61,6 +62,8 @@ const LOOPBACK_HOST = /^(localhost|127(\.\d+){3}|\[::1\])$/;
 export class Connection {
   readonly timeoutMs: number;
   readonly link: CurrentLink;
+  /** The tab in which the client runs, if it is in a browser. */
+  readonly tab: Tab | undefined;
   readonly #url: string;
   readonly #headers: Headers;
   readonly #headersOfLargePage: Headers;
@@ -80,6 +83,7 @@ export class Connection {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
     }
     this.link = new CurrentLink(options);
+    this.tab = Tab.of(options);
     this.#outages = new OutageWarning(timeoutMs, (error) => (isTemporary(error) ? messageOf(error) : undefined));
     this.#url = url.replace(/\/+$/, "");
     this.#headers = new Headers(accessToken ? { authorization: `Bearer ${accessToken}` } : {});

@@ -85,6 +85,7 @@ export class Watch {
         const pauseMs = Math.max(Math.min(FIRST_PAUSE_MS * 2 ** failures, PAUSE_MS_MAX), pauseMsMin);
         failures++;
         await pause(pauseMs * (0.5 + Math.random()), signal);
+        await this.#client.connection.tab?.untilShown(signal);
       }
     }
     if (failures > 0 && !signal.aborted) await onOnline?.();
@@ -111,7 +112,7 @@ export class Watch {
   ): Promise<Page | undefined> {
     const options = { since: mark, waitSecs, signal, mayBeginLate: true, isSingleAttempt: true };
     try {
-      return await this.#client.reader.page(this.#model.query, cursor, options);
+      return await this.#client.reader.pageAtEnd(this.#model.query, cursor, options);
     } catch (error) {
       if ([...CURSOR_CODES, "unknown_mark"].some((code) => hasCode(error, code))) return undefined;
       throw error;
