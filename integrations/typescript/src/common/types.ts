@@ -230,6 +230,8 @@ export type Options<OnErased extends "deliver" = never> = {
    * returns `null`, as for a user who has signed out, the refusal of Leat is final.
    */
   renewLink?: () => Promise<{ link: string; start?: string | null } | null>;
+  /** What `watch` and `follow` do while their tab of a browser is hidden. Default: `pause`. */
+  whileHidden?: "pause" | "continue";
   /**
    * A failing request is repeated for this long, and one attempt may take half of it. The time for which a command has
    * waited for others counts. Default: 30,000.

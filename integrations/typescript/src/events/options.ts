@@ -17,7 +17,7 @@ const INTERVAL_MS_MAX = 86_400_000;
 const KNOWN = {
   EventStream: [
     ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "start", "renewLink", "events", "metadata"],
-    ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch"],
+    ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch", "whileHidden"],
   ],
   setUp: [],
   read: [...PAST, "limit", "signal"],
