@@ -12,6 +12,7 @@ const FOLDER: &str = "tests/conformance/examples";
 const ORDERS_STEPS: usize = 18;
 const CHAT_STEPS: usize = 6;
 const LIVE_STEPS: usize = 7;
+const LISTS_STEPS: usize = 8;
 
 /// A script that runs this example.
 fn script(name: &str, example: &str) -> Command {
@@ -52,12 +53,22 @@ fn the_chat_continues_its_answers_when_processes_are_killed() {
     run(script, CHAT_STEPS);
 }
 
-#[test]
-fn a_live_page_reads_only_new_events_and_outlasts_outages() {
+/// A script that bundles the client for TypeScript into a page.
+fn script_with_client(name: &str) -> Command {
     let client = concat!(env!("CARGO_MANIFEST_DIR"), "/integrations/typescript");
-    let mut script = script("live.mjs", "integrations/typescript");
+    let mut script = script(name, "integrations/typescript");
     script
         .env("LEAT_CLIENT", client)
         .env("LEAT_CHROMIUM", tools::chromium());
-    run(script, LIVE_STEPS);
+    script
+}
+
+#[test]
+fn a_live_page_reads_only_new_events_and_outlasts_outages() {
+    run(script_with_client("live.mjs"), LIVE_STEPS);
+}
+
+#[test]
+fn a_list_in_react_keeps_twenty_watches_current() {
+    run(script_with_client("lists.mjs"), LISTS_STEPS);
 }
