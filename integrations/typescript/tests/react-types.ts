@@ -20,6 +20,7 @@ if (status === "failed") void (error satisfies Error);
 void state.length;
 
 void (useWatch(pending, cents).state satisfies number | undefined);
+void (useWatch(bank, cents).state satisfies number | undefined);
 useWatch(bank, capacity({ types: ["paid"] }, 10));
 useWatch(pending, { name: "sum", query: [], initial: 0, apply: (sum, { data }) => sum + data.cents });
 

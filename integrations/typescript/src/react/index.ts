@@ -8,7 +8,8 @@
 
 import { useEffect, useMemo, useRef, useState } from "react";
 import { isObject } from "../common/json-values.js";
-import type { AnyEvent, Model, WatchOptions } from "../common/types.js";
+import type { ModelFor } from "../common/narrowing.js";
+import type { AnyEvent, WatchOptions } from "../common/types.js";
 import { checkOptions } from "../errors.js";
 import { checkModel } from "../models/model.js";
 import { encodeState } from "../models/state-json.js";
@@ -45,14 +46,17 @@ const DISCARDED_RESULTS_MAX = 10;
  * const { status, state, error } = useWatch(bank, wallet(owner), { intervalMs: 5_000 });
  * @throws {TypeError} if the model is malformed, or at an unknown option. Errors of the watch are returned in `error`.
  */
-export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", In extends AnyEvent>(
+export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", In extends AnyEvent, Given = never>(
   stream: EventStream<E, OnErased, In> | null | undefined,
-  model: Model<State, FromClient<E>, FromClient<OnErased>>,
+  model: ModelFor<State, FromClient<E>, FromClient<OnErased>, Given>,
   options: UseWatchOptions = {},
 ): Watched<State> {
   checkOptions("useWatch", options, ["intervalMs"]);
   const { intervalMs } = options;
-  const watch = useMemo(() => stream && ((all: WatchOptions) => stream.watch(model, all)), [stream, keyOf(model)]);
+  const watch = useMemo(
+    () => stream && ((all: WatchOptions) => stream.watch<State, Given>(model, all)),
+    [stream, keyOf(model)],
+  );
   const [latest, setLatest] = useState<{ watch: unknown; watched: Watched<State> }>();
 
   useEffect(() => {
