@@ -54,6 +54,57 @@ browserTest("the search finds the manual and each reference", async (page) => {
   }
 });
 
+// Checks for each query that one of the first five results leads to the page.
+async function assertFinds(page, path, queries) {
+  const results = page.locator('ol a[href*="?h="]');
+  await page.goto("index.html");
+  await page.locator(".md-search__button").click();
+  for (const query of queries) {
+    await page.getByRole("combobox").clear();
+    await results.first().waitFor({ state: "detached" });
+    await page.getByRole("combobox").fill(query);
+    await results
+      .first()
+      .waitFor()
+      .catch(() => assert.fail(`"${query}" finds nothing`));
+    const found = await results.evaluateAll((links) => links.slice(0, 5).map((link) => link.pathname));
+    assert.ok(
+      found.some((name) => name.endsWith(path)),
+      `"${query}" finds ${found}`,
+    );
+  }
+}
+
+browserTest("the search finds the remedy for each error code", async (page) => {
+  const cells = read("docs/troubleshooting.html").match(/<tr>\s*<td>.*/g);
+  const codes = cells.join().match(/(?<=<code>)\w+/g);
+  assert.ok(codes.includes("id_in_use"));
+  await assertFinds(page, "docs/troubleshooting.html", codes);
+});
+
+browserTest("the search finds the terms of other event stores", async (page) => {
+  await assertFinds(page, "docs/terms.html", [
+    "CQRS",
+    "ConcurrencyException",
+    "DLQ",
+    "WrongExpectedVersion",
+    "category",
+    "causation id",
+    "consumer lag",
+    "decider",
+    "deduplication",
+    "eventual consistency",
+    "expectedRevision",
+    "materialized view",
+    "multi-tenancy",
+    "outbox",
+    "schema registry",
+    "subscribeToAll",
+    "time travel",
+    "tracking token",
+  ]);
+});
+
 browserTest("the choice of a language holds on the next page", async (page) => {
   const [first, second] = pagesWith('class="tabbed-set');
   await page.goto(first);
