@@ -8,8 +8,12 @@ from leat_events import AsyncEventStream
 from events import SHOP
 from reactions import Mail
 
+# The name of a basin has 8 to 48 lowercase letters, digits and hyphens, and no hyphen at either end.
 BASIN = "python-ticket-shop"
 STREAM = "shop"
+
+SECONDS_TO_PAY = float(os.environ.get("SECONDS_TO_PAY", "900"))
+"""The time after which an unpaid order is cancelled."""
 
 
 def connect(url: str, token: str | None = None, timeout: float = 30) -> AsyncEventStream:

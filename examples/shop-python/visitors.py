@@ -1,5 +1,7 @@
 """The routes for everybody: the shows, and the visitor's own orders."""
 
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Annotated
 
 from fastapi import APIRouter, Depends, HTTPException, Query, Request, Response
@@ -11,6 +13,7 @@ from forms import Email, Id, Name, PathId
 from models import Order, seats_of
 from pages import PAGE_ORDERS, PROGRAMME, link_to, orders_of
 from rendering import page, redirect
+from services import SECONDS_TO_PAY
 from sessions import Customer, remember_customer
 
 # The free seats of each show cost a request.
@@ -19,15 +22,22 @@ PAGE_SHOWS = 10
 routes = APIRouter()
 
 
-async def own_order(shop: Shop, customer: Customer, id: PathId) -> Order:
+@dataclass
+class ShownOrder(Order):
+    deadline: datetime | None
+    """Only an unpaid order has a deadline."""
+
+
+async def own_order(shop: Shop, customer: Customer, id: PathId) -> ShownOrder:
     """The order of somebody else gets the same answer as a missing one."""
     event = await shop.last((ORDERED | PAID | MAILED | CANCELLED).query(f"order:{id}"))
     if event is None or event.data.customer != customer:
         raise HTTPException(404, "you have no such order")
-    return Order(event.type, event.data)
+    deadline = datetime.fromtimestamp(event.timestamp / 1_000 + SECONDS_TO_PAY, UTC)
+    return ShownOrder(event.type, event.data, deadline if event.type == "ordered" else None)
 
 
-OwnOrder = Annotated[Order, Depends(own_order)]
+OwnOrder = Annotated[ShownOrder, Depends(own_order)]
 Position = Annotated[int | None, Query(ge=0, lt=2**53)]
 
 
@@ -68,7 +78,7 @@ async def orders_page(request: Request, shop: Shop, customer: Customer, before: 
 async def order_page(request: Request, shop: Shop, order: OwnOrder) -> Response:
     link = await link_to(shop, order.sale.order)
     interval_ms = settings_of(request).interval_ms
-    return page(request, "order.html", sale=order.sale, status=order.status, link=link, interval_ms=interval_ms)
+    return page(request, "order.html", **vars(order), link=link, interval_ms=interval_ms)
 
 
 @routes.post("/orders/{id}/payment")

@@ -8,6 +8,7 @@ import { MemoryStore } from "leat-events/memory";
 import { createApp } from "./app.ts";
 import { schedule } from "./commands.ts";
 import { events } from "./events.ts";
+import { PAY_WITHIN_MS } from "./services.ts";
 
 const PRICE = { cents: 2_500, currency: "EUR" };
 
@@ -34,6 +35,29 @@ test("only its customer can see and pay an order", async () => {
   assert.equal((await visit(app, "/orders/o1/payment", "", {})).status, 404);
   await visit(app, "/orders/o1/payment", cookie, {});
   assert.match((await visit(app, "/orders/o1", cookie)).text, />paid</);
+});
+
+test("an order shows its deadline until it is paid", async () => {
+  const { shop, app } = openSite();
+  await schedule(shop, "jazz", 1, PRICE);
+  const { cookie } = await visit(app, "/register", "", { email: "ann@example.com" });
+  await visit(app, "/orders", cookie, { show: "jazz", order: "o1" });
+  const { event } = await shop.last([{ types: ["ordered"] }]);
+  const deadline = new Date(event!.timestamp + PAY_WITHIN_MS).toISOString();
+  assert.match((await visit(app, "/orders/o1", cookie)).text, new RegExp(`Pay by <time datetime="${deadline}"`));
+  await visit(app, "/orders/o1/payment", cookie, {});
+  assert.doesNotMatch((await visit(app, "/orders/o1", cookie)).text, /Pay by/);
+});
+
+test("a sold-out show has no button", async () => {
+  const { shop, app } = openSite();
+  await schedule(shop, "jazz", 1, PRICE);
+  const { cookie } = await visit(app, "/register", "", { email: "ann@example.com" });
+  assert.match((await visit(app, "/", cookie)).text, /<button>Order/);
+  await visit(app, "/orders", cookie, { show: "jazz", order: "o1" });
+  const { text } = await visit(app, "/", cookie);
+  assert.match(text, /Sold out/);
+  assert.doesNotMatch(text, /<button>Order/);
 });
 
 test("a session of the staff ends with a new password, and after eight hours", async (context) => {

@@ -11,6 +11,10 @@ const options = {
   onOnline: () => warning.setAttribute("hidden", ""),
 };
 
+// Only the browser knows the visitor's time zone.
+const deadline = document.querySelector("time");
+if (deadline) deadline.textContent = new Date(deadline.dateTime).toLocaleString();
+
 try {
   for await (const status of followOrder(JSON.parse(link), order, options)) {
     output.textContent = status;

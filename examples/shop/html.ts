@@ -9,13 +9,15 @@ import type { Customer, Revenue, Spending } from "./views.ts";
 type Html = ReturnType<typeof html>;
 type Offer = { show: string; price: Price; free: number };
 type Shows = { offers: Offer[]; isRegistered: boolean; olderShows: number };
+/** Only an unpaid order has a deadline. */
+export type Order = { sale: Sale; status: string; deadline?: Date };
 
 export function showsPage({ offers, isRegistered, olderShows }: Shows): Html {
   const rows = offers.map(({ show, price, free }) => [
     show,
     textOf(price),
-    `${free} free`,
-    isRegistered ? orderForm(show) : "",
+    free > 0 ? `${free} free` : "Sold out",
+    isRegistered && free > 0 ? orderForm(show) : "",
   ]);
   const older = olderShows > 0 ? html`<p><a href="/?before=${olderShows}">Older shows</a></p>` : "";
   const registration = html`<h2>Register to order</h2>
@@ -44,11 +46,8 @@ export function ordersPage(sales: Sale[], olderBefore?: number): Html {
   return page("Your orders", html`${table(rows, "There are no orders.")} ${older}`);
 }
 
-export function orderPage({ order, show, price }: Sale, status: string, link: Link, intervalMs?: number): Html {
-  const payment = html`<form id="pay" method="post" action="/orders/${order}/payment">
-    <button>Pay</button>
-    <small>This button stands in for a payment service, and charges nothing.</small>
-  </form>`;
+export function orderPage({ sale, status, deadline }: Order, link: Link, intervalMs?: number): Html {
+  const { order, show, price } = sale;
   return page(
     "Your order",
     html`<p>One ticket for ${show}, ${textOf(price)}</p>
@@ -59,9 +58,20 @@ export function orderPage({ order, show, price }: Sale, status: string, link: Li
         >
       </p>
       <p id="stale" role="alert" hidden>This status may be out of date. Reload the page.</p>
-      ${status === "ordered" ? payment : ""}
+      ${deadline ? payment(order, deadline) : ""}
       <script type="module" src="/static/order.js"></script>`,
   );
+}
+
+function payment(order: string, deadline: Date): Html {
+  const time = html`<time datetime="${deadline.toISOString()}">${deadline.toUTCString()}</time>`;
+  return html`<div id="pay">
+    <p>Pay by ${time}, or the order is cancelled.</p>
+    <form method="post" action="/orders/${order}/payment">
+      <button>Pay</button>
+      <small>This button stands in for a payment service, and charges nothing.</small>
+    </form>
+  </div>`;
 }
 
 export function loginPage(): Html {
@@ -114,8 +124,7 @@ export function staffPage(shows: { show: string }[], revenue: Revenue[], best: S
 
 export function customersPage(found: Customer[]): Html {
   const rows = found.map(({ customer, email }) => [
-    email,
-    customer,
+    html`${email}<br /><small>${customer}</small>`,
     html`<form method="post" action="/staff/forget">
       <input type="hidden" name="customer" value="${customer}" />
       <button>Forget</button>

@@ -87,6 +87,7 @@ Resources:
           HASH_KEY_SECRET: !If [CreateHashKey, !Ref HashKey, !Ref ExistingHashKey]
           COOKIE_KEY_SECRET: !Ref CookieKey
           STAFF_PASSWORD_SECRET: !Ref StaffPassword
+          SECONDS_TO_PAY: !Ref SecondsToPay
       Policies:
         - Statement:
             - Effect: Allow

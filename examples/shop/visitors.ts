@@ -4,12 +4,14 @@ import { Hono } from "hono";
 import type { Context } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { order, pay, register } from "./commands.ts";
-import type { Sale, Shop } from "./events.ts";
+import type { Shop } from "./events.ts";
 import { checked, Email, formOf, Id, Name, Position } from "./forms.ts";
 import { orderPage, ordersPage, showsPage } from "./html.ts";
+import type { Order } from "./html.ts";
 import { ordersOf, PAGE_ORDERS, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { linkTo, statusOf } from "./page.ts";
+import { PAY_WITHIN_MS } from "./services.ts";
 import { ensureCustomer } from "./sessions.ts";
 import type { Secrets } from "./sessions.ts";
 
@@ -20,14 +22,15 @@ export function visitorRoutes(shop: Shop, secrets: Secrets, intervalMs?: number)
   const routes = new Hono();
 
   /** The order of somebody else gets the same answer as a missing one. */
-  async function ownOrder(c: Context): Promise<{ sale: Sale; status: string }> {
+  async function ownOrder(c: Context): Promise<Order> {
     const customer = await ensureCustomer(c, secrets);
     const { id } = checked(c.req.param(), { id: Id });
     const { event } = await shop.last(statusOf(id).query);
     if (!event || !("customer" in event.data) || event.data.customer !== customer) {
       throw new HTTPException(404, { message: "you have no such order" });
     }
-    return { sale: event.data, status: event.type };
+    const deadline = event.type === "ordered" ? new Date(event.timestamp + PAY_WITHIN_MS) : undefined;
+    return { sale: event.data, status: event.type, deadline };
   }
 
   routes.get("/", async (c) => {
@@ -65,8 +68,8 @@ export function visitorRoutes(shop: Shop, secrets: Secrets, intervalMs?: number)
   });
 
   routes.get("/orders/:id", async (c) => {
-    const { sale, status } = await ownOrder(c);
-    return c.html(orderPage(sale, status, await linkTo(shop, sale.order), intervalMs));
+    const found = await ownOrder(c);
+    return c.html(orderPage(found, await linkTo(shop, found.sale.order), intervalMs));
   });
 
   // A stand-in. In a real shop, only the webhook of your payment service calls `pay`.

@@ -20,6 +20,10 @@ const options = {
   onOnline: () => warning.setAttribute("hidden", ""),
 };
 
+// Only the browser knows the visitor's time zone.
+const deadline = document.querySelector("time");
+if (deadline) deadline.textContent = new Date(deadline.dateTime).toLocaleString();
+
 try {
   for await (const status of new EventStream(JSON.parse(link)).watch(statusOfOrder, options)) {
     output.textContent = status;

@@ -14,7 +14,7 @@ from leat_events import LeatError, MemoryStore
 import staff
 from app import create_app
 from dependencies import Settings
-from events import ANNOUNCED
+from events import ANNOUNCED, ORDERED
 from services import connect
 
 SETTINGS = Settings("https://leat.example/", "a hash key", "a cookie key", "a password")
@@ -51,6 +51,22 @@ class Pages(IsolatedAsyncioTestCase):
         self.expect(await self.ann.get("/orders/o1"), 200, ">paid</strong>")
         self.expect(await self.ann.get("/"), 200, "1 free")
         self.expect(await self.clerk.get("/staff"), 200, "1 paid")
+
+    async def test_an_order_shows_its_deadline_until_it_is_paid(self):
+        event = await self.shop.last(ORDERED.query())
+        with patch("visitors.SECONDS_TO_PAY", 60):
+            unpaid = await self.ann.get("/orders/o1")
+        deadline = datetime.fromisoformat(re.search(r'Pay by <time datetime="(.+?)"', unpaid.text)[1])
+        self.assertEqual(round(deadline.timestamp() * 1_000), event.timestamp + 60_000)
+        await self.submit(self.ann, "/orders/o1/payment")
+        self.assertNotIn("Pay by", (await self.ann.get("/orders/o1")).text)
+
+    async def test_a_sold_out_show_has_no_button(self):
+        self.expect(await self.ann.get("/"), 200, "<button>Order")
+        await self.submit(self.ann, "/orders", show="jazz", order="o2")
+        shows = await self.ann.get("/")
+        self.expect(shows, 200, "Sold out")
+        self.assertNotIn("<button>Order", shows.text)
 
     async def test_nobody_else_sees_or_pays_an_order(self):
         bob = self.browser()

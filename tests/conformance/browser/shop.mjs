@@ -10,7 +10,8 @@ import { chromium } from "playwright-core"
 import { finish, step, watchdog } from "./steps.mjs"
 
 const [url, password, reading] = process.argv.slice(2)
-const SHOW = '<b>Jazz & "Söhne"</b>'
+const SHOW = '<b>Jazz & "Söhne"</b>'.padEnd(50, "W")
+const TIME_ZONE = "Asia/Tokyo"
 const SAME_ORIGIN = { "sec-fetch-site": "same-origin" }
 
 watchdog(400_000)
@@ -24,13 +25,13 @@ const browser = await chromium.launch({
   ],
 })
 const problems = []
-const staff = await newPerson(900)
-const ann = await newPerson(900)
-const bob = await newPerson(375)
+const staff = await newPerson()
+const ann = await newPerson()
+const bob = await newPerson()
 let orderPath
 
-async function newPerson(width) {
-  const context = await browser.newContext({ baseURL: url, viewport: { width, height: 450 } })
+async function newPerson() {
+  const context = await browser.newContext({ baseURL: url, timezoneId: TIME_ZONE })
   context.setDefaultTimeout(90_000)
   context.on("weberror", (error) => problems.push(error.error()))
   context.on("console", (message) => /Content.Security.Policy/.test(message.text()) && problems.push(message.text()))
@@ -60,9 +61,14 @@ async function post(page, path, fields, headers = SAME_ORIGIN) {
   return response.headers.get("location") ?? response.status
 }
 
-async function picture(page, name) {
+/** Checks that the page fits on a phone, and takes its picture at both widths. */
+async function inspect(page, name) {
   const folder = process.env.LEAT_SCREENSHOTS
-  if (folder) await page.screenshot({ path: `${folder}/${name}.png`, fullPage: true })
+  for (const width of [320, 900]) {
+    await page.setViewportSize({ width, height: 450 })
+    if (folder) await page.screenshot({ path: `${folder}/${name}-${width}.png`, fullPage: true })
+    assert.equal(await page.evaluate("document.documentElement.scrollWidth"), width, `${name} overflows`)
+  }
 }
 
 await step("the pages of the staff need the password", async () => {
@@ -98,16 +104,16 @@ await step("the staff schedules a show, whose name stays text", async () => {
   await submit(staff, "Schedule", { Name: SHOW, Seats: "2", "Price in cents": "2500" })
   await bob.goto("/")
   await assertShows(bob, `${SHOW} 25.00 EUR 2 free`)
-  await picture(bob, "shows-phone")
+  await inspect(bob, "registration")
 })
 
 await step("an address is registered once", async () => {
   await ann.goto("/")
   await submit(ann, "Register", { Email: "ann@example.com" })
-  await picture(ann, "shows")
+  await inspect(ann, "shows")
   await submit(bob, "Register", { Email: "Ann@example.com" })
   await assertShows(bob, "registered already")
-  await picture(bob, "refusal-phone")
+  await inspect(bob, "refusal")
   await bob.goto("/")
   await submit(bob, "Register", { Email: "bob@example.com" })
 })
@@ -116,7 +122,10 @@ await step("an order is stored once, and belongs to its customer", async () => {
   const form = { show: SHOW, order: await ann.locator("[name=order]").inputValue() }
   await submit(ann, "Order")
   await assertShows(ann, "Status: ordered")
-  await picture(ann, "order")
+  await ann.waitForFunction(`document.querySelector("time").innerText.search(/GMT|UTC/) < 0`)
+  const deadline = await ann.locator("time").evaluate((time) => new Date(time.dateTime).toLocaleString())
+  await assertShows(ann, `Pay by ${deadline.replace(/\s/g, " ")}, or the order is cancelled.`)
+  await inspect(ann, "order")
   orderPath = new URL(ann.url()).pathname
   assert.equal(await post(ann, "/orders", form), orderPath)
   assert.equal(await post(bob, "/orders", form), 409)
@@ -138,6 +147,7 @@ await step("an open page sees the payment in another tab, and the mail", async (
   await tab.close()
   await ann.getByRole("status").getByText("mailed").waitFor()
   assert.equal(await ann.getByRole("button", { name: "Pay" }).count(), 0)
+  assert.equal(await ann.getByText("Pay by").count(), 0)
   assert.equal(reads.some((read) => /\bwait(=|":)[1-9]/.test(read)) ? "waits" : "polls", reading)
 })
 
@@ -152,20 +162,22 @@ await step("the last seat is sold once", async () => {
 await step("the staff announces the start, and sees the revenue", async () => {
   await submit(staff, "Announce", { "Start in UTC": "2040-05-02T20:00" })
   await assertShows(staff, `${SHOW} 1 paid 25.00 EUR`)
-  await picture(staff, "staff")
+  await inspect(staff, "staff")
 })
 
 await step("a forgotten customer leaves the search, frees the address, and keeps the seat", async () => {
   await submit(staff, "Search", { "Email or id": "ann@ex" })
   await assertShows(staff, "ann@example.com")
-  await picture(staff, "customers")
+  await inspect(staff, "customers")
   await submit(staff, "Forget")
   await assertShows(staff, "1 paid")
   await submit(staff, "Search", { "Email or id": "ann@ex" })
   await assertShows(staff, "Nobody was found.")
   await ann.goto("/")
   await submit(ann, "Register", { Email: "ann@example.com" })
-  await assertShows(ann, "0 free Order")
+  await assertShows(ann, "25.00 EUR Sold out")
+  assert.equal(await ann.getByRole("button").count(), 0)
+  await inspect(ann, "sold-out")
 })
 
 await step("the staff signs out, and no script has failed", async () => {
