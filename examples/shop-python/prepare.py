@@ -40,6 +40,13 @@ class Leat:
         async with connect(self.url, self.root_token) as shop:
             await subscribe(shop, receiver, timedelta(seconds=seconds_to_pay))
 
+    async def retry_failed_events(self) -> None:
+        """Gives corrected reactions their events at once: it resends parked events, and any change ends the backoff."""
+        path = f"basins/{BASIN}/subscriptions"
+        response = await self.call("GET", path)
+        for subscription in response.json()["subscriptions"]:
+            await self.call("PATCH", f"{path}/{subscription['name']}", {"resend": "all"})
+
     async def issue_token(self, use: str) -> Token:
         token = {"id": f"{BASIN}:{use}-{uuid4()}", "scope": SCOPE}
         response = await self.call("POST", "access-tokens", token)

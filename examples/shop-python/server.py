@@ -14,7 +14,7 @@ from app import create_app
 from dependencies import Settings
 from prepare import Leat
 from reactions import reactions
-from services import connect, send_mail
+from services import SECONDS_TO_PAY, connect, send_mail
 
 FOLDER = Path(__file__).resolve().parent
 DATA = Path("leat-data").resolve()
@@ -22,6 +22,7 @@ DATA = Path("leat-data").resolve()
 
 def main() -> None:
     port = os.environ.get("PORT", "3000")
+    # Leat delivers events as soon as it runs. So the shop listens first, and requests wait until it is ready.
     try:
         listener = socket.create_server(("127.0.0.1", int(port)))
     except (OSError, OverflowError, ValueError) as error:
@@ -49,7 +50,8 @@ def main() -> None:
 async def serve(leat: Leat, listener: socket.socket) -> None:
     address = f"http://127.0.0.1:{listener.getsockname()[1]}"
     await leat.create_stream()
-    await leat.subscribe(f"{address}/hook", float(os.environ.get("SECONDS_TO_PAY", "900")))
+    await leat.subscribe(f"{address}/hook", SECONDS_TO_PAY)
+    await leat.retry_failed_events()
     issued = await leat.issue_token("local")
     settings = Settings(leat.url, hash_key="a local hash key", cookie_key="a local cookie key", staff_password="staff")
 
@@ -59,7 +61,8 @@ async def serve(leat: Leat, listener: socket.socket) -> None:
         print(f"The console of Leat is at {leat.url}, and its token is in leat-data/root-token.")
         print(f'The password of the staff is "{settings.staff_password}".')
         print(f"The shop is open at {address}", flush=True)
-        await uvicorn.Server(uvicorn.Config(app, log_level="warning")).serve([listener])
+        # Under watchfiles, Ctrl+C arrives twice, which would abort a lifespan with a traceback.
+        await uvicorn.Server(uvicorn.Config(app, log_level="warning", lifespan="off")).serve([listener])
 
 
 if __name__ == "__main__":

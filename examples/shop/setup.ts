@@ -44,6 +44,13 @@ export async function ensureToken(leat: Leat, stored: Partial<Token>, store: (to
   }
 }
 
+/** Gives corrected reactions their events at once: it resends parked events, and any change ends Leat's backoff. */
+export async function retryFailedEvents(leat: Leat): Promise<void> {
+  const path = `basins/${BASIN}/subscriptions`;
+  const subscriptions: { name: string }[] = JSON.parse(await call(leat, "GET", path)).subscriptions;
+  for (const { name } of subscriptions) await call(leat, "PATCH", `${path}/${name}`, () => ({ resend: "all" }));
+}
+
 /** Repeats a request that is throttled or fails. `body` is called for each attempt. */
 async function call({ url, rootToken }: Leat, method: string, path: string, body?: () => object): Promise<string> {
   const address = `${url.replace(/\/$/, "")}/v1/${path}`;

@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import Any
 
 from calls import failure_of, opener, send
-from shop_copy import ROOT, Copy, translate
+from shop_copy import Copy, translate
+from shop_development import check_corrected_reaction, front_page, vendor_without_aws
 from stack import REGION, Stack, Template, emulator, load, objects_with, wait_for
 from steps import STEPS, finish, reported, step
 
@@ -65,11 +66,6 @@ def token_ids() -> list[str]:
     return [token["id"] for token in call_leat("GET", "access-tokens")["access_tokens"]]
 
 
-def front_page(url: str) -> str:
-    with opener.open(f"{url}/", timeout=120) as response:
-        return response.read().decode()
-
-
 def use_in_browser(url: str, password: str, reading: str) -> None:
     command = ["node", "shop.mjs", url, password, reading]
     subprocess.run(command, cwd=os.environ["LEAT_BROWSER_TESTS"], stdout=sys.stderr, check=True)
@@ -78,19 +74,18 @@ def use_in_browser(url: str, password: str, reading: str) -> None:
 @step("the copy installs, and passes its tests")
 def install() -> None:
     readme = (copy.folder / "README.md").read_text()
-    for command in [*copy.kind.prepare, copy.kind.test, copy.kind.start, copy.kind.deploy]:
+    for command in [*copy.kind.prepare, copy.kind.test, copy.kind.start, copy.kind.watch, copy.kind.deploy]:
         assert command in readme, f"the README lacks `{command}`"
-    copy.run(shlex.join([str(ROOT / "examples/vendor"), "client", "server"]))
+    vendor_without_aws(copy)
     for command in [*copy.kind.prepare, copy.kind.test]:
         copy.run(command)
 
 
-@step("one command runs it on this machine, and it keeps its data")
+@step("one command runs it on this machine, and another restarts it with its data after a change")
 def run_locally() -> None:
-    with copy.started() as url:
+    with copy.started(copy.kind.start) as url:
         use_in_browser(url, "staff", "waits")
-    with copy.started() as url:
-        assert "0 free" in front_page(url)
+    check_corrected_reaction(copy)
 
 
 def transformed(template: Template) -> dict[str, Any]:
@@ -150,8 +145,10 @@ def rights() -> None:
 def second_deployment() -> None:
     names = ["Token", "HashKey", "CookieKey", "StaffPassword"]
     before = [secret(name) for name in names]
-    assert "0 free" in front_page(shop_url)
+    assert "Sold out" in front_page(shop_url)
     deploy("SecondsToPay=1")
+    pages = aws.client("lambda").get_function_configuration(FunctionName=shop.resources()["Web"])
+    assert pages["Environment"]["Variables"]["SECONDS_TO_PAY"] == "1"
     assert [secret(name) for name in names] == before
     wait_for("the cancellation", lambda: call_leat("GET", "streams/shop/events?type=cancelled")["events"])
     assert "1 free" in front_page(shop_url)

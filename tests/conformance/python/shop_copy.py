@@ -4,6 +4,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -29,16 +30,18 @@ class Kind:
     prepare: list[str]
     test: str
     start: str
+    watch: str
     deploy: str
 
 
 KINDS = {
-    "shop": Kind("ticket-shop", ["npm run check"], "npm test", "npm start", "npm run deploy --"),
+    "shop": Kind("ticket-shop", ["npm run check"], "npm test", "npm start", "npm run dev", "npm run deploy --"),
     "shop-python": Kind(
         "python-ticket-shop",
         ["python3 -m venv .venv", "pip install -r requirements-local.txt vendor/*.whl"],
         "python -m unittest",
         "python server.py",
+        'watchfiles --filter python "python server.py"',
         "./deploy",
     ),
 }
@@ -95,13 +98,13 @@ class Copy:
             raise Failure(f"`{command}` has failed:\n{ran.stdout}{ran.stderr}")
 
     @contextmanager
-    def started(self) -> Iterator[str]:
-        """Runs the shop on this machine, and yields its address."""
+    def started(self, command: str, **settings: str) -> Iterator[str]:
+        """Runs the shop on this machine with these further variables, and yields its address."""
         log = self.folder / "log"
-        variables = self._variables | {"PORT": "0"}
+        variables = self._variables | {"PORT": "0"} | settings
         with log.open("w") as output:
             server = subprocess.Popen(
-                self.kind.start.split(), cwd=self.folder, env=variables, stdout=output, start_new_session=True
+                shlex.split(command), cwd=self.folder, env=variables, stdout=output, start_new_session=True
             )
 
         def addresses() -> list[str]:
