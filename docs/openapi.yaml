@@ -1240,6 +1240,38 @@ paths:
         '409': { $ref: '#/components/responses/Conflict' }
         default: { $ref: '#/components/responses/Error' }
 
+  /v1/basins/{basin}/subscriptions/{name}/timers:
+    parameters:
+      - $ref: '#/components/parameters/BasinInPath'
+      - $ref: '#/components/parameters/SubscriptionName'
+    get:
+      operationId: listWaitingTimers
+      summary: List the timers that a subscription has yet to deliver
+      description: |
+        The work for a page is bounded, so a page can be empty and still have a `cursor`. A subscription without `"when":"due"` gets 422,
+        as does a cursor from before a change of its `query`. A cursor from another history of the stream gets 409 `other_history`.
+      tags: [Subscriptions]
+      parameters:
+        - { name: cursor, in: query, description: The `cursor` of the previous page, schema: { type: string } }
+        - { name: limit, in: query, description: Largest number of timers. 0 and numbers above 100 stand for 100, schema: { type: integer, minimum: 0, default: 100 } }
+      responses:
+        '200':
+          description: At most 100 timers and 1 MiB of records, by due time and then by position
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [timers, has_more, cursor]
+                properties:
+                  timers: { type: array, items: { type: object, description: The event as the receiver gets it } }
+                  has_more: { type: boolean, description: Whether more timers may follow }
+                  cursor: { type: [string, 'null'], description: 'Continues the list on any server or function. It is safe in a URL, and `null` at the end' }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409': { $ref: '#/components/responses/Conflict' }
+        '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
+
   /v1/subscriptions/failing:
     get:
       operationId: listFailingSubscriptions

@@ -11,7 +11,7 @@ use crate::config::stores::BoxError;
 use crate::config::tools::events::{Action, EventsConfig};
 use crate::serve;
 use crate::tools::events::read::{self, Mode, ResumePoint};
-use crate::tools::events::{append::Append, client::Client, erase, states};
+use crate::tools::events::{append::Append, client::Client, erase, states, timers};
 use crate::types::display::printable;
 use crate::types::error::describe;
 
@@ -59,6 +59,7 @@ async fn run_action(config: &EventsConfig, reached: &mut ResumePoint) -> Result<
             }
         }
         Action::DropStates(_) => states::drop_all(client).await,
+        Action::Timers(args) => timers::list(client, args).await,
         Action::Erase(args) => {
             erase::preview(client, args).await?;
             if args.dry_run {

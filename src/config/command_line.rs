@@ -105,7 +105,7 @@ pub(crate) enum RoleArgs {
     /// Show what the store contains
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(InspectArgs),
-    /// Read, follow, append or erase events, or drop saved states, through a server or function
+    /// Read, follow, append or erase events, drop saved states, or list timers, through a server or function
     #[command(after_help = events::EXAMPLES)]
     Events(events::EventsArgs),
     #[command(flatten)]

@@ -579,6 +579,28 @@ async fn dropping_the_states_begins_another_edition() {
     assert_ne!(edition().await, before);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_waiting_timers_of_all_pages_are_printed_by_their_times() {
+    let server = ServerOptions::on("memory:").start();
+    let client = create_basin(&server).await;
+    let user = User::of(&server.url);
+    let timer = |index: u64| json!({"type": "t", "due_at": 7_000_000_000_000 - index * 1_000});
+    let events: Value = (0..150).map(timer).collect();
+    user.ok("append", &events.to_string());
+    let settings = json!({"url": server.url, "stream": STREAM, "when": "due"});
+    let subscribe = client.root("PUT", "/v1/basins/demo-basin/subscriptions/renewals");
+    subscribe.json(&settings).send().await.is(201);
+    for (flags, count) in [(None, 150), (Some("--limit=120"), 120)] {
+        let mut command = server::leat();
+        command.args(["events", "timers", "demo-basin", "renewals"]);
+        user.prepare(command.args(flags));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{}", stderr(&output));
+        let printed: Vec<_> = stdout(&output).lines().map(position).collect();
+        assert_eq!(printed, Vec::from_iter((0..150).rev().take(count)));
+    }
+}
+
 #[tokio::test]
 async fn an_event_without_the_version_of_its_type_stops_a_person_and_warns_a_script() {
     let (_server, _, user) = start().await;

@@ -24,7 +24,7 @@ use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::{access::Operation, error::Invalid, event::Declined};
 use crate::types::{stream::Provision, subscription::SubscriptionName};
 
-/// Subscriptions in a page of a listing.
+/// Subscriptions, parked events or timers in a page of a listing.
 const PAGE_MAX: usize = 100;
 
 pub(super) fn routes() -> Router<Api> {
@@ -36,6 +36,10 @@ pub(super) fn routes() -> Router<Api> {
         .route(
             "/v1/basins/{basin}/subscriptions/{name}/parked",
             get(list_parked),
+        )
+        .route(
+            "/v1/basins/{basin}/subscriptions/{name}/timers",
+            get(list_timers),
         )
         .route("/v1/buckets/{bucket}/subscriptions", get(list))
         .route("/v1/buckets/{bucket}/subscriptions/{name}", one())
@@ -112,6 +116,28 @@ async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Re
             parked: page.items,
         },
     ))
+}
+
+async fn list_timers(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
+    #[derive(Serialize)]
+    struct Body<T> {
+        timers: Vec<T>,
+        has_more: bool,
+        cursor: Option<String>,
+    }
+    let (container, name) = names(&uri)?;
+    let cursor = query.text("cursor")?;
+    let limit = page_size(query.u64("limit")?);
+    let service = authorize(&access, Operation::GetBasinConfig, &container)?;
+    let manage = service.subscriptions().manage();
+    let doc = manage.subscription(&container, &name).await?;
+    let page = manage.list_timers(doc, cursor.as_deref(), limit).await?;
+    let body = Body {
+        timers: page.timers,
+        has_more: page.cursor.is_some(),
+        cursor: page.cursor,
+    };
+    Ok(respond::json(StatusCode::OK, &body))
 }
 
 async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {

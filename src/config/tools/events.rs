@@ -12,6 +12,7 @@ use crate::config::tools::transfer::{Cursor, parse_cursor};
 use crate::config::{Lookup, check::Checker, is_loopback};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
+use crate::types::subscription::SubscriptionName;
 use crate::types::{due::DueTime, error::Invalid, text::parse_json};
 
 pub(crate) const EXAMPLES: &str = r#"Examples:
@@ -20,6 +21,7 @@ pub(crate) const EXAMPLES: &str = r#"Examples:
   leat events follow demo-basin bank --type opened | jq .data
   leat events erase demo-basin bank --type registered --tag account:7
   leat events drop-states demo-basin bank
+  leat events timers demo-basin renewals --limit 10
 
 Put the token into the variable LEAT_TOKEN. A pipe or file gets JSON Lines, and a terminal a short form."#;
 
@@ -53,6 +55,14 @@ pub(crate) enum Action {
     Erase(EraseArgs),
     /// Drop all saved states, also those that running clients keep, so that they fold the events again
     DropStates(StreamArgs),
+    /// Print the timers that a subscription has yet to deliver, the earliest first
+    Timers(TimersArgs),
+}
+
+/// The stream or subscription to which a subcommand sends its requests.
+pub(crate) enum Target<'a> {
+    Stream(&'a StreamArgs),
+    Subscription(&'a BasinName, &'a SubscriptionName),
 }
 
 #[derive(Debug, Args)]
@@ -156,6 +166,21 @@ pub(crate) struct EraseArgs {
     pub(crate) yes: bool,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct TimersArgs {
+    /// The basin
+    #[arg(value_parser = |text: &str| BasinName::try_from(text))]
+    basin: BasinName,
+
+    /// The subscription
+    #[arg(value_parser = |text: &str| SubscriptionName::try_from(text))]
+    subscription: SubscriptionName,
+
+    /// End after this many timers
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
+    pub(crate) limit: Option<u64>,
+}
+
 /// The settings of `leat events`.
 #[derive(Debug)]
 pub(crate) struct EventsConfig {
@@ -196,12 +221,13 @@ impl EventsArgs {
 }
 
 impl Action {
-    pub(crate) fn stream(&self) -> &StreamArgs {
+    pub(crate) fn target(&self) -> Target<'_> {
         match self {
-            Self::Read { args, .. } | Self::Follow(args) => &args.stream,
-            Self::Append(args) => &args.stream,
-            Self::Erase(args) => &args.stream,
-            Self::DropStates(stream) => stream,
+            Self::Read { args, .. } | Self::Follow(args) => Target::Stream(&args.stream),
+            Self::Append(args) => Target::Stream(&args.stream),
+            Self::Erase(args) => Target::Stream(&args.stream),
+            Self::DropStates(stream) => Target::Stream(stream),
+            Self::Timers(args) => Target::Subscription(&args.basin, &args.subscription),
         }
     }
 }

@@ -86,6 +86,7 @@ pub(crate) fn advice(error: &clap::Error) -> Option<String> {
             "`leat events append BASIN STREAM` appends events, and `leat import BASIN STREAM` records"
         }
         "erase" => "`leat events erase BASIN STREAM` erases events",
+        "timers" => "`leat events timers BASIN SUBSCRIPTION` prints the waiting timers",
         "list" | "ls" => "`leat inspect` lists basins, and `leat inspect BASIN` their streams",
         _ => return None,
     };

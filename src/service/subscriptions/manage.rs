@@ -260,6 +260,24 @@ impl Management<'_> {
         Status::new(&self.subscriptions.collected_source(&doc).await?, doc).await
     }
 
+    /// Lists up to `limit` waiting timers of a subscription by their due times. `cursor` is from the previous page.
+    pub(crate) async fn list_timers(
+        self,
+        mut doc: Subscription,
+        cursor: Option<&str>,
+        limit: usize,
+    ) -> Result<timers::TimerPage> {
+        let source = self.subscriptions.source_of(&doc).await?;
+        let source = source.ok_or_else(|| Error::NotFound(doc.name.clone()))?;
+        let positions = Positions(&source);
+        let history = positions.history()?;
+        positions.check(&mut doc).await?;
+        let page = Box::pin(timers::list(&source, doc, history, cursor, limit)).await?;
+        // A repair during the search may have given the positions to other events.
+        positions.check_given(Some(history))?;
+        Ok(page)
+    }
+
     /// Lists subscriptions by name. Those with a damaged document appear as failed, without settings.
     pub(crate) async fn list_subscriptions(
         self,

@@ -1,4 +1,4 @@
-//! The HTTP client of `leat events`: requests to one stream of a server or function.
+//! The HTTP client of `leat events`: requests to one stream or subscription of a server or function.
 //!
 //! Temporary failures are retried with exponential backoff, so every request must be idempotent. A [`Failure`] is
 //! indefinite if any attempt may have taken effect. Redirects are not followed, and the token is removed from responses
@@ -11,7 +11,7 @@ use reqwest::{Method, RequestBuilder, StatusCode, header, redirect};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
-use crate::config::tools::events::EventsConfig;
+use crate::config::tools::events::{EventsConfig, StreamArgs, Target};
 use crate::storage::cas::backoff::Backoff;
 use crate::tools::events::output::note;
 use crate::types::error::root_cause;
@@ -149,12 +149,18 @@ impl<'a> Client<'a> {
     }
 
     fn request(&self, method: Method, route: &str, parameters: &str) -> RequestBuilder {
-        let names = self.config.action.stream();
-        let stream = encode(names.stream.as_str());
-        let url = format!(
-            "{}/v1/streams/{stream}/{route}?basin={}{parameters}",
-            self.config.url, names.basin
-        );
+        let address = &self.config.url;
+        let url = match self.config.action.target() {
+            Target::Stream(StreamArgs { basin, stream }) => {
+                let stream = encode(stream.as_str());
+                format!("{address}/v1/streams/{stream}/{route}?basin={basin}{parameters}")
+            }
+            Target::Subscription(basin, name) => {
+                let name = encode(name.as_str());
+                let parameters = parameters.replacen('&', "?", 1);
+                format!("{address}/v1/basins/{basin}/subscriptions/{name}/{route}{parameters}")
+            }
+        };
         let request = self.http.request(method, url);
         match &self.config.token {
             Some(token) => request.bearer_auth(token),
@@ -214,13 +220,15 @@ impl<'a> Client<'a> {
 
         let Refusal { code, message } = serde_json::from_str(text).unwrap_or_default();
         let url = &self.config.url;
+        let lacks_route = (status == StatusCode::METHOD_NOT_ALLOWED && !code.is_empty())
+            || (code == "not_found" && message.contains("/timers`"));
         let message = if status.is_redirection() {
             format!("{url} has answered {status}, and redirects are not followed: check --url")
         } else if status == StatusCode::UNAUTHORIZED && self.config.token.is_none() {
             format!("{url} needs a token: put it into the variable LEAT_TOKEN")
         } else if code == "not_found" && message.contains("/events/query`") {
             format!("{url} runs a release that takes no long queries: shorten the query")
-        } else if status == StatusCode::METHOD_NOT_ALLOWED && !code.is_empty() {
+        } else if lacks_route {
             format!("{url} runs a release that lacks this request: update it")
         } else if code.is_empty() {
             let quote = self.quote(text);
@@ -253,6 +261,12 @@ impl<'a> Client<'a> {
         }
         text.chars().take(QUOTED_CHARS_MAX).collect()
     }
+}
+
+/// Encodes a parameter for [`Client::call`]. Without a value, the result is empty.
+pub(super) fn parameter(name: &str, value: Option<impl ToString>) -> String {
+    let encoded = value.map(|value| encode(&value.to_string()));
+    encoded.map_or_else(String::new, |value| format!("&{name}={value}"))
 }
 
 /// Encodes a segment of a path, or the value of a parameter.

@@ -1,4 +1,4 @@
-//! `leat events`: reads, follows, appends and erases events from the command line.
+//! `leat events`: reads, follows, appends and erases events from the command line, and lists timers.
 //!
 //! Unlike the other tools, it is a client of the HTTP API, and needs a URL and a token instead of access to the store.
 //! So it must cope with lost responses, gateways, and servers of other releases. `client` sends and retries the
@@ -13,5 +13,6 @@ pub(crate) mod erase;
 pub(crate) mod output;
 pub(crate) mod read;
 pub(crate) mod states;
+pub(crate) mod timers;
 mod versions;
 mod wait;

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{json, value::RawValue};
 
 use crate::config::{stores::BoxError, tools::events::ReadArgs};
-use crate::tools::events::client::{Client, Failure, Patience, encode};
+use crate::tools::events::client::{Client, Failure, Patience, parameter};
 use crate::tools::events::output::{note, print_events};
 use crate::tools::events::wait::WaitLimit;
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
@@ -128,11 +128,6 @@ pub(crate) async fn run(
         note("No event matches.");
     }
     Ok(())
-}
-
-fn parameter(name: &str, value: Option<impl ToString>) -> String {
-    let encoded = value.map(|value| encode(&value.to_string()));
-    encoded.map_or_else(String::new, |value| format!("&{name}={value}"))
 }
 
 async fn fetch(

@@ -19,6 +19,7 @@ mod refusals;
 mod restarts;
 mod restores;
 mod streams;
+mod timer_list;
 mod timers;
 mod wakes;
 

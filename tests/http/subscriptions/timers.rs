@@ -13,17 +13,17 @@ use super::restores::{restore, save};
 use super::{Setup, assert_has, wait};
 use crate::{faulty::Faulty, support::client::Client, timed::Timed};
 
-const HOUR: i64 = 60 * 60;
-const DAY: i64 = 24 * HOUR;
+pub(super) const HOUR: i64 = 60 * 60;
+pub(super) const DAY: i64 = 24 * HOUR;
 
 /// A server with the stream `a`. Times are seconds from its start.
-struct Timers {
-    leat: Setup,
+pub(super) struct Timers {
+    pub(super) leat: Setup,
     start_ms: u64,
 }
 
 impl Timers {
-    async fn new() -> Self {
+    pub(super) async fn new() -> Self {
         let leat = Setup::on(Faulty::over(Timed::by(&Clock::system())));
         leat.client.create_basin(json!({})).await;
         leat.client.stream_with("a", json!({})).await;
@@ -33,13 +33,13 @@ impl Timers {
         Self { leat, start_ms }
     }
 
-    async fn subscribed(url: &str) -> Self {
+    pub(super) async fn subscribed(url: &str) -> Self {
         let this = Self::new().await;
         this.subscribe("s", json!({"url": url})).await;
         this
     }
 
-    async fn subscribe(&self, name: &str, mut settings: Value) -> Value {
+    pub(super) async fn subscribe(&self, name: &str, mut settings: Value) -> Value {
         settings["stream"] = json!("a");
         settings["when"] = json!("due");
         self.leat
@@ -49,11 +49,11 @@ impl Timers {
             .json()
     }
 
-    fn ms(&self, second: i64) -> u64 {
+    pub(super) fn ms(&self, second: i64) -> u64 {
         self.start_ms.saturating_add_signed(second * 1_000)
     }
 
-    async fn append(&self, event_type: &str, seconds: &[i64]) {
+    pub(super) async fn append(&self, event_type: &str, seconds: &[i64]) {
         for part in seconds.chunks(1_000) {
             let event = |second: &i64| json!({"type": event_type, "due_at": self.ms(*second)});
             let body = json!({"events": part.iter().map(event).collect::<Vec<_>>()});
@@ -68,7 +68,7 @@ impl Timers {
     }
 
     /// The batches that a receiver has got by the middle of a second.
-    async fn until(&self, second: i64, url: &str) -> Value {
+    pub(super) async fn until(&self, second: i64, url: &str) -> Value {
         let now_ms = Clock::system().now_ms();
         tokio::time::sleep(Duration::from_millis(
             (self.ms(second) - 500).saturating_sub(now_ms),

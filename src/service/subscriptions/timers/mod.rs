@@ -9,13 +9,15 @@
 //! `steps` moves both cursors, and `search` finds timers in the index. This file has the rules that timers add to the
 //! creation, change, status and sweep of a subscription. Leases, retries and parking are those of any subscription, so
 //! a crash can send a timer twice, but loses none. `storage/format/subscription/timers.rs` has the stored state, and
-//! `docs/design/timers.md` the rules.
+//! `docs/design/timers.md` the rules. `list` shows the waiting timers to an operator, and changes nothing.
 
+mod list;
 mod search;
 mod steps;
 
 use std::time::Duration;
 
+pub(super) use list::{TimerPage, list};
 pub(super) use search::DueTimers;
 pub(super) use steps::Steps;
 

@@ -50,7 +50,8 @@ impl Search<'_> {
         .await
     }
 
-    async fn page(
+    /// The first `count` matches of a pattern among some positions, as far as a bounded search finds them.
+    pub(super) async fn page(
         &self,
         progress: &mut Progress,
         pattern: Pattern<'_>,
@@ -149,7 +150,7 @@ pub(super) fn is_placeholder(record: &SequencedRecord) -> bool {
 }
 
 /// The fewest tags that find the timers of these ascending seconds, and no others.
-fn tags_of(seconds: &[u64]) -> Vec<Bytes> {
+pub(super) fn tags_of(seconds: &[u64]) -> Vec<Bytes> {
     let mut tags = Vec::new();
     for minute in seconds.chunk_by(|second, next| second / 60 == next / 60) {
         let times = minute.iter().copied().map(DueTime::from_second);

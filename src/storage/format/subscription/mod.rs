@@ -22,6 +22,7 @@
 mod batches;
 mod progress;
 mod settings;
+pub(crate) mod timer_list;
 mod timers;
 mod warnings;
 

@@ -95,6 +95,11 @@ impl Agenda {
         &self.seconds
     }
 
+    /// The first second that the agenda does not cover.
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
     /// The first second at which a timer may wait.
     pub(crate) fn next_second(&self) -> u64 {
         self.seconds.first().copied().unwrap_or(self.end)
