@@ -7,7 +7,10 @@ import { command, decode, row, textOf } from "./record.js"
 /**
  * @import { Decoded, Stream } from "./scan.js"
  * @import { HeaderColumn } from "./column.js"
- * @typedef {{ column: HeaderColumn, format: string, linkToTerm: (key: string, name: string) => string }} RowOptions
+ * @import { ParkedMarks } from "./parked.js"
+ * @typedef {{
+ *   column: HeaderColumn, parked: ParkedMarks, format: string, linkToTerm: (key: string, name: string) => string
+ * }} RowOptions
  * @typedef {{
  *   type: string, stream: string, at: number, next: number, timestamp: number | bigint,
  *   headers: Decoded["headers"], data: Decoded["data"]
@@ -111,11 +114,11 @@ export function eventRow(record, feed, options) {
  * @param {RowOptions} options
  * @returns {HTMLElement}
  */
-export function changeRow(record, event, feed, { column, format, linkToTerm }) {
+export function changeRow(record, event, feed, { column, parked, format, linkToTerm }) {
   const { type, stream, at, timestamp, headers, data } = event
   // The timestamp of the record only says when the event was collected.
   const content = { ...record, timestamp, headers, data, text: textOf(data), command: summary(event) ?? record.command }
-  const item = row(content, { format, linkToTerm, column: column.add(content) })
+  const item = row(content, { format, linkToTerm, column: column.add(content), marks: parked.of(event) })
   const place = ["created", "closed", "deleted"].includes(type) ? "" : `?from=seq&at=${at}`
   item.prepend(h("a", { href: linkTo({ ...feed, name: stream }) + place, title: stream }, visible(stream)))
   return item

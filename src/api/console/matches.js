@@ -125,7 +125,12 @@ export class Matches {
     const metadata = JSON.parse(fields.get("metadata") ?? "{}")
     if (!fields.has("stream")) {
       const record = toRecord(fields, metadata)
-      return row(record, { ...this.view, column: this.view.column.add(record) })
+      const marks = this.view.parked.of({
+        stream: this.source.stream.name,
+        at: record.seqNum,
+        timestamp: record.timestamp,
+      })
+      return row(record, { ...this.view, marks, column: this.view.column.add(record) })
     }
     const {
       "leat-type": type,
@@ -185,7 +190,8 @@ function toRecord(fields, metadata) {
   const valueOf = (/** @type {string} */ name) => JSON.parse(fields.get(name) ?? "null")
   const tags = valueOf("tags").map((/** @type {string} */ tag) => ["tag", tag])
   const pairs = [["type", valueOf("type")], ...tags, ["id", valueOf("id")], ...Object.entries(metadata)]
-  if (fields.has("due_at")) pairs.push(["due at", new Date(valueOf("due_at")).toISOString()])
+  const dueAt = valueOf("due_at") ?? undefined
+  if (dueAt !== undefined) pairs.push(["due at", new Date(dueAt).toISOString()])
   const texts = pairs
     .filter(([, value]) => value !== null)
     .map((pair) => pair.map((/** @type {string} */ text) => encoder.encode(text)))
@@ -193,5 +199,13 @@ function toRecord(fields, metadata) {
   const data = fields.has("data") ? encoder.encode(fields.get("data")) : decode(valueOf("data_base64"))
   const command = valueOf("lost") ? { name: "lost", text: "This stands for lost events, which may have matched" } : null
   const timestamp = BigInt(fields.get("timestamp"))
-  return { seqNum: valueOf("position"), timestamp, data, text: textOf(data), headers: [...texts, ...others], command }
+  return {
+    seqNum: valueOf("position"),
+    timestamp,
+    data,
+    text: textOf(data),
+    headers: [...texts, ...others],
+    dueAt,
+    command,
+  }
 }

@@ -40,7 +40,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 29] = files! {
+static OTHERS: [File; 31] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -59,6 +59,7 @@ static OTHERS: [File; 29] = files! {
     "icon.svg" "image/svg+xml",
     "json.js" "text/javascript; charset=utf-8",
     "matches.js" "text/javascript; charset=utf-8",
+    "parked.js" "text/javascript; charset=utf-8",
     "plot.js" "text/javascript; charset=utf-8",
     "query.js" "text/javascript; charset=utf-8",
     "record.js" "text/javascript; charset=utf-8",
@@ -70,6 +71,7 @@ static OTHERS: [File; 29] = files! {
     "subscriptions.js" "text/javascript; charset=utf-8",
     "timers.js" "text/javascript; charset=utf-8",
     "versions.js" "text/javascript; charset=utf-8",
+    "waiting.js" "text/javascript; charset=utf-8",
 };
 
 impl File {

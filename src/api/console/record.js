@@ -1,6 +1,7 @@
 // Shows a record: a line in the list, and its headers and body when it is open.
 
 import { badge, button, bytes, copy, h, select, time, visible } from "./dom.js"
+import { dueMark, dueTimeIn } from "./timers.js"
 
 export const FORMATS = [["auto", "Automatic"], ["json", "JSON"], ["text", "Text"], ["hex", "Hex"]]
 
@@ -50,7 +51,7 @@ export function open({ seq_num, timestamp, headers = [], body }) {
   const data = decode(body)
   const text = textOf(data)
   const pairs = headers.map(([name, value]) => [decode(name), decode(value)])
-  return { seqNum: Number(seq_num), timestamp, data, text, headers: pairs, command: command(pairs, data) }
+  return { seqNum: Number(seq_num), timestamp, data, text, headers: pairs, dueAt: dueTimeIn(pairs), command: command(pairs, data) }
 }
 
 /** Commands are records whose only header has an empty name. */
@@ -110,10 +111,10 @@ function tagList(headers, linkToTerm) {
 }
 
 /**
- * A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body; `linkToTerm` gives the address
+ * A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body, and `marks` after it; `linkToTerm` gives the address
  * of the events with a `tag` or `type`.
  */
-export function row(record, { format, ontoggle = undefined, column = undefined, linkToTerm = undefined }) {
+export function row(record, { format, ontoggle = undefined, column = undefined, marks = undefined, linkToTerm = undefined }) {
   const { seqNum, timestamp, command, headers, data } = record
   const [type] = column?.dataset?.name === "type" ? [] : terms(headers, "type")
   // A click anywhere in the line opens the record. Only its start is a button, because a button cannot contain links.
@@ -127,6 +128,8 @@ export function row(record, { format, ontoggle = undefined, column = undefined, 
     command
       ? h("span", { class: "body" }, badge(command.name, "accent"), command.text)
       : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length > 0 ? preview(record, format) : terms(headers, "leat-erased").includes("true") ? "erased" : "empty"),
+    dueMark(record.dueAt),
+    marks,
     headers.length > 0 && !command && badge(headers.length === 1 ? "1 header" : `${headers.length} headers`),
   )
   const item = h("li", { "data-seq": seqNum }, line, tagList(headers, linkToTerm))

@@ -10,6 +10,7 @@ import { eraseRecords } from "./erase.js"
 import { EventList } from "./events.js"
 import { configureStream } from "./forms.js"
 import { Matches } from "./matches.js"
+import { ParkedMarks } from "./parked.js"
 import { queryIn, querySearch } from "./query.js"
 import { FORMATS, hasType, open, row } from "./record.js"
 import { search } from "./search.js"
@@ -42,6 +43,7 @@ class StreamPage {
     this.adopt(query)
     this.hasEvents = false
     this.column = new HeaderColumn(target, () => this.show())
+    this.parked = new ParkedMarks(target, this.page.signal)
     this.samples = []
     this.build()
   }
@@ -339,7 +341,7 @@ class StreamPage {
   }
 
   showMatches(signal) {
-    const view = { column: this.column, format: this.format, linkToTerm: (key, name) => this.linkToTerm(key, name) }
+    const view = { column: this.column, parked: this.parked, format: this.format, linkToTerm: (key, name) => this.linkToTerm(key, name) }
     const events = new EventList(new Matches({ stream: this.target, signal }, this.query, view))
     this.controls.replaceChildren(events.pause, events.status)
     this.results.append(events.element)
@@ -372,7 +374,8 @@ class StreamPage {
     // An encrypted stream has no queries.
     const linkToTerm = this.key ? undefined : (key, name) => this.linkToTerm(key, name)
     this.hasEvents ||= hasType(record)
-    return row(record, { format: this.format, ontoggle, linkToTerm, column: !isDurable(this.target) && this.column.add(record) })
+    const marks = this.parked.of({ stream: this.target.name, at: record.seqNum, timestamp: record.timestamp })
+    return row(record, { format: this.format, ontoggle, linkToTerm, marks, column: !isDurable(this.target) && this.column.add(record) })
   }
 
   /** First and last record on screen. */

@@ -20,6 +20,7 @@ import {
   toast,
 } from "./dom.js"
 import { seconds, span } from "./forms.js"
+import { showWaitingTimers } from "./waiting.js"
 
 /**
  * @typedef {object} Subscription
@@ -259,7 +260,15 @@ class Card {
       confirmName("Delete the subscription", "Its receiver gets no more calls, and its position is lost.", name, () =>
         call("DELETE", path).then(reload),
       )
-    const actions = [this.pause, button("Move…", () => this.move()), button("Delete", remove, "danger quiet")]
+    this.timers = button("Waiting timers", () =>
+      showWaitingTimers(path, { kind: "basins", container, name: this.shown.stream }),
+    )
+    const actions = [
+      this.timers,
+      this.pause,
+      button("Move…", () => this.move()),
+      button("Delete", remove, "danger quiet"),
+    ]
     const head = h(
       "header",
       { class: "bar" },
@@ -292,6 +301,7 @@ class Card {
     for (const action of this.ofEvent) action.hidden = batch?.events !== 1
     // Otherwise the receiver may just be down.
     this.skip.hidden = failing === null
+    this.timers.hidden = shown.when !== "due"
     this.parked.hidden = !shown.parked_events
     this.remedies.hidden = !canRetry && batch?.events !== 1 && !shown.parked_events
     this.state.replaceChildren(badge(status, { active: "accent", paused: "warn", failed: "bad" }[status]))

@@ -1,8 +1,34 @@
-// The due time of a new event, which makes that event a timer.
+// The due time that makes an event a timer: its mark in a list, and its field in the form for a new event.
 
-import { check, field, h, time } from "./dom.js"
+import { badge, check, field, h, time } from "./dom.js"
 
 const HINT = "Only for a timer. A subscription for timers sends an event without a due time at once."
+
+/** The two tags that store a due time, with its minute and its second. `src/types/due.rs` defines them. */
+const DUE_TAG = "\xffk7Qz2w"
+const DUE_TAGS = new RegExp(`^${DUE_TAG}m(\\d+) ${DUE_TAG}s(\\d{1,10})$`)
+const latin1 = new TextDecoder("latin1")
+
+/**
+ * The due time in the headers of a record, in milliseconds since 1970, if the record is a timer.
+ * @param {Uint8Array[][]} headers
+ */
+export function dueTimeIn(headers) {
+  const tags = headers.filter(([name, value]) => value[0] === 0xff && latin1.decode(name) === "tag")
+  const reserved = tags.map(([, value]) => latin1.decode(value)).filter((tag) => tag.startsWith(DUE_TAG))
+  const [, minute, second] = DUE_TAGS.exec(reserved.join(" ")) ?? []
+  return Math.floor(Number(second) / 60) === Number(minute) ? Number(second) * 1_000 : undefined
+}
+
+/**
+ * Shows in the row of a timer when it is due. A time in the future stands out.
+ * @param {number | undefined} dueAt
+ */
+export function dueMark(dueAt) {
+  if (dueAt === undefined) return null
+  const mark = badge(`due ${time(dueAt)}`, dueAt > Date.now() ? "accent" : "", new Date(dueAt).toISOString())
+  return h("span", { class: "marks" }, mark)
+}
 
 /** The part of the form for an event that asks for its due time. */
 export class DueTime {

@@ -193,6 +193,43 @@ await step("the warnings of a subscription are shown as text", async () => {
   await page.unrouteAll({ behavior: "wait" })
 })
 
+await step("the waiting timers are listed by their times, and their events show when they are due", async () => {
+  const dueAt = (index) => new Date(2099, 0, 1, 9, 60 - index).getTime()
+  const events = Array.from({ length: 60 }, (_, index) => ({ type: "ends", tags: ["plan:7"], due_at: dueAt(index) }))
+  await ask("POST", "/v1/streams/plans/events", { events }, { "s2-basin": "with-timers" })
+  await press("Waiting timers")
+  await seen("50 timers so far")
+  await checkLayout()
+  await press("Load more", dialog)
+  await seen("61 timers in all")
+  await shows("dialog tbody a", [...events.map((_, index) => `${60 - index} ends`), "0 renewal-due"])
+  await dialog.getByRole("link", { name: "60 ends" }).click()
+  await shows(".marks .badge", ["due 2099-01-01 09:01:00"])
+  await checkLayout()
+  await go("#/basins/with-timers/streams/plans?type=ends")
+  await shows('[data-seq="59"] .marks .badge', ["due 2099-01-01 09:02:00"])
+})
+
+await step("a parked event is marked in its stream, in a query and in the feed", async () => {
+  const url = `http://127.0.0.1:${receiver.address().port}/`
+  const events = [{ type: "placed", data: { text: "fine" } }]
+  await ask("POST", "/v1/streams/order-3/events", { events }, { "s2-basin": "shop-orders" })
+  for (const format of ["events", "records"]) {
+    const path = `/v1/basins/shop-orders/subscriptions/of-${format}`
+    await ask("PUT", path, { url, format, prefix: "order-3", types: ["record"] })
+    await ask("PATCH", path, { paused: true, position: 0 })
+    const read = await ask("GET", "/v1/streams/$all/events?basin=shop-orders&tag=order:3")
+    await ask("PATCH", path, { park: read.events[0].position })
+  }
+  for (const view of ["streams/order-3", "streams/order-3?type=placed", "feed", "feed?type=placed"]) {
+    await go(`#/basins/shop-orders/${view}`)
+    await page.reload()
+    await shows(".marks .badge", ["parked by mailer", "parked by of-events", "parked by of-records"])
+    assert.match(await page.locator(".line:has(.marks .badge)").textContent(), /refused/)
+  }
+  await checkLayout()
+})
+
 await step("the subscriptions of a bucket have pages", async () => {
   await ask("PUT", "/v1/stream/wake/pool")
   for (let id = 10; id <= 30; id++) {
