@@ -4,6 +4,7 @@
 const layers = [
   "memory/",
   "testing/",
+  "react/",
   "index.ts",
   "stream.ts",
   "views/",

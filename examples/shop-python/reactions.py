@@ -93,4 +93,8 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
     async def end_deadline(event: StoredEvent[Ordered], _: ReactionContext) -> None:
         await cancel_if_unpaid(shop, event.data.order)
 
-    return {"mails": mail_ticket, "deadlines": end_deadline, "reminders": remind}
+    return {
+        "mails": PAID.reaction(mail_ticket),
+        "deadlines": ORDERED.reaction(end_deadline),
+        "reminders": (ANNOUNCED | REMINDER_DUE).reaction(remind),
+    }

@@ -1,17 +1,18 @@
 // What the list pages of the shop show.
 
-import type { Model } from "leat-events";
+import type { Batch, Model, OfType } from "leat-events";
 import type { Price, Shop, ShopEvent } from "./events.ts";
 
-export const programme: Model<{ show: string; price: Price }[], ShopEvent> = {
+export const programme: Model<{ show: string; price: Price }[], OfType<ShopEvent, "scheduled">> = {
   name: "programme-1",
   query: [{ types: ["scheduled"] }],
   initial: [],
-  apply: (shows, { type, data }) => (type === "scheduled" ? [...shows, { show: data.show, price: data.price }] : shows),
+  apply: (shows, { data }) => [...shows, { show: data.show, price: data.price }],
 };
 
 export const PAGE_ORDERS = 20;
 
-export function ordersOf(shop: Shop, customer: string, before?: number): ReturnType<Shop["readBackwards"]> {
-  return shop.readBackwards([{ types: ["ordered"], tags: [`customer:${customer}`] }], { limit: PAGE_ORDERS, before });
+export function ordersOf(shop: Shop, customer: string, before?: number): Promise<Batch<OfType<ShopEvent, "ordered">>> {
+  const orders = shop.matching([{ types: ["ordered"], tags: [`customer:${customer}`] }]);
+  return orders.readBackwards({ limit: PAGE_ORDERS, before });
 }

@@ -63,7 +63,7 @@ export function visitorRoutes(shop: Shop, secrets: Secrets, intervalMs?: number)
   routes.get("/orders", async (c) => {
     const { before } = checked(c.req.query(), { before: Position });
     const { events } = await ordersOf(shop, await ensureCustomer(c, secrets), before);
-    const sales = events.flatMap(({ type, data }) => (type === "ordered" ? data : []));
+    const sales = events.map(({ data }) => data);
     return c.html(ordersPage(sales, events.at(PAGE_ORDERS - 1)?.position));
   });
 
