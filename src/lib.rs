@@ -1,27 +1,101 @@
-//! Leat: a serverless event store and stream store on an object-store bucket.
+//! An event store that runs inside your program, and needs nothing but a bucket.
 //!
-//! With this library, a program uses a bucket or a folder directly, without a server. Start with [`Leat::open`].
+//! Leat keeps events in Amazon S3, in a compatible server, in a folder or in memory. Conditional writes order the
+//! appends of any number of processes, so there is no database or leader to run. The same crate is the server `leat`.
+//!
+//! # A command
+//!
+//! Events are an enum. A [`Model`](typed::Model) folds some of them into a state, and a command decides on that state.
+//! Here, two guests compete for one seat:
 //!
 //! ```
-//! use leat::{BasinConfig, Leat, Record};
+//! use leat::typed::{CommandError, DomainEvent, EventStream, Model};
+//! use leat::{Leat, Query};
+//! use serde::{Deserialize, Serialize};
 //!
-//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let leat = Leat::open("memory:").await?; // or "./leat-data", or "s3://my-bucket/leat"
-//! let basin = leat.basin("my-orders")?;
-//! basin.ensure(BasinConfig::event_store()).await?;
+//! #[derive(Serialize, Deserialize)]
+//! #[serde(rename_all = "kebab-case")]
+//! enum SeatEvent {
+//!     Booked { seat: u32, guest: u32 },
+//!     Released { seat: u32 },
+//! }
 //!
-//! let order = basin.stream("order-1")?;
-//! order.append([Record::new("placed"), Record::new("paid")]).await?;
-//! let records = order.read(0).await?.collect().await?;
-//! assert_eq!(records[1].body, "paid");
+//! impl DomainEvent for SeatEvent {
+//!     fn tags(&self) -> Vec<String> {
+//!         let (Self::Booked { seat, .. } | Self::Released { seat }) = self;
+//!         vec![format!("seat:{seat}")]
+//!     }
+//! }
 //!
-//! leat.close().await;
-//! # Ok(()) }
+//! fn is_taken(seat: u32) -> Model<bool, SeatEvent> {
+//!     Model::new("is-taken-1", Query::tag(format!("seat:{seat}")), false, |is_taken, event| {
+//!         *is_taken = matches!(event.data?, SeatEvent::Booked { .. });
+//!         Ok(())
+//!     })
+//! }
+//!
+//! async fn book(hall: &EventStream<SeatEvent>, seat: u32, guest: u32) -> Result<(), CommandError<&'static str>> {
+//!     hall.decide(&is_taken(seat), |is_taken| {
+//!         if *is_taken {
+//!             return Err("the seat is taken");
+//!         }
+//!         Ok(vec![SeatEvent::Booked { seat, guest }])
+//!     })
+//!     .await?;
+//!     Ok(())
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let leat = Leat::open("memory:").await?; // or "./leat-data", or "s3://my-bucket/leat"
+//!     let hall = EventStream::new(&leat, "concert-hall", "events")?;
+//!     hall.set_up().await?;
+//!
+//!     let (first, second) = tokio::join!(book(&hall, 7, 1), book(&hall, 7, 2));
+//!     assert_ne!(first.is_ok(), second.is_ok());
+//!
+//!     leat.close().await;
+//!     Ok(())
+//! }
 //! ```
 //!
-//! [`Stream::follow`] waits for new records. A [`Feed`] has those of all streams of a basin.
-//! [`Stream::read_events`] finds events by type and tag, and [`Stream::append_events`] keeps rules across entities.
-//! [`Leat::router`] serves the HTTP APIs and the web console with axum.
+//! # Why the rule holds
+//!
+//! All events of an application share one stream, and *tags* such as `seat:7` say which entities an event concerns.
+//! [`decide`](typed::EventStream::decide) appends on the condition that no event which matches the model's query has
+//! arrived since it read the state. Otherwise it decides again. That is optimistic concurrency control, and it works
+//! across processes and languages. A decision on [several models](typed::Model::and) keeps a rule across entities.
+//!
+//! Appends are atomic and durable when they return, and reads are linearizable. If the store stops responding during
+//! an append, the error [says that the outcome is unknown](typed::EventError::is_indefinite). A command
+//! [with an id](typed::EventStream::decide_once) is safe to retry then.
+//!
+//! # Where to go next
+//!
+//! | To | Read |
+//! |---|---|
+//! | read or follow events as a `futures::Stream` | [`EventStream::read`](typed::EventStream::read) |
+//! | change the data or the name of a type | [`Declaration`](typed::Declaration) |
+//! | send a mail after an event, or act at a deadline | [`reactions`] |
+//! | test commands, reactions and timers | [`testing`] |
+//! | append and read plain records, or all streams of a basin | [`Stream`] and [`Feed`] |
+//! | serve the HTTP APIs and the web console with axum | [`Leat::router`] |
+//!
+//! # In AWS Lambda
+//!
+//! Open the store once, before the first invocation, and call [`Leat::wait_until_idle`] before each response. A function
+//! is frozen between invocations, so the functions of Leat's template remove old objects and deliver subscriptions.
+//! [`Builder::delivery_queue`] wakes them after an append.
+//!
+//! # When to use a server instead
+//!
+//! **The library has all rights to its bucket, and no access token limits it.** Run the server for browsers, for
+//! programs in other languages, and for any program that may see only some streams or events. Both can share a store.
+//!
+//! # Features
+//!
+//! The default feature `jemalloc` is the allocator of the server. An application turns it off with
+//! `default-features = false`, and loses no item of the library.
 
 #![forbid(unsafe_code)]
 

@@ -85,6 +85,7 @@ mod states;
 mod states_and_erasures;
 mod sweeps;
 mod timed;
+mod typed;
 mod uploads;
 mod usage;
 mod versions;
