@@ -5,11 +5,11 @@
 //!
 //! # A command
 //!
-//! Events are an enum. A [`Model`](typed::Model) folds some of them into a state, and a command decides on that state.
+//! Events are an enum. An [`EventModel`](typed::EventModel) folds some of them into a state, and a command decides on that state.
 //! Here, two guests compete for one seat:
 //!
 //! ```
-//! use leat::typed::{CommandError, DomainEvent, EventStream, Model};
+//! use leat::typed::{CommandError, DomainEvent, EventStream, EventModel};
 //! use leat::{Leat, Query};
 //! use serde::{Deserialize, Serialize};
 //!
@@ -27,8 +27,8 @@
 //!     }
 //! }
 //!
-//! fn is_taken(seat: u32) -> Model<bool, SeatEvent> {
-//!     Model::new("is-taken-1", Query::tag(format!("seat:{seat}")), false, |is_taken, event| {
+//! fn is_taken(seat: u32) -> EventModel<bool, SeatEvent> {
+//!     EventModel::new("is-taken-1", Query::tag(format!("seat:{seat}")), false, |is_taken, event| {
 //!         *is_taken = matches!(event.data?, SeatEvent::Booked { .. });
 //!         Ok(())
 //!     })
@@ -64,7 +64,7 @@
 //! All events of an application share one stream, and *tags* such as `seat:7` say which entities an event concerns.
 //! [`decide`](typed::EventStream::decide) appends on the condition that no event which matches the model's query has
 //! arrived since it read the state. Otherwise it decides again. That is optimistic concurrency control, and it works
-//! across processes and languages. A decision on [several models](typed::Model::and) keeps a rule across entities.
+//! across processes and languages. A decision on [several models](typed::EventModel::and) keeps a rule across entities.
 //!
 //! Appends are atomic and durable when they return, and reads are linearizable. If the store stops responding during
 //! an append, the error [says that the outcome is unknown](typed::EventError::is_indefinite). A command

@@ -138,8 +138,7 @@ impl Builder {
             (process, Some(JournalOptions::default()))
         };
         serve::install_crypto();
-        let test_clock = self.test_clock.as_deref();
-        let clock = test_clock.map_or_else(Clock::system, |test| test.clock.clone());
+        let clock = Clock::system();
         let (store, _) = Box::pin(stores::open(&stores, process.open_mode(), &clock))
             .await
             .map_err(OpenError)?;
@@ -152,6 +151,9 @@ impl Builder {
             engine,
             ..Options::default()
         };
+        // Opening has set `clock` to the time of the store, which a test clock must not follow.
+        let test_clock = self.test_clock.as_deref();
+        let clock = test_clock.map_or(clock, |test| test.clock.clone());
         let leat = Leat::start(store, &stores, clock, options, process);
         match test_clock {
             Some(test) => leat.service().subscriptions().set_webhooks(test.webhooks()),

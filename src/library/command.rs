@@ -307,7 +307,7 @@ impl<'a, S> Command<'a, S> {
         let state = self.model.state_of(&json_of(&parts))?;
         let mut decide_or_refuse = || match decide(&state) {
             Ok(decided) => Ok(self.with_own_tag(decided)),
-            Err(_) => Err(Declined::IdInUse { position }),
+            Err(_) => Err(EventError::CommandIdInUse { position }),
         };
         let mut decided = decide_or_refuse()?;
         if let Some(types) = self.types {
@@ -318,7 +318,10 @@ impl<'a, S> Command<'a, S> {
         if earlier.may_have_random_tags(&decided) {
             earlier.replace_random_tags(&mut decided, &decide_or_refuse()?);
         }
-        Ok(earlier.confirm(&decided, self.now_ms())?)
+        match earlier.confirm(&decided, self.now_ms()) {
+            Err(Declined::IdInUse { position }) => Err(EventError::CommandIdInUse { position }),
+            confirmed => Ok(confirmed?),
+        }
     }
 
     fn now_ms(&self) -> u64 {

@@ -69,7 +69,7 @@ pub enum EventError {
     },
     /// A model needs events that were trimmed or have expired.
     #[error(
-        "the events before position {oldest} were trimmed or have expired, so the state of `{model}` may be wrong: if it is right without them, use `Model::beginning_at_oldest`"
+        "the events before position {oldest} were trimmed or have expired, so the state of `{model}` may be wrong: if it is right without them, use `beginning_at_oldest`"
     )]
     #[non_exhaustive]
     Trimmed {
@@ -113,12 +113,21 @@ pub enum EventError {
         /// What is wrong.
         message: String,
     },
-    /// An append condition has failed, an id is in use, or a position does not fit the stream.
+    /// Another command has stored other events under the id of this command.
+    #[error(
+        "the command at position {position} has this command id, but other events: give each command its own id, and let a retry decide the same events"
+    )]
+    #[non_exhaustive]
+    CommandIdInUse {
+        /// The position of the other command's first event.
+        position: u64,
+    },
+    /// An append condition has failed, an event's id is in use, or a position does not fit the stream.
     #[error(transparent)]
     Declined(#[from] Declined),
     /// An error that any call can have, such as an outage of the object store.
     // Not transparent, so that a handler finds an outage among the sources of the application's own error.
-    #[error("{0}")]
+    #[error("{}{}", .0, advice_for(.0))]
     Store(#[from] Error),
 }
 
@@ -143,6 +152,12 @@ impl EventError {
         matches!(self, Self::Store(error) if error.is_indefinite())
     }
 
+    /// Whether the store has failed or is overloaded, so that the call itself is not at fault. An API responds with 503.
+    #[must_use]
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Store(error) if is_unavailable(error))
+    }
+
     /// The error that the calls without types return.
     pub(super) fn into_untyped(self) -> Error {
         match self {
@@ -151,6 +166,27 @@ impl EventError {
             error => Error::invalid(error.to_string()),
         }
     }
+}
+
+fn advice_for(error: &Error) -> &'static str {
+    match error {
+        Error::BasinNotFound(_) | Error::StreamNotFound(_) => {
+            ": check its name, or create it with `EventStream::set_up`"
+        }
+        _ => "",
+    }
+}
+
+/// See [`EventError::is_unavailable`].
+pub(super) fn is_unavailable(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Unavailable { .. }
+            | Error::Storage { .. }
+            | Error::Indefinite { .. }
+            | Error::RateLimited(_)
+            | Error::TransactionConflict(_)
+    )
 }
 
 impl From<ServiceError> for EventError {
@@ -182,6 +218,17 @@ pub struct ErasedEvent {
 }
 
 /// Why a command has not succeeded. `R` is the error of the application's decision.
+///
+/// ```
+/// # use {axum::http::StatusCode, leat::typed::{CommandError, EventError}};
+/// fn status_of<R>(error: &CommandError<R>) -> StatusCode {
+///     match error {
+///         CommandError::Refused(_) | CommandError::Failed(EventError::CommandIdInUse { .. }) => StatusCode::CONFLICT,
+///         CommandError::Failed(error) if error.is_unavailable() => StatusCode::SERVICE_UNAVAILABLE,
+///         _ => StatusCode::INTERNAL_SERVER_ERROR,
+///     }
+/// }
+/// ```
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError<R> {
@@ -191,4 +238,10 @@ pub enum CommandError<R> {
     /// The state could not be read, or the events could not be appended.
     #[error("{0}")]
     Failed(#[from] EventError),
+}
+
+impl<R> From<Error> for CommandError<R> {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.into())
+    }
 }

@@ -454,6 +454,7 @@ impl AppendError {
     fn of(error: EventError) -> Self {
         match error {
             EventError::Declined(declined) => Self::Declined(declined),
+            EventError::CommandIdInUse { position } => Declined::IdInUse { position }.into(),
             error => Self::Error(error.into_untyped()),
         }
     }

@@ -150,7 +150,7 @@ function watch(feed, query) {
     const source = { stream: feed, filter, signal: running.signal }
     /** @type {(key: string, name: string) => string} */
     const linkToTerm = (key, name) => addressWith({ [key]: name })
-    const view = { column, parked: new ParkedMarks(feed, running.signal), format: "auto", linkToTerm }
+    const view = { column, parked: new ParkedMarks(feed, running.signal, { isFeed: true }), format: "auto", linkToTerm }
     const text = wanted.value.trim()
     const events = new EventList(text ? new Matches(source, text, view) : new Changes(source, view))
     controls.replaceChildren(events.pause, events.status)

@@ -41,8 +41,10 @@ export class ParkedMarks {
   /**
    * @param {Stream} shown The stream or feed on the page.
    * @param {AbortSignal} signal
+   * @param {{ isFeed?: boolean }} options The page of a feed shows the events of all streams.
    */
-  constructor(shown, signal) {
+  constructor(shown, signal, { isFeed = false } = {}) {
+    this.isFeed = isFeed
     this.shown = shown
     this.signal = signal
   }
@@ -70,7 +72,8 @@ export class ParkedMarks {
     const path = `v1/basins/${encodeURIComponent(this.shown.container)}`
     try {
       for await (const subscription of this.list(path, "subscriptions", ({ name }) => name)) {
-        if (!subscription.parked_events) continue
+        const isShown = this.isFeed || !subscription.stream || subscription.stream === this.shown.name
+        if (!isShown || !subscription.parked_events) continue
         const { name } = subscription
         const own = `${path}/subscriptions/${encodeURIComponent(name)}`
         for await (const { event, reason } of this.list(own, "parked", ({ event }) => event.position)) {

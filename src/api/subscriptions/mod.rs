@@ -126,6 +126,8 @@ async fn list_timers(access: Access, uri: Uri, Query(query): Query) -> Result<Re
         cursor: Option<String>,
     }
     let (container, name) = names(&uri)?;
+    // An ignored filter would make the list look like that of one entity.
+    query.check_known(&["cursor", "limit", "link"])?;
     let cursor = query.text("cursor")?;
     let limit = page_size(query.u64("limit")?);
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;

@@ -8,7 +8,7 @@ use std::iter::successors;
 use std::time::Duration;
 
 use crate::library::AppendError;
-use crate::library::event_error::UnknownEvent;
+use crate::library::event_error::{UnknownEvent, is_unavailable};
 use crate::service::Error;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -84,16 +84,7 @@ impl ReactionError {
                 Some(AppendError::Error(error)) => Some(error),
                 _ => cause.downcast_ref::<Error>(),
             };
-            matches!(
-                error,
-                Some(
-                    Error::Unavailable { .. }
-                        | Error::Storage { .. }
-                        | Error::Indefinite { .. }
-                        | Error::RateLimited(_)
-                        | Error::TransactionConflict(_)
-                )
-            )
+            error.is_some_and(is_unavailable)
         })
     }
 

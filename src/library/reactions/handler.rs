@@ -45,6 +45,7 @@ impl<E: DomainEvent> Handler<E> {
     /// [its time](ReactionContext::time_left) is over. An erased timer is skipped.
     ///
     /// A closure gives each reaction its own clone of a service: `move |event, context| mail(event, context, mailer.clone())`.
+    /// An `async` closure cannot capture one, and the compiler then says that it "does not implement `Fn`".
     ///
     /// # Panics
     ///

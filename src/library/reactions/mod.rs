@@ -19,7 +19,8 @@
 //! # impl DomainEvent for ClubEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
 //!
 //! async fn welcome(event: RecordedEvent<ClubEvent>, context: ReactionContext<ClubEvent>) -> Result<(), ReactionError> {
-//!     if let ClubEvent::Joined { member } = event.data? {
+//!     // A member who was erased meanwhile needs no welcome. With `event.data?`, that event would fail.
+//!     if let Ok(ClubEvent::Joined { member }) = event.data {
 //!         let id = format!("welcomed:{member}");
 //!         context.stream.append([EventDraft::new(ClubEvent::Welcomed { member }).with_id(id)]).await?;
 //!     }

@@ -15,12 +15,12 @@ use crate::types::event::EventRead;
 /// Begins the test of a command on a new stream in memory, which has these events.
 ///
 /// ```
-/// # use leat::typed::{CommandError, DomainEvent, EventStream, Model};
+/// # use leat::typed::{CommandError, DomainEvent, EventStream, EventModel};
 /// # #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 /// # enum SeatEvent { Booked }
 /// # impl DomainEvent for SeatEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
 /// # async fn book(seats: &EventStream<SeatEvent>) -> Result<(), CommandError<&'static str>> {
-/// #     let free = Model::capacity(leat::QueryItem::of_type("Booked"), 1);
+/// #     let free = EventModel::capacity(leat::QueryItem::of_type("Booked"), 1);
 /// #     seats.decide(&free, |free| if *free > 0 { Ok(vec![SeatEvent::Booked]) } else { Err("sold out") }).await?;
 /// #     Ok(())
 /// # }

@@ -197,7 +197,14 @@ impl<E: DomainEvent> Codec<E> {
         };
         let decoded = if declaration.stored_names.contains(&event_type) {
             let converted = declaration.convert(stored.data.clone(), version);
-            converted.and_then(|data| variants::join(&declaration.name, &data))
+            let explain = |why| {
+                if version == declaration.version {
+                    why
+                } else {
+                    format!("after the conversion from its version {version}, {why}")
+                }
+            };
+            converted.and_then(|data| variants::join(&declaration.name, &data).map_err(explain))
         } else {
             Err("its declaration lacks this name in `stored_as`, so queries miss it".to_owned())
         };

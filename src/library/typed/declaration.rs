@@ -61,6 +61,8 @@ impl Declaration {
     }
 
     /// Adds an upcaster, which turns the data of the version `from` into that of the next version.
+    ///
+    /// The data is the content of a variant, such as a struct or a `serde_json::Value`, and not the enum itself.
     pub fn upcast<Old: DeserializeOwned, New: Serialize>(
         self,
         from: u32,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | declare events with their tags and due times | [`DomainEvent`] |
 //! | change the data or the name of a type | [`Declaration`] |
-//! | fold events into a state | [`Model`] and [`EventStream::state`] |
+//! | fold events into a state | [`EventModel`] and [`EventStream::state`] |
 //! | run a command | [`EventStream::decide`] |
 //! | read or follow events | [`EventStream::read`] and [`EventStream::follow`] |
 //!
@@ -24,7 +24,7 @@ mod variants;
 
 pub use declaration::Declaration;
 pub use event::{DomainEvent, EventDraft, RecordedEvent};
-pub use model::Model;
+pub use model::EventModel;
 pub use reader::EventReader;
 pub use stream::EventStream;
 

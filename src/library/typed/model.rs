@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::model::{Model as UntypedModel, fingerprint};
+use crate::library::model::{Model, fingerprint};
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, RecordedEvent};
 use crate::types::query::{Query, QueryItem};
@@ -21,13 +21,13 @@ use crate::types::query::{Query, QueryItem};
 /// Leat keeps the state in memory and saves it with the stream as a snapshot, so a command reads only the newest events.
 ///
 /// ```
-/// # use leat::typed::{DomainEvent, Model};
+/// # use leat::typed::{DomainEvent, EventModel};
 /// # #[derive(serde::Serialize, serde::Deserialize)]
 /// # enum BankEvent { Deposited { cents: u64 }, Withdrawn { cents: u64 } }
 /// # impl DomainEvent for BankEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
-/// fn balance_of(wallet: &str) -> Model<u64, BankEvent> {
+/// fn balance_of(wallet: &str) -> EventModel<u64, BankEvent> {
 ///     let query = leat::Query::tag(format!("wallet:{wallet}"));
-///     Model::new("balance-1", query, 0, |balance, event| {
+///     EventModel::new("balance-1", query, 0, |balance, event| {
 ///         match event.data? {
 ///             BankEvent::Deposited { cents } => *balance += cents,
 ///             BankEvent::Withdrawn { cents } => *balance -= cents,
@@ -37,9 +37,9 @@ use crate::types::query::{Query, QueryItem};
 /// }
 /// ```
 #[must_use]
-pub struct Model<S, E>(EventResult<(UntypedModel<S>, Arc<Codec<E>>)>);
+pub struct EventModel<S, E>(EventResult<(Model<S>, Arc<Codec<E>>)>);
 
-impl<S, E: DomainEvent> Model<S, E> {
+impl<S, E: DomainEvent> EventModel<S, E> {
     /// A model that begins with `initial`, and passes each event that matches the query to `apply`.
     ///
     /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and
@@ -61,47 +61,41 @@ impl<S, E: DomainEvent> Model<S, E> {
             let code = code + &codec.fingerprint();
             let query = codec.expand(&query.into())?;
             let apply = move |state: &mut S, stored| apply(state, codec.decode(stored)?);
-            Ok(UntypedModel::of_fold(
-                name.into(),
-                &query,
-                code,
-                initial,
-                apply,
-            ))
+            Ok(Model::of_fold(name.into(), &query, code, initial, apply))
         })
     }
 
-    fn build(make: impl FnOnce(Arc<Codec<E>>) -> EventResult<UntypedModel<S>>) -> Self {
+    fn build(make: impl FnOnce(Arc<Codec<E>>) -> EventResult<Model<S>>) -> Self {
         let codec = Codec::new().map(Arc::new);
         Self(codec.and_then(|codec| Ok((make(codec.clone())?, codec))))
     }
 
     fn map<T>(
         self,
-        change: impl FnOnce(UntypedModel<S>, &Codec<E>) -> EventResult<UntypedModel<T>>,
-    ) -> Model<T, E> {
+        change: impl FnOnce(Model<S>, &Codec<E>) -> EventResult<Model<T>>,
+    ) -> EventModel<T, E> {
         let changed = |(model, codec): (_, Arc<_>)| Ok((change(model, &codec)?, codec));
-        Model(self.0.and_then(changed))
+        EventModel(self.0.and_then(changed))
     }
 
-    pub(super) fn untyped(&self) -> EventResult<&UntypedModel<S>> {
+    pub(super) fn untyped(&self) -> EventResult<&Model<S>> {
         let (model, _) = self.0.as_ref().map_err(Clone::clone)?;
         Ok(model)
     }
 }
 
-impl<E: DomainEvent> Model<u64, E> {
+impl<E: DomainEvent> EventModel<u64, E> {
     /// A resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes one,
     /// also if it is erased. The state is the number of units that are left, and the rules of
     /// [`counting`](Self::counting) apply.
     pub fn capacity(uses: QueryItem, units: u64) -> Self {
-        Self::build(|codec| Ok(UntypedModel::capacity(codec.expand_item(uses)?, units)))
+        Self::build(|codec| Ok(Model::capacity(codec.expand_item(uses)?, units)))
     }
 }
 
-impl<S: 'static, E: DomainEvent> Model<S, E> {
+impl<S: 'static, E: DomainEvent> EventModel<S, E> {
     /// Combines two models for one decision, which gets a pair of their states. Each keeps its own saved state.
-    pub fn and<T: 'static>(self, other: Model<T, E>) -> Model<(S, T), E> {
+    pub fn and<T: 'static>(self, other: EventModel<T, E>) -> EventModel<(S, T), E> {
         self.map(|model, _| Ok(model.and(other.0?.0)))
     }
 
@@ -131,13 +125,13 @@ impl<S: 'static, E: DomainEvent> Model<S, E> {
     }
 }
 
-impl<S: Clone, E> Clone for Model<S, E> {
+impl<S: Clone, E> Clone for EventModel<S, E> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<S, E> fmt::Debug for Model<S, E> {
+impl<S, E> fmt::Debug for EventModel<S, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Ok((model, _)) => model.fmt(f),

@@ -13,7 +13,7 @@ use crate::library::model::Beginning;
 use crate::library::subscription::{Subscriber, Subscription};
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
-use crate::library::typed::model::Model;
+use crate::library::typed::model::EventModel;
 use crate::library::typed::reader::EventReader;
 use crate::library::{CommandInput, Leat, Stream};
 use crate::types::erasure::{Erase, Erased, Selector};
@@ -48,7 +48,7 @@ impl<E: DomainEvent> EventStream<E> {
     }
 
     /// Lets the reads of this handle leave out events that were trimmed or have expired. A model has
-    /// [its own setting](Model::beginning_at_oldest).
+    /// [its own setting](EventModel::beginning_at_oldest).
     #[must_use]
     pub fn reading_from_oldest(mut self) -> Self {
         self.beginning = Beginning::Oldest;
@@ -83,7 +83,7 @@ impl<E: DomainEvent> EventStream<E> {
     /// The model gets the events on trial first, so nothing is stored that would make it fail afterwards.
     pub async fn decide<S, D: Into<EventDraft<E>>, R>(
         &self,
-        model: &Model<S, E>,
+        model: &EventModel<S, E>,
         decide: impl FnMut(&S) -> Result<Vec<D>, R>,
     ) -> Result<Option<Appended>, CommandError<R>> {
         self.run(None, model, decide).await
@@ -93,34 +93,52 @@ impl<E: DomainEvent> EventStream<E> {
     /// other programs. A retry returns the stored positions, with [`Appended::is_repeat`].
     ///
     /// In a retry, `decide` gets the state from before the stored command. It must then return the same events, or the
-    /// call fails with [`Declined::IdInUse`](crate::Declined::IdInUse).
+    /// call fails with [`EventError::CommandIdInUse`].
     pub async fn decide_once<S, D: Into<EventDraft<E>>, R>(
         &self,
         command_id: &str,
-        model: &Model<S, E>,
+        model: &EventModel<S, E>,
         decide: impl FnMut(&S) -> Result<Vec<D>, R>,
     ) -> Result<Option<Appended>, CommandError<R>> {
-        let id = CommandId::new(command_id, None).map_err(EventError::from)?;
+        let id = CommandId::new(command_id, None)?;
         self.run(Some(id), model, decide).await
     }
 
     /// Like [`decide_once`](Self::decide_once), but recognises a retry by its input, so the events may contain the
     /// time. [`Stream::decide_with_input`] says what the input must have.
+    ///
+    /// ```
+    /// # use leat::typed::{CommandError, DomainEvent, EventModel, EventStream};
+    /// # use leat::{CommandInput, QueryItem};
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # enum SeatEvent { Booked { guest: u32, at: u64 } }
+    /// # impl DomainEvent for SeatEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
+    /// async fn book(hall: &EventStream<SeatEvent>, request_id: &str, guest: u32) -> Result<(), CommandError<&'static str>> {
+    ///     let input = CommandInput::new("book", serde_json::json!({"guest": guest}))?;
+    ///     let seats = EventModel::capacity(QueryItem::of_type("Booked"), 100);
+    ///     let decide = |free: &u64| match free {
+    ///         0 => Err("sold out"),
+    ///         _ => Ok(vec![SeatEvent::Booked { guest, at: hall.now_ms() }]),
+    ///     };
+    ///     hall.decide_with_input(request_id, &input, &seats, decide).await?;
+    ///     Ok(())
+    /// }
+    /// ```
     pub async fn decide_with_input<S, D: Into<EventDraft<E>>, R>(
         &self,
         command_id: &str,
         input: &CommandInput,
-        model: &Model<S, E>,
+        model: &EventModel<S, E>,
         decide: impl FnMut(&S) -> Result<Vec<D>, R>,
     ) -> Result<Option<Appended>, CommandError<R>> {
-        let id = CommandId::new(command_id, Some(input)).map_err(EventError::from)?;
+        let id = CommandId::new(command_id, Some(input))?;
         self.run(Some(id), model, decide).await
     }
 
     async fn run<S, D: Into<EventDraft<E>>, R>(
         &self,
         id: Option<CommandId>,
-        model: &Model<S, E>,
+        model: &EventModel<S, E>,
         mut decide: impl FnMut(&S) -> Result<Vec<D>, R>,
     ) -> Result<Option<Appended>, CommandError<R>> {
         let command = Command::new(&self.stream, model.untyped()?, id)?.with_types(&*self.codec);
@@ -140,13 +158,17 @@ impl<E: DomainEvent> EventStream<E> {
     }
 
     /// The state of a model, with all events that were appended before this call.
-    pub async fn state<S>(&self, model: &Model<S, E>) -> Result<S, EventError> {
+    pub async fn state<S>(&self, model: &EventModel<S, E>) -> Result<S, EventError> {
         let command = Command::new(&self.stream, model.untyped()?, None)?;
         Box::pin(command.state(None)).await
     }
 
     /// The state that a model had after the event at this position. Erased events stay erased.
-    pub async fn state_at<S>(&self, model: &Model<S, E>, position: u64) -> Result<S, EventError> {
+    pub async fn state_at<S>(
+        &self,
+        model: &EventModel<S, E>,
+        position: u64,
+    ) -> Result<S, EventError> {
         let command = Command::new(&self.stream, model.untyped()?, None)?;
         Box::pin(command.state(Some(position))).await
     }

@@ -4,9 +4,9 @@ use std::convert::Infallible;
 
 use leat::testing::given;
 use leat::typed::{
-    CommandError, Declaration, DomainEvent, EventDraft, EventError, EventStream, Model,
+    CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
 };
-use leat::{Declined, Erase, Leat, NewEvent, Query, QueryItem};
+use leat::{Erase, Leat, NewEvent, Query, QueryItem};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -119,7 +119,7 @@ async fn a_misspelt_type_fails_reads_models_and_erasures() {
     let narrowed = payments().conflicting_with(typo());
     for error in [
         shop.read(typo()).await.unwrap_err(),
-        shop.state(&payments().and(Model::capacity(typo(), 1)))
+        shop.state(&payments().and(EventModel::capacity(typo(), 1)))
             .await
             .unwrap_err(),
         shop.state(&narrowed).await.unwrap_err(),
@@ -130,8 +130,8 @@ async fn a_misspelt_type_fails_reads_models_and_erasures() {
 }
 
 /// Counts payments, and refuses that of the order 13.
-fn payments() -> Model<u64, ShopEvent> {
-    Model::new(
+fn payments() -> EventModel<u64, ShopEvent> {
+    EventModel::new(
         "payments-1",
         QueryItem::of_type("paid"),
         0,
@@ -253,7 +253,7 @@ async fn a_retry_in_a_release_with_other_tags_and_a_new_default_is_a_duplicate()
         .unwrap();
 
     let later = EventStream::<Later>::new(&leat, BASIN, "shop").unwrap();
-    let model = Model::capacity(QueryItem::of_type("paid"), 9);
+    let model = EventModel::capacity(QueryItem::of_type("paid"), 9);
     let retry = async |order, tag| {
         let draft = || {
             EventDraft::new(Later::Paid {
@@ -270,9 +270,7 @@ async fn a_retry_in_a_release_with_other_tags_and_a_new_default_is_a_duplicate()
     for other in [retry(2, "order:1").await, retry(1, "customer:2").await] {
         assert!(matches!(
             other,
-            Err(CommandError::Failed(EventError::Declined(
-                Declined::IdInUse { .. }
-            )))
+            Err(CommandError::Failed(EventError::CommandIdInUse { .. }))
         ));
     }
 }

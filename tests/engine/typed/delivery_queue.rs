@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::{Router, body::Bytes, routing::post};
 use leat::reactions::Subscription;
-use leat::typed::Model;
+use leat::typed::EventModel;
 use leat::{Leat, NewEvent, QueryItem, Record};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -39,7 +39,7 @@ async fn run_application(endpoint: &str) {
         shop.subscribe("mails", Subscription::to_queue("mails"))
             .await
             .expect("subscribed");
-        let seats = Model::capacity(QueryItem::of_type("paid"), 9);
+        let seats = EventModel::capacity(QueryItem::of_type("paid"), 9);
         let is_stored = match basin {
             "typed-append" => shop.append([paid(2)]).await.is_ok(),
             "typed-command" => shop

@@ -33,7 +33,9 @@ async fn obey(order: &str, context: &ReactionContext<ShopEvent>) -> Result<(), R
     match order {
         "bad" => return Err(ReactionError::bad_event("bad")),
         "busy" => {
-            return Err(ReactionError::unavailable("busy").retry_after(Duration::from_millis(1_500)));
+            return Err(
+                ReactionError::unavailable("busy").retry_after(Duration::from_millis(1_500))
+            );
         }
         "fail" => return Err("failed".into()),
         "panic" => panic!("the event has asked for it"),

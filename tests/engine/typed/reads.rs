@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leat::store::Operation;
-use leat::typed::{EventError, Model};
+use leat::typed::{EventError, EventModel};
 use leat::{Declined, EventRead, Leat, NewEvent, Query, QueryItem, Record};
 
 use super::{ShopEvent, events_of, new_shop, paid, shop_in};
@@ -103,7 +103,7 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants() {
         events_of(&shop.clone().reading_from_oldest(), Query::all()).await,
         [paid(2)]
     );
-    let seats = Model::capacity(QueryItem::of_type("paid"), 9);
+    let seats = EventModel::capacity(QueryItem::of_type("paid"), 9);
     assert!(matches!(
         shop.state(&seats).await,
         Err(EventError::Trimmed { oldest: 1, .. })

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use futures::TryStreamExt;
 use leat::typed::{
-    CommandError, Declaration, DomainEvent, EventDraft, EventError, EventStream, Model,
+    CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
 };
 use leat::{Declined, Erase, EventRead, Header, Leat, NewEvent, Query, QueryItem, StoredEvent};
 use serde::de::DeserializeOwned;
@@ -206,7 +206,7 @@ async fn perform<E: Release>(
     let query: Query = field(&step["query"]);
     let as_of = step["asOf"].as_u64();
     let own = QueryItem::of_type(E::TYPE).with_tag("wallet:a");
-    let balance = Model::<u64, E>::new("balance", own, 0, |cents, event| {
+    let balance = EventModel::<u64, E>::new("balance", own, 0, |cents, event| {
         *cents += event.data?.cents();
         Ok(())
     });
@@ -243,7 +243,7 @@ async fn perform<E: Release>(
                 if saw.is_empty() {
                     let runtime = tokio::runtime::Handle::current();
                     tokio::task::block_in_place(|| {
-                        runtime.block_on(run(cluster, &step["meanwhile"]))
+                        runtime.block_on(run(cluster, &step["meanwhile"]));
                     });
                 }
                 saw.push(*cents);
@@ -290,7 +290,7 @@ fn code_of(error: &EventError) -> &'static str {
     match error {
         EventError::BadEvent { .. } => "bad_event",
         EventError::UnknownVersion { .. } => "unknown_version",
-        EventError::Declined(Declined::IdInUse { .. }) => "id_in_use",
+        EventError::CommandIdInUse { .. } => "id_in_use",
         EventError::Declined(Declined::BeyondEnd { .. }) => "beyond_end",
         error => panic!("unexpected error: {error}"),
     }

@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 
 use super::{BASIN, Shop, ShopEvent, events_of, new_shop, paid, shop_in};
 
+/// A time in 2020, so that the real clock would make each timer overdue.
+const START_MS: u64 = 1_600_000_000_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const DAY: Duration = Duration::from_millis(DAY_MS);
 
@@ -23,7 +25,7 @@ fn to_webhook(event_type: &str) -> Subscription {
 
 /// A shop with the subscription `work`.
 async fn subscribed(subscription: Subscription) -> (TestClock, Shop) {
-    let clock = TestClock::at(1_900_000_000_000);
+    let clock = TestClock::at(START_MS);
     let leat = Leat::builder("memory:").test_clock(&clock).open().await;
     let shop = shop_in(&leat.expect("opened")).await;
     shop.subscribe("work", subscription)
@@ -72,6 +74,7 @@ async fn each_timer_of_a_series_fires_at_its_own_time() {
             .await?;
         Ok(())
     });
+    assert_eq!(shop.now_ms(), START_MS);
     let at = shop.now_ms() + 30 * DAY_MS;
     shop.append([ShopEvent::RenewalDue { at }]).await.unwrap();
     let moment = Duration::from_millis(1);

@@ -168,7 +168,12 @@ async fn only_a_subscription_of_timers_has_the_list() {
     let leat = Setup::following(&["x"], json!({"url": "ok"})).await;
     let of_feed = json!({"url": "ok"});
     leat.of_basin("PUT", "feed", of_feed).await.is(201);
-    for (path, status) in [("s/timers", 422), ("feed/timers", 422), ("x/timers", 404)] {
+    for (path, status) in [
+        ("s/timers", 422),
+        ("feed/timers", 422),
+        ("x/timers", 404),
+        ("s/timers?tag=a", 400),
+    ] {
         leat.of_basin("GET", path, Value::Null).await.is(status);
     }
 }
