@@ -161,13 +161,20 @@ fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
     match path.to_str() {
         Some("Cargo.lock") => renamed(),
         Some("Cargo.toml") => {
-            let is_needed = |table: &&str| !table.contains("[[") && !table.starts_with("[lints");
+            let is_needed = |table: &&str| {
+                !table.contains("[[")
+                    && !table.starts_with("[lints")
+                    && !table.starts_with("[workspace")
+            };
+            // The copy lies inside the original's workspace, so it needs one of its own.
+            let workspace = "\n\n[workspace]";
             let lints = "\n\n[lints.rust]\nwarnings = \"allow\"\n";
             renamed()
                 .split("\n\n")
                 .filter(is_needed)
                 .collect::<Vec<_>>()
                 .join("\n\n")
+                + workspace
                 + lints
         }
         Some("src/lib.rs") => format!(
