@@ -151,6 +151,12 @@ bench-shop *args:
     npm ci --prefix examples/shop --ignore-scripts
     python3 benches/peer/shop.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
+# Compare an order of the shops in Rust and TypeScript on warm and cold functions; needs what bench-shop needs
+bench-shop-rust *args:
+    SHOP_CODE_VERSION=bench cargo build --release --workspace
+    npm ci --prefix examples/shop --ignore-scripts
+    target="${CARGO_TARGET_DIR:-target}" && python3 benches/peer/shop_rust.py --leat "$target/release/leat" --shop "$target/release/shop" {{args}}
+
 # Measure the peak memory of the functions of both shops and of the backup; needs what bench-shop needs
 bench-shop-memory *args:
     cargo build --release
@@ -221,7 +227,7 @@ format:
 lint:
     cargo fmt --all -- --check
     .ci/lint
-    cargo clippy --all-targets -- -D warnings
+    cargo clippy --workspace --all-targets -- -D warnings
     cargo clippy --test conformance -- -D warnings
     RUSTDOCFLAGS='-D warnings' cargo doc --no-deps
 

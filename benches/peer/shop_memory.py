@@ -87,12 +87,12 @@ async def serve_secrets(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
         writer.write(encode_head("HTTP/1.1 200 OK", {"content-length": str(len(body))}) + body)
 
 
-def bundle_shop(folder: Path) -> None:
-    """Builds the functions as examples/shop/build.ts does, but for the basin of the benchmarks."""
+def bundle_shop(folder: Path, basin: str = BASIN) -> None:
+    """Builds the functions as examples/shop/build.ts does, but for this basin."""
     banner = 'const require = (await import("node:module")).createRequire(import.meta.url);'
     flags = ["--bundle", "--platform=node", "--format=esm", f"--banner:js={banner}", "--log-level=warning"]
     code = subprocess.check_output(["node_modules/.bin/esbuild", "lambda.ts", *flags], cwd=SHOP, text=True)
-    (folder / "lambda.mjs").write_text(code.replace('"ticket-shop"', json.dumps(BASIN)))
+    (folder / "lambda.mjs").write_text(code.replace('"ticket-shop"', json.dumps(basin)))
 
 
 async def use_pages(web: Function, customer: str) -> None:

@@ -7,6 +7,7 @@
 //! | Durable Streams | `cargo test --test conformance durable_streams` |
 //! | Yjs and LiveStore | `cargo test --test conformance programs::` |
 //! | the page of `examples/browser` | `cargo test --test conformance browser` |
+//! | the shop in Rust | `cargo test --test conformance rust_shop` |
 //! | the other examples | `cargo test --test conformance examples` |
 //! | the commands in the documentation | `LEAT_TEST_PAGES=README.md cargo test --test conformance pages` |
 //! | the packages in `integrations` | `cargo test --test conformance integration` |
@@ -42,6 +43,7 @@ mod migration;
 mod minio;
 mod programs;
 mod replaceable_server;
+mod rust_shop;
 mod unsafe_stores;
 mod web_function;
 mod webhooks;

@@ -26,6 +26,7 @@ repeated=(
     function::
     delivery::
     examples::
+    rust_shop::
     unsafe_stores::
     # Yjs and LiveStore build on the clients that other tests check.
     programs::
