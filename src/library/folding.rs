@@ -243,8 +243,8 @@ impl<'a> Folding<'a> {
     ) -> EventResult<Attempt> {
         let (mut folded, mut saved_name) = match start {
             Start::Cached(cached) => (Some(cached), None),
-            Start::Saved => (None, Some(self.name.clone())),
-            Start::FirstEvent => (None, None),
+            Start::Saved if self.part.is_saved => (None, Some(self.name.clone())),
+            Start::Saved | Start::FirstEvent => (None, None),
         };
         let mut erased = Vec::new();
         let mut unsaved_pages = 0;
@@ -393,8 +393,9 @@ impl<'a> Folding<'a> {
         if bounds.before.is_some() || folded.has_several_editions {
             return folded;
         }
-        let should_save =
-            folded.unsaved >= SAVE_AFTER_EVENTS && folded.json.len() <= STATE_BYTES_MAX;
+        let should_save = self.part.is_saved
+            && folded.unsaved >= SAVE_AFTER_EVENTS
+            && folded.json.len() <= STATE_BYTES_MAX;
         if should_save {
             folded.unsaved = 0;
         }

@@ -69,6 +69,8 @@ pub(super) struct Part {
     /// A fingerprint of the fold: its source location, its type names and its initial state.
     pub(super) code: String,
     pub(super) beginning: Beginning,
+    /// Whether the state is also saved in the store, and not only cached.
+    pub(super) is_saved: bool,
     apply: Arc<Apply>,
 }
 
@@ -167,6 +169,7 @@ where
                 query,
                 code,
                 beginning: Beginning::Start,
+                is_saved: true,
                 apply: Arc::new(apply),
             }],
             decode: Arc::new(|parts| serde_json::from_str(parts.first().map_or("", |json| json))),

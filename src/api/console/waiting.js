@@ -34,7 +34,7 @@ function timerRow({ position, type, tags, due_at, erased }, stream) {
 export function showWaitingTimers(path, stream) {
   const running = new AbortController()
   const rows = h("tbody")
-  const titles = ["Due", "Event"].map((title) => h("th", { scope: "col" }, title))
+  const titles = ["Due, in local time", "Event"].map((title) => h("th", { scope: "col" }, title))
   const table = h("table", { class: "timers", hidden: true }, h("thead", {}, h("tr", {}, titles)), rows)
   const status = h("p", { role: "status" })
   const more = button("Load more", load)

@@ -118,6 +118,17 @@ impl<S: 'static, E: DomainEvent> EventModel<S, E> {
         self.map(|model, codec| Ok(model.conflicting_with(codec.expand(&query.into())?)))
     }
 
+    /// Keeps the state only in memory. That suits an entity with few events, such as one order: its first command in a
+    /// process then spares the request that looks for a saved state.
+    pub fn without_saved_state(self) -> Self {
+        self.map(|mut model, _| {
+            for part in &mut model.parts {
+                part.is_saved = false;
+            }
+            Ok(model)
+        })
+    }
+
     /// Lets the model do without events that were trimmed or have expired. Otherwise it fails with
     /// [`EventError::Trimmed`].
     pub fn beginning_at_oldest(self) -> Self {

@@ -1,4 +1,4 @@
-//! Reads as a `futures::Stream`.
+//! Reads of states, and of events as a `futures::Stream`.
 
 use std::time::Duration;
 
@@ -118,4 +118,26 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants() {
     ] {
         assert!(matches!(error, EventError::Lost { position: 3, .. }));
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_model_without_a_saved_state_needs_only_the_manifest() {
+    let process = Cluster::new().process();
+    let shop = shop_in(&Leat::over(process.service.clone())).await;
+    for order in 0..3 {
+        shop.append(vec![paid(order); 1_000]).await.unwrap();
+    }
+    process.service.wait_until_idle().await;
+    events_of(&shop, Query::all()).await;
+    let requests_for = async |model| {
+        let before = process.faults.log().len();
+        assert_eq!(shop.state(&model).await.unwrap(), 1);
+        process.faults.log().split_off(before)
+    };
+    let seats = || EventModel::capacity(QueryItem::tag("order:1"), 1_001);
+    let with_state = requests_for(seats()).await;
+    assert!(with_state.len() >= 3, "{with_state:?}");
+    // With this setting, the model does not find the first one in the cache.
+    let without = requests_for(seats().beginning_at_oldest().without_saved_state()).await;
+    assert_eq!(without, with_state[..1]);
 }
