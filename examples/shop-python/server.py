@@ -43,7 +43,8 @@ def main() -> None:
         raise SystemExit('Leat is missing. Run "path/to/leat/examples/vendor server" in this folder.') from None
     except RuntimeError as error:
         raise SystemExit(f"{error}The shop gives Leat the port after PORT, and the folder leat-data.") from None
-    with server:
+    # Closing the listener first fails a waiting delivery. Otherwise its lease would delay the next start's retry.
+    with server, listener:
         asyncio.run(serve(Leat(server.url, token_file.read_text().strip()), listener))
 
 

@@ -10,8 +10,11 @@ from pathlib import Path
 from subprocess import PIPE, STDOUT, Popen
 from tempfile import TemporaryDirectory
 from unittest import TestCase
+from unittest.mock import patch
 
 from httpx2 import Client
+
+import server
 
 COMMAND = [sys.executable, Path(__file__).resolve().parents[1] / "server.py"]
 
@@ -65,3 +68,17 @@ class Server(TestCase):
             self.wait_for("o2", "cancelled")
             self.assertIn("o2 is cancelled", self.browser.post("/orders/o2/payment").text)
             self.assertIn("1 free", self.browser.get("/").text)
+
+    def test_a_failed_start_closes_the_port_of_the_shop_before_it_stops_leat(self):
+        self.enterContext(patch.dict(os.environ, PORT="0"))
+        self.enterContext(patch("server.DATA", Path(self.folder)))
+        serve = self.enterContext(patch("server.serve", side_effect=NameError))
+        leat = self.enterContext(patch("server.start_leat")).return_value
+
+        def stop(*_):
+            _leat, listener = serve.call_args.args
+            self.assertEqual(listener.fileno(), -1, "the port is still open")
+
+        leat.__exit__.side_effect = stop
+        self.assertRaises(NameError, server.main)
+        leat.__exit__.assert_called_once()
