@@ -1,9 +1,9 @@
 // What the list pages of the shop show.
 
-import type { Batch, Model, OfType } from "leat-events";
+import type { Batch, OfType, TypedModel } from "leat-events";
 import type { Price, Shop, ShopEvent } from "./events.ts";
 
-export const programme: Model<{ show: string; price: Price }[], OfType<ShopEvent, "scheduled">> = {
+export const programme: TypedModel<{ show: string; price: Price }[], OfType<ShopEvent, "scheduled">> = {
   name: "programme-1",
   query: [{ types: ["scheduled"] }],
   initial: [],

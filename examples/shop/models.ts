@@ -1,11 +1,11 @@
 // What the shop knows about a show and about a buyer.
 
-import type { Model, OfType } from "leat-events";
+import type { Model, OfType, TypedModel } from "leat-events";
 import type { Price, ShopEvent, Ticket } from "./events.ts";
 
 type SeatEvent = OfType<ShopEvent, "scheduled" | "ordered" | "cancelled">;
 
-export function seatsOf(show: string): Model<{ free: number; price?: Price }, SeatEvent> {
+export function seatsOf(show: string): TypedModel<{ free: number; price?: Price }, SeatEvent> {
   const tags = [`show:${show}`];
   const uses = { types: ["ordered"], tags } as const;
   return {

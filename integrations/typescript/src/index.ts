@@ -5,7 +5,7 @@ export { LeatError, UnknownOutcomeError } from "./errors.js";
 export type { ErrorCode } from "./errors.js";
 export { defineEvents } from "./events/define.js";
 export type { DeclaredEvents, EventDeclaration, EventOf, NewEventOf, StandardSchema } from "./events/define.js";
-export type { Matching, TypedQuery } from "./events/matching.js";
+export type { Matching } from "./events/matching.js";
 export { capacity } from "./models/model.js";
 export { BadEventError, UnavailableError } from "./reactions/answers.js";
 export { EventStream } from "./stream.js";

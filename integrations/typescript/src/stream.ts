@@ -10,7 +10,7 @@
 import type { CommandClient } from "./commands/command.js";
 import { decide } from "./commands/decide.js";
 import { abortable } from "./common/iteration.js";
-import type { BySubject, ModelFor, OfType, Subject } from "./common/narrowing.js";
+import type { BySubject, ModelFor, OfType, Subject, TypedQuery } from "./common/narrowing.js";
 import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
@@ -22,7 +22,7 @@ import { withFirstId, Writer } from "./events/append.js";
 import type { DeclaredEvents } from "./events/define.js";
 import { createLink } from "./events/links.js";
 import { checkTypedQuery } from "./events/matching.js";
-import type { Matching, TypedQuery } from "./events/matching.js";
+import type { Matching } from "./events/matching.js";
 import { checkClientOptions, checkInterval, conditionOf, warnAboutUnknown } from "./events/options.js";
 import type { LenientMethod } from "./events/options.js";
 import { Reader, WAIT_SECS } from "./events/pages.js";

@@ -12,13 +12,31 @@ import type { AnyEvent, Fold, Model, Query, ReadEvent } from "./types.js";
  * The events among `E` that have one of these types. Unlike `Extract`, it also splits a member with several types.
  *
  * @example
- * const emails: Model<string[], OfType<ShopEvent, "registered">> = { query: [{ types: ["registered"] }], … };
+ * type Sale = OfType<ShopEvent, "ordered" | "paid">;
  */
 export type OfType<E extends AnyEvent, Type extends E["type"]> = E extends { type: Type }
   ? E
   : [E["type"] & Type] extends [never]
     ? never
     : E & { type: Type };
+
+/** A query in which each item names its types. */
+export type TypedQuery<Type extends string = string> = readonly { types: readonly Type[]; tags?: readonly string[] }[];
+
+/**
+ * A model that applies only some of the events of a stream. Unlike `Model`, it refuses a query item without `types`,
+ * which would also match the other events.
+ *
+ * @example
+ * const emails: TypedModel<string[], OfType<ShopEvent, "registered">> = { query: [{ types: ["registered"] }], … };
+ */
+export interface TypedModel<State, E extends AnyEvent, OnErased extends "deliver" = never> extends Model<
+  State,
+  E,
+  OnErased
+> {
+  query: TypedQuery<E["type"]>;
+}
 
 /** The type names that an item of a query can match. An item without `types` matches all. */
 type TypesOfItem<Item> = "types" extends keyof Item

@@ -69,8 +69,8 @@ export type QueryItem<Type extends string = string> = { types?: readonly Type[];
 /**
  * Folds the events of the type `E` that match a query into a `State`.
  *
- * `E` can be some of the events of a stream, such as `OfType<ShopEvent, "paid">`. Then give each item of the query its
- * `types`, because an item without them also matches the other events, which the compiler does not notice.
+ * If `E` has only some of the events of a stream, use `TypedModel`. `Model` accepts a query item without `types`, which
+ * also matches the other events.
  */
 export type Model<State, E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never> = Fold<
   State,

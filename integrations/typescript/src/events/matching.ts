@@ -1,11 +1,9 @@
 // The result of `EventStream.matching`: reads and commands whose events have only the types of one query.
 
+import type { TypedQuery } from "../common/narrowing.js";
 import type { AnyEvent, Appended, Batch, Cursor, DecideOptions, Decision, FollowOptions } from "../common/types.js";
 import type { RangeOptions, ReadEvent, ReadOptions } from "../common/types.js";
 import { isQuery } from "./queries.js";
-
-/** A query in which each item names its types. */
-export type TypedQuery<Type extends string = string> = readonly { types: readonly Type[]; tags?: readonly string[] }[];
 
 /**
  * The methods of a client for one query, which matches the events `E`. Each acts as the client's method of that name.

@@ -1,7 +1,7 @@
 // Programs that must not compile. Each comment `error:` has a pattern for the message about the statement below it.
 
 import { defineEvents } from "leat-events";
-import type { Model, OfType, StoredEvent, TypedQuery } from "leat-events";
+import type { Model, OfType, StoredEvent, TypedModel, TypedQuery } from "leat-events";
 import { emails, inAmount, inCents, inEuros, seats, shop, withErased } from "./shop.js";
 import type { Registered, ShopEvent } from "./shop.js";
 
@@ -73,6 +73,10 @@ shop.state(phones);
 shop.decide({ phones }, () => []);
 // error: 'types' is missing
 export const byTag: typeof emails = { ...emails, query: [{ tags: ["a"] }] as const satisfies TypedQuery };
+// error: 'types' is missing
+export const open: TypedModel<number, Registered> = { ...counter, query: [{ tags: ["a"] }], apply };
+// error: '"paid"' is not assignable to type '"registered"'
+export const wider: TypedModel<number, Registered> = { ...counter, query: [{ types: ["paid"] }], apply };
 // error: "shipped"
 shop.state(foreign);
 // error: erased|deliver

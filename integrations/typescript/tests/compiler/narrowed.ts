@@ -1,7 +1,7 @@
 // Programs whose events have only the types of their queries.
 
 import { capacity, defineEvents } from "leat-events";
-import type { EventDeclaration, EventStream, Model, OfType, Reactions, TypedQuery } from "leat-events";
+import type { EventDeclaration, EventStream, Model, OfType, Reactions, TypedModel, TypedQuery } from "leat-events";
 import { emails, inAmount, inCents, inEuros, seats, shop, typeOf, untyped, withErased } from "./shop.js";
 import type { Registered, ShopEvent } from "./shop.js";
 
@@ -50,6 +50,15 @@ shop.decide(
 );
 export const stateOf = <State>(model: Model<State, Registered>): Promise<State> => shop.state(model);
 export const decideOn = <State>(model: Model<State, Registered>) => shop.decide(model, () => []);
+
+declare const typed: TypedModel<string[], Registered>;
+declare const typedErasable: TypedModel<number, Registered, "deliver">;
+typeOf(await shop.state(typed)).is<string[]>(true);
+typeOf(await withErased.state(typedErasable)).is<number>(true);
+for await (const state of shop.watch(typed)) typeOf(state).is<string[]>(true);
+shop.link(typed);
+shop.decide(typed, (all) => [{ type: "paid", data: { cents: all.length } }]);
+shop.decide({ typed, seats }, ({ typed, seats }) => [{ type: "paid", data: { cents: typed.length + seats } }]);
 
 // Reactions.
 const welcomes = shop.reaction(["registered"], ({ data }, { signal }) => signal.aborted || data.email);
