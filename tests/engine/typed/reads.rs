@@ -124,8 +124,8 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants() {
 async fn a_model_without_a_saved_state_needs_only_the_manifest() {
     let process = Cluster::new().process();
     let shop = shop_in(&Leat::over(process.service.clone())).await;
-    for order in 0..3 {
-        shop.append(vec![paid(order); 1_000]).await.unwrap();
+    for order in 0..6 {
+        shop.append(vec![paid(order); 500]).await.unwrap();
     }
     process.service.wait_until_idle().await;
     events_of(&shop, Query::all()).await;
@@ -134,7 +134,7 @@ async fn a_model_without_a_saved_state_needs_only_the_manifest() {
         assert_eq!(shop.state(&model).await.unwrap(), 1);
         process.faults.log().split_off(before)
     };
-    let seats = || EventModel::capacity(QueryItem::tag("order:1"), 1_001);
+    let seats = || EventModel::capacity(QueryItem::tag("order:1"), 501);
     let with_state = requests_for(seats()).await;
     assert!(with_state.len() >= 3, "{with_state:?}");
     // With this setting, the model does not find the first one in the cache.
