@@ -57,6 +57,8 @@ pub fn buyer_of(customer: &str, show: &str) -> EventModel<Buyer, ShopEvent> {
         }
         Ok(())
     })
+    // A buyer has so few events that looking for a saved state (a snapshot) would only cost a request.
+    .without_saved_state()
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -85,6 +87,7 @@ pub fn order_of(order: &str) -> EventModel<Order, ShopEvent> {
         }
         Ok(())
     })
+    .without_saved_state()
 }
 
 /// Whether an event matches the query. Erased events do not count.
@@ -93,6 +96,7 @@ pub fn exists(query: impl Into<Query>) -> EventModel<bool, ShopEvent> {
         *exists |= event.data.is_ok();
         Ok(())
     })
+    .without_saved_state()
 }
 
 pub fn registration_of(customer: &str) -> QueryItem {

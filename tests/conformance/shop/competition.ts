@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict"
 import { spawn } from "node:child_process"
-import { dirname } from "node:path";
+import { dirname } from "node:path"
 import { startLeat } from "leat-events/testing"
 import { order, pay, Refusal, register, schedule } from "../../../examples/shop/commands.ts"
 import type { Ticket } from "../../../examples/shop/events.ts"
@@ -28,7 +28,7 @@ async function startRustShop(): Promise<string> {
 
 watchdog(600_000)
 const rustUrl = await startRustShop()
-process.env.PATH = `${dirname(process.env.LEAT_BINARY ?? "")}:${process.env.PATH}`;
+process.env.PATH = `${dirname(process.env.LEAT_BINARY ?? "")}:${process.env.PATH}`
 const leat = await startLeat({ args: ["--store", "./leat-data"] })
 const shop = connect(leat.url)
 
