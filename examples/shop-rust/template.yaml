@@ -96,8 +96,6 @@ Resources:
     Properties:
       Description: Mails and deadlines of the shop
       Role: !GetAtt ReactionsRole.Arn
-      # Its appends wake the delivery function, which sends it further events. AWS would take a busy shop for a loop.
-      RecursiveLoop: Allow
       Environment:
         Variables:
           SHOP_FUNCTION: reactions
