@@ -214,12 +214,7 @@ impl Leat {
     pub fn router(&self, root_token: &str) -> Result<Router> {
         let token =
             RootToken::new(root_token).map_err(|error| Error::invalid(error.to_string()))?;
-        if self
-            .0
-            .deliveries
-            .get()
-            .is_some_and(|config| config.is_local)
-        {
+        if self.delivers_locally() {
             let why = "`deliver_locally` signs without a token: use `local_router`, or name the local receiver in `allow_receivers` instead";
             return Err(Error::Invalid(why.to_owned()));
         }
@@ -359,6 +354,11 @@ impl Leat {
         config
             .map(|config| config.receivers.clone())
             .unwrap_or_default()
+    }
+
+    fn delivers_locally(&self) -> bool {
+        let config = self.0.deliveries.get();
+        config.is_some_and(|config| config.is_local)
     }
 
     fn now_ms(&self) -> u64 {

@@ -340,7 +340,9 @@ impl<'a> Subscriber<'a> {
         tuning.apply(subscriptions, &mut tuned).await?;
         let url = wanted.options.url.clone();
         let has_new_query = !is_same_query(&stored.to_query(), &wanted.query);
-        if tuned == *stored && url == stored.url && !has_new_query {
+        // A program that delivers to itself subscribes when it starts, probably with a corrected reaction.
+        let ends_backoff = self.stream.leat.delivers_locally() && found.progress.failures > 0;
+        if tuned == *stored && url == stored.url && !has_new_query && !ends_backoff {
             return Ok(());
         }
         if tuned.delay_ms == stored.delay_ms {

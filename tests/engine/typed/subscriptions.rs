@@ -1,4 +1,4 @@
-//! Subscriptions of the library, delivered by the real sender under a test clock.
+//! Subscriptions of the library, delivered by the real sender, mostly under a test clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,6 +148,35 @@ async fn a_reaction_gets_what_a_read_returns_also_for_large_and_erased_events() 
     }
     clock.deliver(&handler).await.unwrap();
     assert_eq!(*received.lock(), expected);
+}
+
+#[tokio::test]
+async fn a_program_that_delivers_to_itself_ends_the_backoff_when_it_subscribes() {
+    let leat = Leat::builder("memory:")
+        .deliver_locally()
+        .open()
+        .await
+        .unwrap();
+    let shop = shop_in(&leat).await;
+    let (handler, received) = recorder(&shop, |_, _| {
+        Err(ReactionError::unavailable("busy").retry_after(DAY))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let webhook = Subscription::to_url(format!("http://{}/", listener.local_addr().unwrap()));
+    let app = axum::Router::new().route("/", handler.route());
+    tokio::spawn(axum::serve(listener, app).into_future());
+    shop.append([paid(1)]).await.unwrap();
+    let retried = async {
+        while received.lock().len() < 2 {
+            shop.subscribe("work", webhook.clone().start_at(0))
+                .await
+                .unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(50), retried)
+        .await
+        .expect("a second attempt");
 }
 
 #[tokio::test]
