@@ -102,6 +102,8 @@ class Copy:
         """Runs the shop on this machine with these further variables, and yields its address."""
         log = self.folder / "log"
         variables = self._variables | {"PORT": "0"} | settings
+        # A background job of a shell ignores SIGINT. The shop would inherit that, and watchfiles would never stop.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         with log.open("w") as output:
             server = subprocess.Popen(
                 shlex.split(command), cwd=self.folder, env=variables, stdout=output, start_new_session=True
@@ -117,7 +119,7 @@ class Copy:
         finally:
             if server.poll() is None:
                 os.killpg(server.pid, signal.SIGINT)
-                server.wait()
+                server.wait(timeout=120)
 
     def adapt_to_emulator(self, leat_url: str) -> None:
         """Stands in for `examples/vendor aws`, with the binary under test and the `EDITS` of Leat's template."""
