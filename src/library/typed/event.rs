@@ -105,7 +105,7 @@ impl<E> EventDraft<E> {
         }
     }
 
-    /// Sets the idempotency key. If the first event of an append has one, a retry stores nothing twice.
+    /// Sets the idempotency key. If the first event of an append has an id, a retry stores nothing twice.
     pub fn with_id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self

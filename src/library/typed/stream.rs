@@ -55,7 +55,7 @@ impl<E: DomainEvent> EventStream<E> {
         self
     }
 
-    /// The same stream without types, for its configuration and for events in their stored form.
+    /// The underlying [`Stream`], which configures the stream, and reads and appends events in their stored form.
     #[must_use]
     pub fn untyped(&self) -> &Stream {
         &self.stream
