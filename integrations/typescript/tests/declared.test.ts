@@ -130,7 +130,7 @@ test("a wrong declaration is refused with its cause", () => {
     [{ tags: ["a"] }, /tags must be/],
     [{ version: 1.5 }, /version must be/],
     [{ version: 4, upcast: { 1: same, 3: same } }, /upcast needs/],
-    [{ version: 2, upcast: { 2: same } }, /upcast needs/],
+    [{ version: 2, upcast: { 2: same } }, /upcast needs the version that a function reads.*last key is 1/],
     [{ version: 2, upcast: { 1: async () => 1 } }, /upcast needs/],
     [{ upcast: { 0: same } }, /upcast needs/],
     [{ upcast: { 1: same } }, /upcast needs a version above 1/],

@@ -79,6 +79,15 @@ test("an upcaster gets the stored data, if that fits the schema of its version",
   await assert.rejects(bank.last(), { code: "bad_event", message: /in version 1 does not fit its schema in .*euros/ });
 });
 
+test("an error says whether the data that breaks the schema has come from an upcaster", async () => {
+  const store = new MemoryStore();
+  const bank = store.open({ events: defineEvents({ paid: version2 }) });
+  await store.open().append([{ type: "paid", data: { euros: 0.125 } }]);
+  await assert.rejects(bank.last(), { code: "bad_event", message: /cents.*, after the upcast from version 1 to 2\.$/ });
+  await store.open().append([{ type: "paid", data: { cents: 12.5 }, metadata: { "client-event-version": "2" } }]);
+  await assert.rejects(bank.last(), { code: "bad_event", message: /does not fit its schema in (?!.*upcast)/ });
+});
+
 test("a saved state is not used after a change of the schema of a former version", async () => {
   const store = new MemoryStore();
   // The last event is beyond the sample of the spot check.

@@ -200,6 +200,9 @@ function checkDeclaration(name: string, declaration: AnyDeclaration): EventType 
     throw invalid("its name and those in the array storedAs must be strings that are not empty");
   }
   if (version === 1 && "1" in Object(upcast)) throw invalid("upcast needs a version above 1, which it leads to");
+  if (version in Object(upcast)) {
+    throw invalid(`upcast needs the version that a function reads as its key, so the last key is ${version - 1}`);
+  }
   if (!isChain(upcast, version, -1)) {
     throw invalid(`upcast needs a synchronous function for each version from its first one to ${version - 1}`);
   }

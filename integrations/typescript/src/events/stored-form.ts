@@ -159,7 +159,9 @@ export class Declarations {
     this.#checkTags(type, stored, data);
     this.#checkOutput(type, stored, data);
     const parsed = parse(type, data);
-    if (parsed.fault !== undefined) throw withIssues(badEvent(stored, parsed.fault), parsed.issues);
+    if (parsed.fault !== undefined) {
+      throw withIssues(badEvent(stored, parsed.fault + describeCast(type, stored)), parsed.issues);
+    }
     if (parsed.value !== undefined) event.data = parsed.value;
     else delete event.data;
     return event;
@@ -292,6 +294,13 @@ function cast({ schema, version, versionSchemas, upcast, downcast }: EventType, 
     }
   }
   return data;
+}
+
+/** Tells the reader of an error that the data is the result of a cast, so that the stored event may be correct. */
+function describeCast({ version }: EventType, stored: Found): string {
+  const storedVersion = Number(stored.metadata?.[VERSION_KEY] ?? 1);
+  if (storedVersion === version) return "";
+  return `, after the ${storedVersion < version ? "upcast" : "downcast"} from version ${storedVersion} to ${version}`;
 }
 
 /** Checks the data that a cast will get, if its version has a schema. That gets a copy, because it may change it. */
