@@ -261,7 +261,7 @@ class Card {
         call("DELETE", path).then(reload),
       )
     this.timers = button("Waiting timers", () =>
-      showWaitingTimers(path, { kind: "basins", container, name: this.shown.stream }),
+      showWaitingTimers(name, path, { kind: "basins", container, name: this.shown.stream }),
     )
     const actions = [
       this.timers,

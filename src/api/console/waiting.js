@@ -28,10 +28,11 @@ function timerRow({ position, type, tags, due_at, erased }, stream) {
 }
 
 /**
+ * @param {string} name The name of the subscription.
  * @param {string} path The path of the subscription.
  * @param {Stream} stream The stream that it follows.
  */
-export function showWaitingTimers(path, stream) {
+export function showWaitingTimers(name, path, stream) {
   const running = new AbortController()
   const rows = h("tbody")
   const titles = ["Due, in local time", "Event"].map((title) => h("th", { scope: "col" }, title))
@@ -69,7 +70,7 @@ export function showWaitingTimers(path, stream) {
     more.hidden = cursor === null
   }
 
-  const box = dialog("Waiting timers", [table, status], { close: "Close", extra: more })
+  const box = dialog(`Waiting timers of ${name}`, [table, status], { close: "Close", extra: more })
   box.addEventListener("close", () => running.abort())
   load()
 }

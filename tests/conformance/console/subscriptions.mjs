@@ -198,6 +198,7 @@ await step("the waiting timers are listed by their times, and their events show 
   const events = Array.from({ length: 60 }, (_, index) => ({ type: "ends", tags: ["plan:7"], due_at: dueAt(index) }))
   await ask("POST", "/v1/streams/plans/events", { events }, { "s2-basin": "with-timers" })
   await press("Waiting timers")
+  await seen("Waiting timers of renewals")
   await seen("50 timers so far")
   await checkLayout()
   await press("Load more", dialog)
