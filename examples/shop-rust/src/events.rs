@@ -76,16 +76,25 @@ impl DomainEvent for ShopEvent {
     }
 }
 
-/// Version 1 of `scheduled`, in which all prices were in euros.
+/// Version 1 of `scheduled`. The first shop knew only euros, and wrote `cents` instead of `price`.
 #[derive(Deserialize)]
-struct ShowV1 {
-    show: String,
-    seats: u32,
-    cents: u32,
+#[serde(untagged)]
+enum ShowV1 {
+    WithPrice(Show),
+    InEuros {
+        show: String,
+        seats: u32,
+        cents: u32,
+    },
 }
 
-fn add_currency(ShowV1 { show, seats, cents }: ShowV1) -> Show {
-    let currency = "EUR".to_owned();
-    let price = Price { cents, currency };
-    Show { show, seats, price }
+fn add_currency(old: ShowV1) -> Show {
+    match old {
+        ShowV1::WithPrice(show) => show,
+        ShowV1::InEuros { show, seats, cents } => {
+            let currency = "EUR".to_owned();
+            let price = Price { cents, currency };
+            Show { show, seats, price }
+        }
+    }
 }

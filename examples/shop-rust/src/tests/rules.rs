@@ -102,15 +102,19 @@ async fn a_second_payment_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_show_of_version_1_is_sold_in_euros() {
-    let data = r#"{"show": "hamlet", "seats": 1, "cents": 2500}"#;
-    let old = NewEvent::new("scheduled", data).with_tag("show:hamlet");
-    given([])
-        .and(ann_registered())
-        .when(async |shop| {
-            shop.untyped().append_events([old], None).await.unwrap();
-            ann_orders(shop).await
-        })
-        .await
-        .then([Scheduled(hamlet(1)), Ordered(sale("new"))]);
+async fn a_show_of_version_1_is_sold_with_either_form_of_its_price() {
+    for data in [
+        r#"{"show": "hamlet", "seats": 1, "cents": 2500}"#,
+        r#"{"show": "hamlet", "seats": 1, "price": {"cents": 2500, "currency": "EUR"}}"#,
+    ] {
+        let old = NewEvent::new("scheduled", data).with_tag("show:hamlet");
+        given([])
+            .and(ann_registered())
+            .when(async |shop| {
+                shop.untyped().append_events([old], None).await.unwrap();
+                ann_orders(shop).await
+            })
+            .await
+            .then([Scheduled(hamlet(1)), Ordered(sale("new"))]);
+    }
 }
