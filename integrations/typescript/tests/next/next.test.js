@@ -70,6 +70,7 @@ test(
 
     const page = await load();
     assert.equal(listIn(page), "ann@example.com");
+    assert.match(page, /<p>loading<\/p>/);
     const body = new FormData();
     body.set(/name="(\$ACTION_ID_\w+)"/.exec(page)[1], "");
     body.set("name", "Bob");
