@@ -202,6 +202,34 @@ for (const [name, pace] of Object.entries({ "that wait": {}, "with an interval":
   });
 }
 
+test("a tab that is shown does not wait for the rest of a polling interval", (context) => {
+  const page = new Page(context);
+  return page.play(async () => {
+    await page.start(range(4), { intervalMs: MINUTE_MS });
+    page.become("hidden");
+    await page.add(range(4));
+    assert.equal(await page.requestsIn(20_000), 0);
+    page.become("visible");
+    assert.deepEqual([await page.requestsIn(900), page.counts], [4, [1, 1, 1, 1]]);
+    assert.equal(await page.requestsIn(MINUTE_MS), 4);
+  });
+});
+
+test("a tab that is shown does not wait for the rest of a backoff", (context) => {
+  const page = new Page(context);
+  return page.play(async () => {
+    page.isOffline = true;
+    await page.start([0], { intervalMs: MINUTE_MS });
+    page.become("hidden");
+    page.isOffline = false;
+    await page.add([0]);
+    assert.equal(await page.requestsIn(20_000), 0);
+    page.become("visible");
+    await page.sleep(900);
+    assert.deepEqual(page.counts, [1]);
+  });
+});
+
 test("a tab that opens hidden loads its first states, and its followers can end there", (context) => {
   const page = new Page(context);
   page.become("hidden");

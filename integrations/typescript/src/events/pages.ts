@@ -144,7 +144,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
           yield batch;
         }
         if (!page.has_more && !waitSecs && !intervalMs) return;
-        if (!page.has_more && intervalMs) await pause(intervalMs, signal);
+        if (!page.has_more && intervalMs) {
+          await (this.#connection.tab?.pause(intervalMs, signal) ?? pause(intervalMs, signal));
+        }
         cursor = { position: page.head, history: page.history };
         next = page.has_more
           ? () => this.page(query, cursor, { limit: LARGE_PAGE_EVENTS, signal, ahead })

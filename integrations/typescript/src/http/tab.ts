@@ -42,7 +42,7 @@ export class Tab {
     for (;;) {
       // A tab that has been hidden catches up at once.
       const pollMs = this.#isPaused ? 0 : POLL_MS;
-      await this.untilShown(signal);
+      await this.#untilShown(signal);
       signal?.throwIfAborted();
       const attempt = new AbortController();
       const stopListening = onVisibilityOrAbort(signal, () => {
@@ -58,8 +58,21 @@ export class Tab {
     }
   }
 
+  /** Waits for a polling interval or a backoff. If the tab is hidden, the wait instead ends when it is shown. */
+  async pause(durationMs: number, signal: AbortSignal | undefined): Promise<void> {
+    const wake = new AbortController();
+    const wakeIfInterrupted = () => {
+      if (this.#isPaused || signal?.aborted) wake.abort();
+    };
+    const stopListening = onVisibilityOrAbort(signal, wakeIfInterrupted);
+    wakeIfInterrupted();
+    await pause(durationMs, wake.signal);
+    stopListening();
+    await this.#untilShown(signal);
+  }
+
   /** Waits until followers may send requests, or the signal aborts. */
-  async untilShown(signal: AbortSignal | undefined): Promise<void> {
+  async #untilShown(signal: AbortSignal | undefined): Promise<void> {
     while (this.#isPaused && !signal?.aborted) {
       await new Promise<void>((resolve) => {
         const stopListening = onVisibilityOrAbort(signal, () => {

@@ -63,7 +63,7 @@ export class Watch {
         signal.throwIfAborted();
         if (!shown || mayDiffer(shown, folded)) yield folded.state();
         shown = folded;
-        if (intervalMs) await pause(intervalMs, signal);
+        if (intervalMs) await this.#pause(intervalMs, signal);
       }
     } catch (error) {
       if (!signal.aborted) throw error;
@@ -84,8 +84,7 @@ export class Watch {
         const pauseMsMin = failures < QUICK_REPEATS ? 0 : intervalMs;
         const pauseMs = Math.max(Math.min(FIRST_PAUSE_MS * 2 ** failures, PAUSE_MS_MAX), pauseMsMin);
         failures++;
-        await pause(pauseMs * (0.5 + Math.random()), signal);
-        await this.#client.connection.tab?.untilShown(signal);
+        await this.#pause(pauseMs * (0.5 + Math.random()), signal);
       }
     }
     if (failures > 0 && !signal.aborted) await onOnline?.();
@@ -126,6 +125,10 @@ export class Watch {
     if (folded.edition === earlier?.edition && folded.unsaved < SAVE_AFTER_EVENTS) return folded;
     await states.keep(folded, signal);
     return { ...folded, unsaved: 0 };
+  }
+
+  #pause(durationMs: number, signal: AbortSignal): Promise<void> {
+    return this.#client.connection.tab?.pause(durationMs, signal) ?? pause(durationMs, signal);
   }
 
   #warn({ message }: Error): void {
