@@ -7,6 +7,7 @@ import { once } from "node:events"
 import { createServer } from "node:http"
 import { createRequire } from "node:module"
 import { join } from "node:path"
+import { setTimeout as sleep } from "node:timers/promises"
 import { openBrowser, startLeat, TOKEN } from "./processes.mjs"
 import { finish, step, until, watchdog } from "./steps.mjs"
 
@@ -161,10 +162,14 @@ await step("a hidden tab leaves its connections to the other, and catches up whe
   assert.deepEqual([outages, problems], [[], []])
 })
 
-await step("a new client in each render causes a warning", async () => {
+await step("a new client in each render causes a warning, and its restarts slow down", async () => {
   await first.render([{ show: 1, isUnstable: true }])
   await until("the page warns", () => problems.length > 0, WAIT_MS)
   assert.match(problems[0], /each render starts a new watch/)
+  const countRenders = () => context.pages()[0].evaluate(() => window.app.renders.length)
+  const before = await countRenders()
+  await sleep(1_000)
+  assert.ok((await countRenders()) - before <= 6)
 })
 
 await browser.close()

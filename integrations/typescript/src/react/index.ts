@@ -11,6 +11,7 @@ import { isObject } from "../common/json-values.js";
 import type { ModelFor } from "../common/narrowing.js";
 import type { AnyEvent, WatchOptions } from "../common/types.js";
 import { checkOptions } from "../errors.js";
+import { pause } from "../http/retries.js";
 import { checkModel } from "../models/model.js";
 import { encodeState } from "../models/state-json.js";
 import type { EventStream } from "../stream.js";
@@ -34,6 +35,8 @@ type FromClient<Type> = [Type][Type extends unknown ? 0 : never];
 const LOADING = { status: "loading" } as const;
 /** If this many results in a row belong to a former watch, the render for each result is what replaces the watch. */
 const DISCARDED_RESULTS_MAX = 10;
+/** The delay of each new watch once renders keep replacing it. Otherwise the page would send requests nonstop. */
+const RESTART_PAUSE_MS = 5_000;
 
 /**
  * Returns the current state of a model, and renders the component again when it changes. On Lambda, set `intervalMs`.
@@ -58,6 +61,7 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
     [stream, keyOf(model)],
   );
   const [latest, setLatest] = useState<{ watch: unknown; watched: Watched<State> }>();
+  const discardedResults = useRef(0);
 
   useEffect(() => {
     if (!watch) return undefined;
@@ -67,13 +71,14 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
       if (signal.aborted) return;
       setLatest((earlier) => ({ watch, watched: change(earlier?.watch === watch ? earlier.watched : LOADING) }));
     };
+    const isRestarting = discardedResults.current >= DISCARDED_RESULTS_MAX;
     // Strict mode ends the first effect at once, which then has sent no request.
-    void Promise.resolve().then(() => report((listeners) => watch({ ...listeners, intervalMs, signal }), show));
+    const ready = isRestarting ? pause(RESTART_PAUSE_MS, signal) : Promise.resolve();
+    void ready.then(() => report((listeners) => watch({ ...listeners, intervalMs, signal }), show));
     return () => ending.abort();
   }, [watch, intervalMs]);
 
   const isCurrent = latest !== undefined && latest.watch === watch;
-  const discardedResults = useRef(0);
   useEffect(() => {
     discardedResults.current = isCurrent ? 0 : discardedResults.current + 1;
     if (discardedResults.current === DISCARDED_RESULTS_MAX) warnAboutRestarts(model.name);
