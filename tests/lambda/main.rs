@@ -28,6 +28,7 @@ mod root_token;
 mod routes;
 mod store_requests;
 mod stream_names;
+mod subscriptions;
 mod sweep;
 mod traces;
 mod usage;

@@ -8,18 +8,21 @@ pub(super) mod requests;
 pub(super) mod webhooks;
 
 use axum::{Router, response::Response, routing::get};
-use http::{StatusCode, Uri};
+use http::{Extensions, StatusCode, Uri};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::api::destructive::{Deletion, check_query};
+use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::subscriptions::{audit, authorize, authorize_wakes, describe};
 use crate::api::http::{access::Access, audit::Audit, respond, uri::path_segment};
 use crate::api::state::Api;
 use crate::api::subscriptions::requests::{Create, Update, parse_history};
 use crate::api::v1::error::{Code, Error, Result, from_durable};
 use crate::api::v1::extract::{Json, Query};
-use crate::service::{s2::StreamRef, subscriptions};
+use crate::service::s2::StreamRef;
+use crate::service::subscriptions::{self, PageLimits};
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::{access::Operation, error::Invalid, event::Declined};
 use crate::types::{stream::Provision, subscription::SubscriptionName};
@@ -70,6 +73,17 @@ fn page_size(limit: Option<u64>) -> usize {
         .unwrap_or(PAGE_MAX)
 }
 
+/// The limits for a page of parked events or timers, which must fit into a response of the request's gateway.
+fn page_limits(limit: Option<u64>, extensions: &Extensions) -> PageLimits {
+    let gateway_bytes_max = GatewayLimits::of(extensions)
+        .and_then(|gateway| gateway.json_batch_bytes_max())
+        .unwrap_or(u64::MAX);
+    PageLimits {
+        count: page_size(limit),
+        bytes: gateway_bytes_max.min(BATCH_METERED_BYTES_MAX),
+    }
+}
+
 async fn list_failing(access: Access) -> Result<Response> {
     let manage = access
         .account(Operation::ListBasins)?
@@ -91,7 +105,12 @@ async fn list_failing(access: Access) -> Result<Response> {
     ))
 }
 
-async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
+async fn list_parked(
+    access: Access,
+    uri: Uri,
+    extensions: Extensions,
+    Query(query): Query,
+) -> Result<Response> {
     // A struct instead of `json!`, whose `Value` would round large numbers in the data of events.
     #[derive(Serialize)]
     struct Body<T> {
@@ -102,13 +121,13 @@ async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Re
     let from = query
         .u64("start_after")?
         .map_or(0, |position| position.saturating_add(1));
-    let limit = page_size(query.u64("limit")?);
+    let limits = page_limits(query.u64("limit")?, &extensions);
     let subscriptions = authorize(&access, Operation::GetBasinConfig, &container)?.subscriptions();
     let doc = subscriptions
         .manage()
         .subscription(&container, &name)
         .await?;
-    let page = subscriptions.parking().list(&doc, from, limit).await?;
+    let page = subscriptions.parking().list(&doc, from, limits).await?;
     Ok(respond::json(
         StatusCode::OK,
         &Body {
@@ -118,7 +137,12 @@ async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Re
     ))
 }
 
-async fn list_timers(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
+async fn list_timers(
+    access: Access,
+    uri: Uri,
+    extensions: Extensions,
+    Query(query): Query,
+) -> Result<Response> {
     #[derive(Serialize)]
     struct Body<T> {
         timers: Vec<T>,
@@ -129,11 +153,11 @@ async fn list_timers(access: Access, uri: Uri, Query(query): Query) -> Result<Re
     // An ignored filter would make the list look like that of one entity.
     query.check_known(&["cursor", "limit", "link"])?;
     let cursor = query.text("cursor")?;
-    let limit = page_size(query.u64("limit")?);
+    let limits = page_limits(query.u64("limit")?, &extensions);
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
     let manage = service.subscriptions().manage();
     let doc = manage.subscription(&container, &name).await?;
-    let page = manage.list_timers(doc, cursor.as_deref(), limit).await?;
+    let page = manage.list_timers(doc, cursor.as_deref(), limits).await?;
     let body = Body {
         timers: page.timers,
         has_more: page.cursor.is_some(),

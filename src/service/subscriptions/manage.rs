@@ -21,6 +21,7 @@ use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::overlooked_answers;
+use crate::service::subscriptions::page_limits::PageLimits;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::Status;
 use crate::service::subscriptions::timers;
@@ -260,19 +261,19 @@ impl Management<'_> {
         Status::new(&self.subscriptions.collected_source(&doc).await?, doc).await
     }
 
-    /// Lists up to `limit` waiting timers of a subscription by their due times. `cursor` is from the previous page.
+    /// Lists a page of the waiting timers of a subscription by their due times. `cursor` is from the previous page.
     pub(crate) async fn list_timers(
         self,
         mut doc: Subscription,
         cursor: Option<&str>,
-        limit: usize,
+        limits: PageLimits,
     ) -> Result<timers::TimerPage> {
         let source = self.subscriptions.source_of(&doc).await?;
         let source = source.ok_or_else(|| Error::NotFound(doc.name.clone()))?;
         let positions = Positions(&source);
         let history = positions.history()?;
         positions.check(&mut doc).await?;
-        let page = Box::pin(timers::list(&source, doc, history, cursor, limit)).await?;
+        let page = Box::pin(timers::list(&source, doc, history, cursor, limits)).await?;
         // A repair during the search may have given the positions to other events.
         positions.check_given(Some(history))?;
         Ok(page)

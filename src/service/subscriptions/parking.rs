@@ -20,6 +20,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::page_limits::PageLimits;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
@@ -32,7 +33,7 @@ use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StorageClass, StreamConfigLayer};
 use crate::types::event::History;
 use crate::types::feed::{EventKind, FeedEvent};
-use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
+use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::record::{AppendInput, ReadLimits, Record, SequencedRecord};
 use crate::types::{name::ContainerName, stream::Page, time::rfc3339};
 
@@ -189,7 +190,7 @@ impl Parking<'_> {
         self,
         doc: &Subscription,
         from: u64,
-        limit: usize,
+        limits: PageLimits,
     ) -> Result<Page<ParkedEvent<Box<RawValue>>>> {
         self.0
             .source_of(doc)
@@ -203,7 +204,7 @@ impl Parking<'_> {
             if let Event::Change(_, record) = &item.event {
                 bytes += record.metered_bytes();
             }
-            if items.len() >= limit || bytes > BATCH_METERED_BYTES_MAX {
+            if items.len() >= limits.count || (bytes > limits.bytes && !items.is_empty()) {
                 return Ok(Page {
                     items,
                     has_more: true,

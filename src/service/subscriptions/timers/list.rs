@@ -15,6 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use serde_json::{json, value::RawValue};
 
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::page_limits::PageLimits;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
@@ -22,7 +23,7 @@ use crate::service::subscriptions::timers::search::{Search, tags_of};
 use crate::storage::format::subscription::timer_list::{ListCursor, Method};
 use crate::storage::format::subscription::{Cursor, Subscription, Timers};
 use crate::storage::key::short_hash;
-use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::{event::History, query::Pattern, time::Deadline};
 
 /// Searches for one page.
@@ -44,14 +45,14 @@ pub(crate) struct TimerPage {
     pub(crate) cursor: Option<String>,
 }
 
-/// Lists up to `limit` waiting timers, from the start or from the cursor of an earlier page. The subscription's
+/// Lists a page of waiting timers, from the start or from the cursor of an earlier page. The subscription's
 /// position must be valid in `history`, the current one of its stream.
 pub(in crate::service::subscriptions) async fn list(
     source: &Source,
     doc: Subscription,
     history: History,
     cursor: Option<&str>,
-    limit: usize,
+    limits: PageLimits,
 ) -> Result<TimerPage> {
     let Some(timers) = doc.progress.timers.clone() else {
         return Err(Error::invalid(format!(
@@ -79,7 +80,7 @@ pub(in crate::service::subscriptions) async fn list(
         doc,
         timers,
         cursor,
-        limit,
+        limits,
     };
     listing.find().await?;
     let timers = listing.load().await?;
@@ -95,7 +96,7 @@ struct Listing<'a> {
     timers: Timers,
     tail: u64,
     cursor: ListCursor,
-    limit: usize,
+    limits: PageLimits,
 }
 
 impl Listing<'_> {
@@ -104,10 +105,10 @@ impl Listing<'_> {
         let deadline = Deadline::after(TIME_MAX);
         let agenda = self.timers.agenda.clone();
         for _ in 0..SEARCHES_MAX {
-            if self.cursor.has_searched_all() || self.cursor.ready().count() >= self.limit {
+            if self.cursor.has_searched_all() || self.cursor.ready().count() >= self.limits.count {
                 break;
             }
-            self.cursor.fit_to_agenda(&agenda, self.limit);
+            self.cursor.fit_to_agenda(&agenda, self.limits.count);
             self.search_once().await?;
             if self.cursor.position >= self.tail {
                 let backlog = self.doc.progress.position..self.tail;
@@ -130,7 +131,10 @@ impl Listing<'_> {
         }
         let query = &self.search.query;
         let (pattern, count) = match &tags {
-            Some(tags) => (Pattern::Timers { query, tags }, self.limit + EXTRA_TIMERS),
+            Some(tags) => (
+                Pattern::Timers { query, tags },
+                self.limits.count + EXTRA_TIMERS,
+            ),
             None => (Pattern::Query(query), BATCH_RECORDS_MAX),
         };
         let progress = &mut self.doc.progress;
@@ -143,7 +147,7 @@ impl Listing<'_> {
         }
         let found = page.records.iter().filter_map(Cursor::of);
         let waiting = found.filter(|timer| self.is_waiting(*timer)).collect();
-        self.cursor.add(waiting, self.limit);
+        self.cursor.add(waiting, self.limits.count);
         self.cursor.position = page.rest.start;
         Ok(())
     }
@@ -188,7 +192,7 @@ impl Listing<'_> {
         let deadline = Deadline::after(TIME_MAX);
         let reader = SourceReader(self.search.source);
         let settings = &self.doc.settings;
-        let ready: Vec<_> = self.cursor.ready().take(self.limit).collect();
+        let ready: Vec<_> = self.cursor.ready().take(self.limits.count).collect();
         let reads = futures::stream::iter(ready)
             .map(|Cursor { position, .. }| reader.read_range(settings, position..position + 1, 1));
         let mut reads = reads.buffered(LOADS_AT_ONCE);
@@ -199,7 +203,7 @@ impl Listing<'_> {
                 && Cursor::of(&record).is_some_and(|timer| self.is_waiting(timer))
             {
                 bytes += record.metered_bytes();
-                if bytes > BATCH_METERED_BYTES_MAX && !events.is_empty() {
+                if bytes > self.limits.bytes && !events.is_empty() {
                     break;
                 }
                 let json = Event::Change(change, record).to_json(settings);

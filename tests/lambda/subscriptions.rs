@@ -1,0 +1,87 @@
+//! The lists of waiting timers and parked events, with more data than a load balancer takes in one response.
+
+use std::ops::Range;
+
+use serde_json::{Value, json};
+
+use crate::function::{BASIN, Function, TIMEOUT, call};
+use crate::gateway_events::GATEWAYS;
+use crate::gateway_server;
+use crate::support::client::Client;
+use crate::support::server::{ServerOptions, leat};
+
+/// Appends timers with data of this size, which grows when a gateway's response escapes it.
+/// A later position has an earlier due time.
+async fn append_timers(client: &Client, positions: Range<u64>, bytes: usize) {
+    let timer = |position| {
+        let due_at = 7_000_000_000_000_u64 - position * 1_000;
+        json!({"type": "t", "due_at": due_at, "data": "\"".repeat(bytes / 2)})
+    };
+    let events = json!({"events": Value::from_iter(positions.map(timer))});
+    client
+        .post("/streams/s/events")
+        .json(&events)
+        .send()
+        .await
+        .is(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_waiting_timers_are_listed_through_every_gateway() {
+    let function = Function::with_basin(&[("LEAT_RESPONSES", "buffer")]).await;
+    // The function has no delivery queue, so a server creates the subscription.
+    let server = ServerOptions::on(&function.store()).start();
+    let client = Client::on(&server, BASIN);
+    append_timers(&client, 0..117, 10).await;
+    append_timers(&client, 117..120, 300_000).await;
+    let settings = json!({"url": server.url, "stream": "s", "when": "due"});
+    let path = format!("/basins/{BASIN}/subscriptions/renewals");
+    client.put(&path).json(&settings).send().await.is(201);
+
+    for gateway in GATEWAYS {
+        let url = gateway_server::open(&function.runtime, gateway, TIMEOUT).await;
+        let mut list = tokio::process::Command::from(leat());
+        list.args(["events", "--url", &url, "timers", BASIN, "renewals"]);
+        let output = list.output().await.unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{gateway:?}: {stderr}");
+        let positions: Vec<_> = serde_json::Deserializer::from_slice(&output.stdout)
+            .into_iter::<Value>()
+            .map(|timer| timer.unwrap()["position"].take())
+            .collect();
+        assert_eq!(positions, Vec::from_iter((0..120).rev()), "{gateway:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_parked_events_are_listed_through_every_gateway() {
+    let function = Function::with_basin(&[("LEAT_RESPONSES", "buffer")]).await;
+    let server = ServerOptions::on(&function.store()).start();
+    let client = Client::on(&server, BASIN);
+    append_timers(&client, 0..3, 300_000).await;
+    let settings = json!({"url": server.url, "stream": "s"});
+    let path = format!("/basins/{BASIN}/subscriptions/mail");
+    client.put(&path).json(&settings).send().await.is(201);
+    let change = async |body| client.patch(&path).json(&body).send().await.is(200);
+    change(json!({"paused": true, "position": 0})).await;
+    for position in 0..3 {
+        change(json!({"park": position})).await;
+    }
+
+    for gateway in GATEWAYS {
+        let mut positions = Vec::new();
+        let mut next = format!("{path}/parked");
+        loop {
+            let response = function.call(gateway, call("GET", &next)).await;
+            let page = response.is(200).json();
+            let parked = page["parked"].as_array().unwrap();
+            assert!(!parked.is_empty(), "{gateway:?}");
+            positions.extend(parked.iter().map(|item| item["event"]["position"].clone()));
+            if page["has_more"] == false {
+                break;
+            }
+            next = format!("{path}/parked?start_after={}", positions.last().unwrap());
+        }
+        assert_eq!(positions, [0, 1, 2], "{gateway:?}");
+    }
+}
