@@ -7,6 +7,7 @@ use axum::BoxError;
 use leat::Leat;
 use leat::reactions::Subscription;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::events::shop_in;
 use crate::mail::LogMailer;
@@ -31,10 +32,12 @@ pub async fn run() -> Result<(), BoxError> {
 
     let handler = reactions::handler(&shop, LogMailer);
     let app = api::router(shop, "a local hash key").route("/reactions", handler.route());
+    // Listen for Ctrl-C before serving a request, so that an early one also closes the store.
+    let mut ctrl_c = signal(SignalKind::interrupt())?;
     tokio::spawn(axum::serve(listener, app).into_future());
     tracing::info!("The shop is open at {url}");
 
-    tokio::signal::ctrl_c().await?;
+    ctrl_c.recv().await;
     leat.close().await;
     Ok(())
 }

@@ -42,7 +42,10 @@ def started() -> Iterator[str]:
             yield next(line.split()[-1] for line in server.stdout if "The shop is open at" in line)
         finally:
             server.send_signal(signal.SIGINT)
-            log, _ = server.communicate()
+            try:
+                log, _ = server.communicate(timeout=60)
+            finally:
+                server.kill()
     assert server.returncode == 0, log
 
 
@@ -72,6 +75,13 @@ def run_locally() -> None:
         wait_for("the mail", lambda: send("GET", f"{url}/orders/o1", None, {})["status"] == "mailed")
     with started() as url:
         assert send("GET", f"{url}/shows/hamlet", None, {})["free"] == 99
+
+
+@step("Ctrl-C ends the shop without an error as soon as it is open")
+def stop_at_once() -> None:
+    for _ in range(30):
+        with started():
+            pass
 
 
 @step("one command deploys it, and a paid ticket is mailed without a sweep")
