@@ -130,7 +130,7 @@ class World:
         random = self.random
         faults = {}
         for _ in range(random.randint(0, 2)):
-            kinds = [["lose"], ["erase", random.randrange(self.end)], ["append", self.new_secret()]]
+            kinds = [["lose"], ["erase", random.randrange(self.end)], ["append", len(self.secrets), self.new_secret()]]
             faults["answer", random.randint(1, 3)] = random.choice(kinds)
         if random.random() < 0.2:
             faults[random.choice(["answer", "before commit", "after commit"]), random.randint(1, 2)] = ["kill"]
@@ -178,7 +178,9 @@ class World:
         prefix = [event for event in after if event.position < end]
         present = {*dict(people), *set_aside}
         was_erased = {event.position for event in before if event.erased}
-        secrets = {event.position: event.data for event in [*after, *before] if not event.erased}
+        secrets = {event.position: event.data for event in before if not event.erased}
+        # An event that a fault has appended can be erased in the same round, so its tag has the number of its secret.
+        secrets |= {event.position: self.secrets[int(event.tags[0])] for event in after[len(before) :]}
         suffix = "" if code == "first" else "!"
         kept = [event.position for event in prefix if not event.erased or event.position in present - was_erased]
         bad = {event.position for event in prefix if "bad" in event.tags}

@@ -69,8 +69,8 @@ class Faults:
                 raise LeatError("The answer is lost")
             case ["erase", position]:
                 self.stream.erase(positions=[position])
-            case ["append", secret]:
-                self.stream.append([Event("joined", data=secret)])
+            case ["append", number, secret]:
+                self.stream.append([Event("joined", [str(number)], secret)])
             case ["cut"] if self.relay:
                 self.relay.cut()
             case ["silence"] if self.relay:
