@@ -20,8 +20,7 @@ use crate::api::state::Api;
 use crate::api::subscriptions::requests::{Create, Update, parse_history};
 use crate::api::v1::error::{Code, Error, Result, from_durable};
 use crate::api::v1::extract::{Json, Query};
-use crate::service::s2::StreamRef;
-use crate::service::subscriptions::{self, PageLimits};
+use crate::service::{events::PageSize, s2::StreamRef, subscriptions};
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::{access::Operation, error::Invalid, event::Declined};
@@ -73,13 +72,13 @@ fn page_size(limit: Option<u64>) -> usize {
         .unwrap_or(PAGE_MAX)
 }
 
-/// The limits for a page of parked events or timers, which must fit into a response of the request's gateway.
-fn page_limits(limit: Option<u64>, extensions: &Extensions) -> PageLimits {
+/// The size of a page of parked events or timers, which must fit into a response of the request's gateway.
+fn event_page_size(limit: Option<u64>, extensions: &Extensions) -> PageSize {
     let gateway_bytes_max = GatewayLimits::of(extensions)
         .and_then(|gateway| gateway.json_batch_bytes_max())
         .unwrap_or(u64::MAX);
-    PageLimits {
-        count: page_size(limit),
+    PageSize {
+        events: page_size(limit),
         bytes: gateway_bytes_max.min(BATCH_METERED_BYTES_MAX),
     }
 }
@@ -121,13 +120,13 @@ async fn list_parked(
     let from = query
         .u64("start_after")?
         .map_or(0, |position| position.saturating_add(1));
-    let limits = page_limits(query.u64("limit")?, &extensions);
+    let size = event_page_size(query.u64("limit")?, &extensions);
     let subscriptions = authorize(&access, Operation::GetBasinConfig, &container)?.subscriptions();
     let doc = subscriptions
         .manage()
         .subscription(&container, &name)
         .await?;
-    let page = subscriptions.parking().list(&doc, from, limits).await?;
+    let page = subscriptions.parking().list(&doc, from, size).await?;
     Ok(respond::json(
         StatusCode::OK,
         &Body {
@@ -153,11 +152,11 @@ async fn list_timers(
     // An ignored filter would make the list look like that of one entity.
     query.check_known(&["cursor", "limit", "link"])?;
     let cursor = query.text("cursor")?;
-    let limits = page_limits(query.u64("limit")?, &extensions);
+    let size = event_page_size(query.u64("limit")?, &extensions);
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
     let manage = service.subscriptions().manage();
     let doc = manage.subscription(&container, &name).await?;
-    let page = manage.list_timers(doc, cursor.as_deref(), limits).await?;
+    let page = manage.list_timers(doc, cursor.as_deref(), size).await?;
     let body = Body {
         timers: page.timers,
         has_more: page.cursor.is_some(),

@@ -13,6 +13,7 @@ use crate::engine::ManifestVersion;
 use crate::service::context::Context;
 use crate::service::durable::DurableStreams;
 use crate::service::error::Error as ServiceError;
+use crate::service::events::PageSize;
 use crate::service::feed::Feeds;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::change::{Change, add_streams, check_named, resolve_position};
@@ -21,7 +22,6 @@ use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::overlooked_answers;
-use crate::service::subscriptions::page_limits::PageLimits;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::Status;
 use crate::service::subscriptions::timers;
@@ -266,14 +266,14 @@ impl Management<'_> {
         self,
         mut doc: Subscription,
         cursor: Option<&str>,
-        limits: PageLimits,
+        size: PageSize,
     ) -> Result<timers::TimerPage> {
         let source = self.subscriptions.source_of(&doc).await?;
         let source = source.ok_or_else(|| Error::NotFound(doc.name.clone()))?;
         let positions = Positions(&source);
         let history = positions.history()?;
         positions.check(&mut doc).await?;
-        let page = Box::pin(timers::list(&source, doc, history, cursor, limits)).await?;
+        let page = Box::pin(timers::list(&source, doc, history, cursor, size)).await?;
         // A repair during the search may have given the positions to other events.
         positions.check_given(Some(history))?;
         Ok(page)

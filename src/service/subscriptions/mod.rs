@@ -44,7 +44,6 @@ mod history;
 mod manage;
 mod outcome;
 mod overlooked_answers;
-mod page_limits;
 mod parking;
 mod payload;
 mod queues;
@@ -75,7 +74,6 @@ use tokio::sync::{OnceCell, Semaphore, SetOnce};
 
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
-pub(crate) use page_limits::PageLimits;
 pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
 pub(crate) use scheduler::{deliver, deliver_topic};

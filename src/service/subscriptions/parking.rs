@@ -15,12 +15,12 @@ use serde_json::value::RawValue;
 
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::service::error::{Error as ServiceError, stream_error};
+use crate::service::events::PageSize;
 use crate::service::lifecycle::{create::NewStream, live_version};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::page_limits::PageLimits;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
@@ -190,7 +190,7 @@ impl Parking<'_> {
         self,
         doc: &Subscription,
         from: u64,
-        limits: PageLimits,
+        size: PageSize,
     ) -> Result<Page<ParkedEvent<Box<RawValue>>>> {
         self.0
             .source_of(doc)
@@ -204,7 +204,7 @@ impl Parking<'_> {
             if let Event::Change(_, record) = &item.event {
                 bytes += record.metered_bytes();
             }
-            if items.len() >= limits.count || (bytes > limits.bytes && !items.is_empty()) {
+            if items.len() >= size.events || (bytes > size.bytes && !items.is_empty()) {
                 return Ok(Page {
                     items,
                     has_more: true,

@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{json, value::RawValue};
 
+use crate::service::events::PageSize;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::page_limits::PageLimits;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
@@ -52,7 +52,7 @@ pub(in crate::service::subscriptions) async fn list(
     doc: Subscription,
     history: History,
     cursor: Option<&str>,
-    limits: PageLimits,
+    size: PageSize,
 ) -> Result<TimerPage> {
     let Some(timers) = doc.progress.timers.clone() else {
         return Err(Error::invalid(format!(
@@ -80,7 +80,7 @@ pub(in crate::service::subscriptions) async fn list(
         doc,
         timers,
         cursor,
-        limits,
+        size,
     };
     listing.find().await?;
     let timers = listing.load().await?;
@@ -96,7 +96,7 @@ struct Listing<'a> {
     timers: Timers,
     tail: u64,
     cursor: ListCursor,
-    limits: PageLimits,
+    size: PageSize,
 }
 
 impl Listing<'_> {
@@ -105,10 +105,10 @@ impl Listing<'_> {
         let deadline = Deadline::after(TIME_MAX);
         let agenda = self.timers.agenda.clone();
         for _ in 0..SEARCHES_MAX {
-            if self.cursor.has_searched_all() || self.cursor.ready().count() >= self.limits.count {
+            if self.cursor.has_searched_all() || self.cursor.ready().count() >= self.size.events {
                 break;
             }
-            self.cursor.fit_to_agenda(&agenda, self.limits.count);
+            self.cursor.fit_to_agenda(&agenda, self.size.events);
             self.search_once().await?;
             if self.cursor.position >= self.tail {
                 let backlog = self.doc.progress.position..self.tail;
@@ -133,7 +133,7 @@ impl Listing<'_> {
         let (pattern, count) = match &tags {
             Some(tags) => (
                 Pattern::Timers { query, tags },
-                self.limits.count + EXTRA_TIMERS,
+                self.size.events + EXTRA_TIMERS,
             ),
             None => (Pattern::Query(query), BATCH_RECORDS_MAX),
         };
@@ -147,7 +147,7 @@ impl Listing<'_> {
         }
         let found = page.records.iter().filter_map(Cursor::of);
         let waiting = found.filter(|timer| self.is_waiting(*timer)).collect();
-        self.cursor.add(waiting, self.limits.count);
+        self.cursor.add(waiting, self.size.events);
         self.cursor.position = page.rest.start;
         Ok(())
     }
@@ -192,7 +192,7 @@ impl Listing<'_> {
         let deadline = Deadline::after(TIME_MAX);
         let reader = SourceReader(self.search.source);
         let settings = &self.doc.settings;
-        let ready: Vec<_> = self.cursor.ready().take(self.limits.count).collect();
+        let ready: Vec<_> = self.cursor.ready().take(self.size.events).collect();
         let reads = futures::stream::iter(ready)
             .map(|Cursor { position, .. }| reader.read_range(settings, position..position + 1, 1));
         let mut reads = reads.buffered(LOADS_AT_ONCE);
@@ -203,7 +203,7 @@ impl Listing<'_> {
                 && Cursor::of(&record).is_some_and(|timer| self.is_waiting(timer))
             {
                 bytes += record.metered_bytes();
-                if bytes > self.limits.bytes && !events.is_empty() {
+                if bytes > self.size.bytes && !events.is_empty() {
                     break;
                 }
                 let json = Event::Change(change, record).to_json(settings);
