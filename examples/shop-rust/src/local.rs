@@ -32,7 +32,7 @@ pub async fn run() -> Result<(), BoxError> {
 
     let handler = reactions::handler(&shop, LogMailer);
     let app = api::router(shop, "a local hash key").route("/reactions", handler.route());
-    // Listen for Ctrl-C before serving a request, so that an early one also closes the store.
+    // Listen for Ctrl-C before serving a request, so that an early signal also closes the store.
     let mut ctrl_c = signal(SignalKind::interrupt())?;
     tokio::spawn(axum::serve(listener, app).into_future());
     tracing::info!("The shop is open at {url}");

@@ -130,7 +130,8 @@ class World:
         random = self.random
         faults = {}
         for _ in range(random.randint(0, 2)):
-            kinds = [["lose"], ["erase", random.randrange(self.end)], ["append", len(self.secrets), self.new_secret()]]
+            secret = self.new_secret()
+            kinds = [["lose"], ["erase", random.randrange(self.end)], ["append", self.secrets.index(secret), secret]]
             faults["answer", random.randint(1, 3)] = random.choice(kinds)
         if random.random() < 0.2:
             faults[random.choice(["answer", "before commit", "after commit"]), random.randint(1, 2)] = ["kill"]

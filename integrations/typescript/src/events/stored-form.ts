@@ -296,7 +296,7 @@ function cast({ schema, version, versionSchemas, upcast, downcast }: EventType, 
   return data;
 }
 
-/** Tells the reader of an error that the data is the result of a cast, so that the stored event may be correct. */
+/** Names the upcast or downcast for an error message, because the fault may lie there and not in the stored event. */
 function describeCast({ version }: EventType, stored: Found): string {
   const storedVersion = Number(stored.metadata?.[VERSION_KEY] ?? 1);
   if (storedVersion === version) return "";
