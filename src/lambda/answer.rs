@@ -67,7 +67,7 @@ pub(crate) fn headers(headers: &HeaderMap) -> HeaderMap {
             .filter_map(|value| value.to_str().ok())
             .collect();
         if !values.is_empty()
-            && let Ok(value) = HeaderValue::from_str(&values.join(", "))
+            && let Ok(value) = HeaderValue::from_bytes(values.join(", ").as_bytes())
         {
             joined.insert(name, value);
         }

@@ -5,8 +5,10 @@
 
 pub(crate) mod beside;
 pub(crate) mod cpu;
+pub(crate) mod crypto;
 pub(crate) mod freeze;
 pub mod memory;
+pub(crate) mod request_memory;
 pub(crate) mod reserve;
 pub mod telemetry;
 pub(crate) mod timeout;

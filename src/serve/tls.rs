@@ -12,10 +12,11 @@ use parking_lot::RwLock;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
-use rustls::{CertificateError, RootCertStore, ServerConfig, crypto::ring, sign::CertifiedKey};
+use rustls::{CertificateError, RootCertStore, ServerConfig, sign::CertifiedKey};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_rustls::TlsAcceptor;
 
+use crate::runtime::crypto::{install_tls_provider, tls_provider};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::text::without_bom;
 use crate::types::time::{Clock, rfc3339};
@@ -76,7 +77,7 @@ impl Certificate {
 
     /// Creates the acceptor of TLS connections. It always uses the current certificate.
     pub fn acceptor(&self) -> Result<TlsAcceptor, ErrorWithCause> {
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(tls_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| ErrorWithCause::new("cannot use TLS", error))?;
         let mut config = config
@@ -183,7 +184,7 @@ fn parse(
     }
     let private_key =
         PrivateKeyDer::from_pem_slice(private_key).map_err(|error| unusable(key, error.into()))?;
-    let certified = CertifiedKey::from_der(chain, private_key, &ring::default_provider())
+    let certified = CertifiedKey::from_der(chain, private_key, &tls_provider())
         .map_err(|error| unusable(cert, error.into()))?;
     Ok((certified, expires_at_ms))
 }
@@ -214,8 +215,7 @@ fn expires_at_ms(cert: &CertificateDer<'_>) -> u64 {
 
 /// Selects `ring` for all TLS clients of this process. Repeated calls have no effect.
 pub fn install_crypto() {
-    // An error means that a provider is already installed.
-    let _ = ring::default_provider().install_default();
+    install_tls_provider();
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use object_store::client::{
 };
 use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
 
+use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
 use crate::store::aws::{DEFAULT_REGION, endpoint};
@@ -145,8 +146,7 @@ pub(crate) fn s3(
     prefix: &str,
     options: &S3Options,
 ) -> Result<Arc<dyn Store>, Invalid> {
-    // Fails if it is installed already, which is fine: the whole process uses the same provider.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    install_tls_provider();
     let Some(provider) = options.credentials.clone() else {
         return Err(Invalid(format!(
             "cannot talk to bucket `{bucket}`: there are no credentials"
@@ -302,7 +302,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_bucket_has_the_same_url_as_in_the_sdk_in_every_partition() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        install_tls_provider();
         let regions = "eu-west-1 cn-north-1 eusc-de-east-1 us-gov-west-1 us-iso-east-1 us-isob-east-1 eu-isoe-west-1 \
             us-isof-south-1";
         for (region, bucket) in regions

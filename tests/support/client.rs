@@ -378,7 +378,7 @@ pub struct Call(reqwest::RequestBuilder, Option<Router>);
 impl Call {
     /// Adds a header.
     pub fn header(self, name: &str, value: &str) -> Self {
-        Self(self.0.header(name, value), self.1)
+        Self(self.0.header(name, value.as_bytes()), self.1)
     }
 
     /// A JSON body and its type.

@@ -155,14 +155,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("socket2", &["src/serve*"]),
     ("hyper_util", &["src/serve*", "src/lambda/runtime.rs"]),
     ("tokio_rustls", &["src/serve*"]),
-    (
-        "rustls",
-        &[
-            "src/serve*",
-            "src/api/subscriptions/webhooks/mod.rs",
-            "src/store/*",
-        ],
-    ),
+    ("rustls", &["src/serve*", "src/runtime/crypto.rs"]),
     (
         "reqwest",
         &[

@@ -176,7 +176,7 @@ mod tests {
             .map(|(name, value)| {
                 (
                     (*name).clone(),
-                    HeaderValue::from_str(value).expect("valid"),
+                    HeaderValue::from_bytes(value.as_bytes()).expect("valid"),
                 )
             })
             .collect()

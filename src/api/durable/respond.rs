@@ -41,7 +41,7 @@ impl ResponseBuilder {
 
     /// Sets a header. A value that is not valid in a header is left out.
     pub(crate) fn header(mut self, name: HeaderName, value: impl AsRef<str>) -> Self {
-        if let Ok(value) = HeaderValue::from_str(value.as_ref()) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_ref().as_bytes()) {
             self.0.headers_mut().insert(name, value);
         }
         self

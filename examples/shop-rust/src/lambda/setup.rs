@@ -34,6 +34,7 @@ struct Properties {
 
 pub async fn run() -> Result<(), Error> {
     // reqwest needs a provider for TLS. An error means that it has one already.
+    #[allow(deprecated, reason = "Leat brings `ring`, and no other provider")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     lambda_runtime::run(service_fn(respond)).await
 }

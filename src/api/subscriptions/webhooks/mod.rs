@@ -22,6 +22,7 @@ pub(crate) use address::{Loopback, Receivers};
 
 use crate::api::http::{auth::Auth, root_token::TokenText};
 use crate::api::subscriptions::webhooks::address::Reach;
+use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
 use crate::service::subscriptions::{Answer, Call, Webhooks};
 use crate::types::time::{Clock, Deadline, http_date_ms};
@@ -67,8 +68,7 @@ impl HttpWebhooks {
 
     fn client(&self, reach: Reach) -> reqwest::Result<Arc<Client>> {
         let build = move || {
-            // A program that embeds Leat may not have installed a TLS crypto provider. If it has, this changes nothing.
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            install_tls_provider();
             let builder = Client::builder()
                 .dns_resolver(Arc::new(reach))
                 .redirect(redirect::Policy::none())
