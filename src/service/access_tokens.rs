@@ -1,8 +1,11 @@
 //! Access tokens: issue, list, revoke and look up.
 //!
-//! A token is one object, and deleting it revokes the token. The object is overwritten only when a new token takes the
-//! id of an expired one. Each process caches its lookups, so that a request needs no GET for its token. Other processes
+//! A token is one object, and deleting it revokes the token. A new token may take the id of an expired one,
+//! and replaces its object. Each process caches its lookups, so that a request needs no GET for its token. Other processes
 //! therefore accept a revoked token until their cache entries are too old. `docs/design/access.md` has the rules.
+//!
+//! The store has no conditional DELETE, so the removal of an expired token could hit its successor. A removal therefore first
+//! *claims* the object by compare-and-swap, and only the winner deletes it. A new token waits until a claimed object is gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::storage::{self, key};
-use crate::store::{self, ETag, Fetched, ListQuery, Pages};
+use crate::store::{self, ETag, Fetched, ListQuery, Object, Pages};
 use crate::types::access::StoredToken;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{TokenId, TokenIdPart};
@@ -26,6 +29,12 @@ use crate::types::stream::{ListRequest, Page};
 const LOADS_AT_ONCE: usize = 32;
 /// Attempts to write a token while the store reports conflicts.
 const ISSUE_ATTEMPTS_MAX: usize = 5;
+/// How long after its expiry a listing removes a token. An ordinary renewal comes sooner, and so never waits for a removal.
+const EXPIRED_KEPT_MS: u64 = 60 * 60 * 1_000;
+/// Age of a claim at which its process counts as crashed. It is far longer than the timeout of the DELETE.
+const CLAIM_MS: u64 = 5 * 60 * 1_000;
+/// Interval at which a new token checks whether a claimed object is gone.
+const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of tokens for which the cache sizes its tables. Its limit is in bytes.
 const CACHED_USUAL: usize = 4_096;
 /// The estimated memory of a cache entry, apart from the query that may limit its token.
@@ -101,18 +110,21 @@ impl AccessTokens {
             let Err(error) = written else { return Ok(()) };
             // The PUT may have succeeded despite the error, so read the object back. Each token has a public key of its
             // own, so equal bytes prove that this call has stored it.
-            expired = match store.get(&key).await? {
-                Some(object) if object.bytes == bytes => return Ok(()),
-                _ if !matches!(error, store::Error::Conflict { .. }) => return Err(error.into()),
-                Some(object)
-                    if !decode(&key, &object.bytes)?
-                        .token
-                        .has_expired(self.context.now_ms()) =>
-                {
-                    return Err(exists);
+            let found = match store.get(&key).await {
+                Ok(Some(object)) if object.bytes == bytes => return Ok(()),
+                _ if !matches!(error, store::Error::Conflict { .. }) => {
+                    return Err(write_error(error));
                 }
-                found => found.map(|object| object.etag),
+                found => self.wait_for_removal(&key, found?).await?,
             };
+            if let Some(object) = &found
+                && !decode(&key, &object.bytes)?
+                    .token
+                    .has_expired(self.context.now_ms())
+            {
+                return Err(exists);
+            }
+            expired = found.map(|object| object.etag);
             attempts += 1;
             if attempts == ISSUE_ATTEMPTS_MAX {
                 return Err(error.into());
@@ -120,18 +132,66 @@ impl AccessTokens {
         }
     }
 
+    /// Waits while a removal has claimed the object that was `found`. Returns what the key holds afterwards.
+    async fn wait_for_removal(
+        &self,
+        key: &str,
+        mut found: Option<Object>,
+    ) -> Result<Option<Object>> {
+        let deadline = self.context.deadline();
+        while let Some(object) = &found {
+            let stored = decode(key, &object.bytes)?;
+            if !is_claimed(&stored, self.context.now_ms()) {
+                break;
+            }
+            if deadline.has_passed() {
+                return Err(Error::TransactionConflict(stored.token.id.to_string()));
+            }
+            tokio::time::sleep(CLAIM_POLL_INTERVAL).await;
+            found = self.context.store().get(key).await?;
+        }
+        Ok(found)
+    }
+
     /// Revokes a token. Returns whether it existed.
     pub(crate) async fn revoke_access_token(&self, id: &TokenId) -> Result<bool> {
         let key = key::token(id);
-        let exists = self.context.store().get(&key).await?.is_some();
-        if exists {
-            self.context.store().delete(&key).await?;
+        let store = self.context.store();
+        let found = store.get(&key).await?;
+        if let Some(object) = &found {
+            match decode(&key, &object.bytes) {
+                Ok(stored) if stored.token.has_expired(self.context.now_ms()) => {
+                    self.remove_expired(stored, &object.etag).await?;
+                }
+                _ => store.delete(&key).await.map_err(write_error)?,
+            }
         }
         self.cache.remove(id);
-        Ok(exists)
+        Ok(found.is_some())
     }
 
-    /// Lists tokens by id, and deletes the expired ones that it meets. With `within`, it lists only the tokens that are
+    /// Claims and deletes this version of an expired token, unless it is claimed or replaced already.
+    async fn remove_expired(&self, expired: StoredToken, etag: &ETag) -> Result<()> {
+        let now_ms = self.context.now_ms();
+        if is_claimed(&expired, now_ms) {
+            return Ok(());
+        }
+        let key = key::token(&expired.token.id);
+        let store = self.context.store();
+        let deadline = self.context.deadline();
+        match store
+            .replace(&key, claim(expired, now_ms).encode(), etag)
+            .await
+        {
+            // After a freeze, the claim may be too old to hold a new token back.
+            Ok(_) if deadline.has_passed() => Ok(()),
+            Ok(_) => Ok(store.delete(&key).await?),
+            Err(store::Error::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Lists tokens by id, and removes those that expired long ago. With `within`, it lists only the tokens that are
     /// limited to the events of that query or fewer, by their setting `only_events` or `read_events`.
     pub(crate) async fn list_access_tokens(
         &self,
@@ -175,17 +235,23 @@ impl AccessTokens {
         Ok(Page::of_first(items, limit))
     }
 
-    /// Loads a token; `None` if it was revoked meanwhile, or has expired and was removed.
+    /// Loads a token; `None` if it was revoked meanwhile, or has expired.
     async fn load_or_remove(&self, key: String) -> Result<Option<StoredToken>> {
         let Some(object) = self.context.store().get(&key).await? else {
             return Ok(None);
         };
         let stored = decode(&key, &object.bytes)?;
-        if stored.token.has_expired(self.context.now_ms()) {
-            self.context.store().delete(&key).await?;
-            return Ok(None);
+        let now_ms = self.context.now_ms();
+        if !stored.token.has_expired(now_ms) {
+            return Ok(Some(stored));
         }
-        Ok(Some(stored))
+        if stored
+            .token
+            .has_expired(now_ms.saturating_sub(EXPIRED_KEPT_MS))
+        {
+            self.remove_expired(stored, &object.etag).await?;
+        }
+        Ok(None)
     }
 
     /// Looks up a token that is neither revoked nor expired. A cached result is at most `age_max` old.
@@ -233,6 +299,30 @@ impl AccessTokens {
             stored_bytes: object.bytes.len() as u64,
             etag: object.etag,
         }))
+    }
+}
+
+/// Marks an expired token as claimed by a removal. The time of the claim, in milliseconds, takes the place of the expiry in
+/// nanoseconds. So every release reads a claim as a token that expired in 1970.
+fn claim(mut expired: StoredToken, now_ms: u64) -> StoredToken {
+    expired.token.expires_at_ns = Some(now_ms);
+    expired
+}
+
+/// Whether a token has a [`claim`] whose DELETE may still arrive.
+fn is_claimed(stored: &StoredToken, now_ms: u64) -> bool {
+    let claimed_at_ms = stored.token.expires_at_ns;
+    claimed_at_ms.is_some_and(|at_ms| at_ms.abs_diff(now_ms) < CLAIM_MS)
+}
+
+/// Converts the error of a PUT or DELETE that may still take effect, unless the store has refused it.
+fn write_error(error: store::Error) -> Error {
+    match error {
+        store::Error::Indefinite { .. } => Error::Indefinite {
+            message: "it is unknown whether the access token was changed; list the tokens before trying again".to_owned(),
+            source: Arc::new(error),
+        },
+        error => error.into(),
     }
 }
 

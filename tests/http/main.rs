@@ -54,5 +54,6 @@ mod soak;
 mod streams;
 mod subscriptions;
 mod time_limits;
+mod token_removal;
 mod traces;
 mod variations;
