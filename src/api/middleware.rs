@@ -28,7 +28,7 @@ use crate::api::http::cors::Cors;
 use crate::api::http::drain_body::SharedBody;
 use crate::api::http::error::HttpError;
 use crate::api::http::gateway::{self, GatewayLimits, MalformedRequest};
-use crate::api::http::memory::BodyMemory;
+use crate::api::http::memory::hold_body;
 use crate::api::http::request_log::{Audience, RequestLog};
 use crate::api::http::{browser, caching, response_compression};
 use crate::api::state::Api;
@@ -191,7 +191,7 @@ impl Middleware {
         }
         let method = request.method().clone();
         let coding = accepted_coding(request.headers());
-        let memory = BodyMemory::hold(self.api.service.memory(), request);
+        let memory = hold_body(self.api.service.memory(), request);
 
         let handler = pin!(route.clone().call(std::mem::take(request)));
         let Ok(mut response) = match &memory {
@@ -204,11 +204,6 @@ impl Middleware {
         }
         if let Some(coding) = response_compression::negotiate(&method, coding, &mut response) {
             response = Box::pin(response_compression::compressed(coding, response)).await;
-        }
-        // Stop counting the body against the memory budget. An append session keeps reading its body after the response has
-        // begun, but reserves memory for each input itself.
-        if let Some(memory) = memory {
-            memory.release();
         }
         response
     }

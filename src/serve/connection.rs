@@ -195,6 +195,9 @@ fn http() -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_concurrent_streams(H2_STREAMS_MAX)
+        // A proxy sends the requests of many clients over one connection. If they all leave while this process is paused, the
+        // default of 20 would close the connection for the others. A reset request takes no more memory than a running one.
+        .max_pending_accept_reset_streams(H2_STREAMS_MAX as usize)
         .initial_stream_window_size(H2_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(H2_CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(H2_PING_INTERVAL)

@@ -407,6 +407,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_body_that_is_shorter_than_its_range_is_an_error() {
+        let short = "HTTP/1.1 206 Partial Content\r\netag: \"e\"\r\nlast-modified: Mon, 30 Nov 2026 12:00:00 GMT\r\n\
+                     content-range: bytes 0-5/6\r\ncontent-length: 3\r\nconnection: close\r\n\r\nabc";
+        let (store, _) = server(short.to_owned()).await;
+        assert_eq!(kind(store.get_range("k", 0..6).await), "indefinite");
+    }
+
+    #[tokio::test]
     async fn a_range_is_returned_even_if_the_store_sends_the_whole_object() {
         let whole = "HTTP/1.1 200 OK\r\netag: \"e\"\r\nlast-modified: Mon, 30 Nov 2026 12:00:00 GMT\r\n\
                      content-length: 6\r\nconnection: close\r\n\r\nabcdef";

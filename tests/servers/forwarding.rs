@@ -18,7 +18,7 @@ use crate::support::server::{Server, ServerOptions};
 const STREAMS: usize = 16;
 
 /// Servers forward only while they get many appends a second. A small machine has that for one test at a time.
-static PROCESSORS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+pub(crate) static PROCESSORS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Starts two servers that know how to reach each other. The store exists for as long as the first result is held.
 async fn start_two() -> (SharedStore, [Process; 2]) {
@@ -38,7 +38,7 @@ fn options(bucket: &SharedStore) -> [ServerOptions; 2] {
 }
 
 /// Sum of a metric over all labels that contain one of these texts.
-fn total(metrics: &str, name: &str, labels: &[&str]) -> u64 {
+pub(crate) fn total(metrics: &str, name: &str, labels: &[&str]) -> u64 {
     let lines = metrics.lines().filter(|line| line.starts_with(name));
     let lines = lines.filter(|line| labels.iter().any(|label| line.contains(label)));
     lines
@@ -576,4 +576,30 @@ async fn forwarded_events_keep_their_conditions_and_ids() {
     .await;
     assert_eq!(clients[1].tail("shop").await, stored);
     load.end(&clients[1]).await;
+}
+
+/// A server that forwards, and any other proxy, sends the requests of all its clients over one connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_requests_that_are_reset_during_a_pause_do_not_close_their_connection() {
+    let folder = SharedStore::folder();
+    let [Process { server, .. }] = start([folder.server()]).await;
+    let socket = tokio::net::TcpStream::connect(&server.address).await;
+    let (client, connection) = h2::client::handshake(socket.unwrap()).await.unwrap();
+    tokio::spawn(connection);
+    let send = async || {
+        let request = http::Request::get("http://localhost/ping").body(());
+        let mut ready = client.clone().ready().await.unwrap();
+        ready.send_request(request.unwrap(), true).unwrap().0
+    };
+    send().await.await.unwrap();
+
+    server.signal("STOP");
+    for _ in 0..200 {
+        let leaving = send().await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        drop(leaving);
+    }
+    let staying = send().await;
+    server.signal("CONT");
+    assert_eq!(staying.await.unwrap().status(), 200);
 }

@@ -37,13 +37,13 @@ use crate::api::events::params::{FEED_FILTER, Params};
 use crate::api::http::foreign_names::Write;
 use crate::api::http::forward::{Transfer, forward};
 use crate::api::http::gateway::GatewayLimits;
-use crate::api::http::memory::BodyMemory;
 use crate::api::http::{access::Access, audit::Audit, respond::json_bytes, uri::Query};
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
 use crate::api::v1::headers::{self, ResponseKind};
 use crate::runtime::cpu;
+use crate::runtime::request_memory::RequestMemory;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::event::EventPage;
@@ -93,8 +93,9 @@ async fn append(
     let AppendBody {
         events,
         mut condition,
-        room: _room,
+        room,
     } = AppendBody::parse(body, &api).await?;
+    room.keep_with_body();
     if condition.is_some() {
         check_may_have_condition(&access, &stream.basin, &name)?;
     }
@@ -153,8 +154,9 @@ async fn query(
     headers::check_json_content_type(&parts.headers)?;
     let body = body_bytes(&api, &parts.headers, body, Code::BadJson).await?;
     let body = cpu::run(body.len(), move || input::parse_read(&body)).await?;
-    if let Some(memory) = BodyMemory::current() {
-        memory.release();
+    // The body is dropped, and the read must not wait for memory while it holds some.
+    if let Some(memory) = RequestMemory::current() {
+        memory.shrink_body(0);
     }
     match body {
         ReadBody::One(query) => {

@@ -1,6 +1,7 @@
 //! Reading request bodies: complete, limited in size and time, decompressed.
 //!
-//! Handlers receive complete bodies only, so a request that breaks off stores nothing.
+//! Handlers receive complete bodies only, so a request that breaks off stores nothing. The HTTP library should report such
+//! a body as an error, but half a message would be stored for good, so the body is also compared with its `content-length`.
 //!
 //! The size limit also applies after decompression, and there are timeouts for each gap and for the whole body. So
 //! neither a compression bomb nor a slow client can hold memory without bound.
@@ -9,14 +10,14 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
-use http::HeaderMap;
+use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 
 use crate::api::http::compression::{self, Coding, DecompressError};
-use crate::api::http::memory::BodyMemory;
 use crate::api::http::uri::echo;
 use crate::runtime::cpu;
 use crate::runtime::memory::OutOfMemory;
+use crate::runtime::request_memory::RequestMemory;
 use crate::runtime::timeout::within;
 
 /// A body that could not be read.
@@ -60,15 +61,49 @@ pub(crate) async fn read(
 ) -> Result<Bytes, BodyError> {
     let coding = compression::content_encoding(headers)
         .map_err(|unknown| BodyError::UnknownEncoding(echo(&unknown).into_owned()))?;
-    let sent = within(limits.total_timeout, collect(body, limits))
-        .await
-        .ok_or(BodyError::TimedOut)??;
+    let sent = read_as_sent(announced_length(headers), body, limits).await?;
     let Some(coding) = coding.filter(|_| !sent.is_empty()) else {
         return Ok(sent);
     };
     let plain = decompress(coding, sent, limits.bytes_max).await?;
-    BodyMemory::settle(plain.len());
+    if let Some(memory) = RequestMemory::current() {
+        memory.shrink_body(plain.len());
+    }
     Ok(plain)
+}
+
+/// Reads a body without decompressing it. Fails if the body is shorter than `announced`.
+pub(super) async fn read_as_sent(
+    announced: Option<usize>,
+    body: Body,
+    limits: BodyLimits,
+) -> Result<Bytes, BodyError> {
+    let sent = within(limits.total_timeout, collect(body, limits))
+        .await
+        .ok_or(BodyError::TimedOut)??;
+    if let Some(announced) = announced
+        && sent.len() < announced
+    {
+        let why = format!(
+            "it has {} of the {announced} bytes in `content-length`",
+            sent.len()
+        );
+        return Err(BodyError::Truncated(why));
+    }
+    Ok(sent)
+}
+
+/// The value of `content-length`, unless `transfer-encoding` overrides it.
+pub(super) fn announced_length(headers: &HeaderMap) -> Option<usize> {
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        return None;
+    }
+    headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }
 
 async fn decompress(coding: Coding, sent: Bytes, bytes_max: usize) -> Result<Bytes, BodyError> {
@@ -145,7 +180,6 @@ mod tests {
     use std::io::Write;
 
     use futures::{FutureExt, StreamExt, stream};
-    use http::header;
 
     use super::*;
     use crate::types::{id::random, limits::REQUEST_BODY_BYTES_MAX};
@@ -301,6 +335,17 @@ mod tests {
         let broken = stream::iter([Ok("{}"), Err(std::io::Error::other("reset"))]);
         let got = read(&HeaderMap::new(), Body::from_stream(broken), LIMITS).await;
         assert!(matches!(got, Err(BodyError::Truncated(_))), "{got:?}");
+    }
+
+    #[tokio::test]
+    async fn a_body_that_ends_before_its_announced_length_is_an_error() {
+        let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, 4.into())]);
+        for short in ["", "abc"] {
+            let got = read(&headers, Body::from(short), LIMITS).await;
+            assert!(matches!(got, Err(BodyError::Truncated(_))), "{got:?}");
+        }
+        let got = read(&headers, Body::from("abcd"), LIMITS).await;
+        assert_eq!(got.unwrap(), "abcd");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Counts request bodies against the memory budget, from their arrival until the response.
+//! Counts request bodies against the memory budget, from their arrival until the last holder of their bytes is done.
 //!
 //! A body never waits for memory while it holds some. Otherwise large bodies could all stop halfway. So a compressed body takes
 //! the memory of the largest body as well, until its size is known.
@@ -13,13 +13,13 @@ use axum::extract::Request;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::header;
 use http_body::{Frame, SizeHint};
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::api::http::body::announced_length;
 use crate::api::http::compression::content_encoding;
 use crate::runtime::memory::{Budget, Held, OutOfMemory, Share};
+use crate::runtime::request_memory::{HandlerMemory, WeakRequestMemory};
 use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 
 /// Longest time for which a body waits for memory.
@@ -79,89 +79,36 @@ async fn wait(share: Share, window: Option<Window>, size: Size) -> Result<Held, 
     memory.await
 }
 
-/// The memory that the body of a request holds. `None` inside means that the body does not count any more.
-#[derive(Clone)]
-pub(crate) struct BodyMemory(Arc<Mutex<Option<Held>>>);
-
-tokio::task_local! {
-    static OF_REQUEST: BodyMemory;
-}
-
-impl BodyMemory {
-    /// Lets the body of a request take memory as it arrives; `None` if there is no body. The server passes the [`Share`]
-    /// of the connection as an extension of the request.
-    pub(crate) fn hold(budget: &Budget, request: &mut Request) -> Option<Self> {
-        if http_body::Body::is_end_stream(request.body()) {
-            return None;
-        }
-        let share = request
-            .extensions()
-            .get::<Share>()
-            .cloned()
-            .unwrap_or_else(|| budget.share());
-        let memory = Self(Arc::new(Mutex::new(share.try_take(0))));
-        let announced = request
-            .headers()
-            .get(header::CONTENT_LENGTH)
-            .and_then(|length| length.to_str().ok());
-        let announced = announced
-            .and_then(|length| length.parse().ok())
-            .unwrap_or(0);
-        let is_compressed = matches!(content_encoding(request.headers()), Ok(Some(_)));
-        *request.body_mut() = Body::new(HeldBody {
-            body: std::mem::take(request.body_mut()),
-            share,
-            window: request.extensions().get::<Window>().cloned(),
-            memory: memory.clone(),
-            waiting: None,
-            announced,
-            decompressed_max: if is_compressed {
-                DURABLE_APPEND_BYTES_MAX
-            } else {
-                0
-            },
-            received: 0,
-            covered: 0,
-        });
-        Some(memory)
+/// Lets the body of a request take memory as it arrives; `None` if there is no body. The server passes the [`Share`]
+/// of the connection as an extension of the request.
+pub(crate) fn hold_body(budget: &Budget, request: &mut Request) -> Option<HandlerMemory> {
+    if http_body::Body::is_end_stream(request.body()) {
+        return None;
     }
-
-    /// Runs the handler of the request, which finds this memory with [`BodyMemory::current`].
-    pub(crate) fn scope<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> {
-        OF_REQUEST.scope(self.clone(), handler)
-    }
-
-    /// The memory of the request whose handler is running; `None` if that request has no body.
-    pub(crate) fn current() -> Option<Self> {
-        OF_REQUEST.try_get().ok()
-    }
-
-    /// Releases what the body of the current request does not need, now that it is decompressed.
-    pub(super) fn settle(bytes: usize) {
-        // Without the middleware, nothing is held.
-        let _ = OF_REQUEST.try_with(|memory| memory.shrink(bytes));
-    }
-
-    /// Ends the counting. A handler calls this if it has dropped the body, and waits for other memory.
-    pub(crate) fn release(&self) {
-        *self.0.lock() = None;
-    }
-
-    fn is_released(&self) -> bool {
-        self.0.lock().is_none()
-    }
-
-    fn add(&self, more: Held) {
-        if let Some(held) = &mut *self.0.lock() {
-            held.add(more);
-        }
-    }
-
-    fn shrink(&self, bytes: usize) {
-        if let Some(held) = &mut *self.0.lock() {
-            held.shrink(bytes);
-        }
-    }
+    let share = request
+        .extensions()
+        .get::<Share>()
+        .cloned()
+        .unwrap_or_else(|| budget.share());
+    let memory = HandlerMemory::new(share.try_take(0)?);
+    let announced = announced_length(request.headers()).unwrap_or(0);
+    let is_compressed = matches!(content_encoding(request.headers()), Ok(Some(_)));
+    *request.body_mut() = Body::new(HeldBody {
+        body: std::mem::take(request.body_mut()),
+        share,
+        window: request.extensions().get::<Window>().cloned(),
+        memory: memory.downgrade(),
+        waiting: None,
+        announced,
+        decompressed_max: if is_compressed {
+            DURABLE_APPEND_BYTES_MAX
+        } else {
+            0
+        },
+        received: 0,
+        covered: 0,
+    });
+    Some(memory)
 }
 
 /// A frame of a body that waits for memory.
@@ -171,7 +118,8 @@ struct HeldBody {
     body: Body,
     share: Share,
     window: Option<Window>,
-    memory: BodyMemory,
+    /// Gone once the response has begun. An append session reads on, but reserves memory for each input itself.
+    memory: WeakRequestMemory,
     waiting: Option<PendingFrame>,
     /// Value of `content-length`, or 0.
     announced: usize,
@@ -208,10 +156,16 @@ impl http_body::Body for HeldBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Some(counted) = self.memory.upgrade() else {
+            return match self.waiting.take() {
+                Some((frame, _)) => Poll::Ready(Some(Ok(frame))),
+                None => Pin::new(&mut self.body).poll_frame(context),
+            };
+        };
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             let Some(Ok(frame)) = frame else {
-                self.memory.shrink(self.received + self.decompressed_max);
+                counted.shrink_body(self.received + self.decompressed_max);
                 return Poll::Ready(frame);
             };
             let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -219,7 +173,7 @@ impl http_body::Body for HeldBody {
             // The frame that exceeds the largest body only leads to its refusal.
             let is_covered =
                 self.received <= self.covered || self.covered >= DURABLE_APPEND_BYTES_MAX;
-            if is_covered || self.memory.is_released() {
+            if is_covered {
                 return Poll::Ready(Some(Ok(frame)));
             }
             self.covered = self.expected();
@@ -227,9 +181,9 @@ impl http_body::Body for HeldBody {
                 sent: self.covered,
                 decompressed: self.decompressed_max,
             };
-            self.memory.shrink(0);
+            counted.shrink_body(0);
             if let Some(held) = self.share.try_take(needed.total()) {
-                self.memory.add(held);
+                counted.grow_body(held);
                 return Poll::Ready(Some(Ok(frame)));
             }
             let memory = wait(self.share.clone(), self.window.clone(), needed).boxed();
@@ -242,7 +196,7 @@ impl http_body::Body for HeldBody {
         let frame = self.waiting.take().map(|(frame, _)| frame);
         Poll::Ready(match held {
             Ok(held) => {
-                self.memory.add(held);
+                counted.grow_body(held);
                 frame.map(Ok)
             }
             Err(error) => Some(Err(axum::Error::new(error))),

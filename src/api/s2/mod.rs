@@ -11,6 +11,7 @@ mod append_body;
 mod append_session;
 mod basins;
 mod details;
+mod forwarded_session;
 mod locations;
 mod metrics;
 mod read_params;

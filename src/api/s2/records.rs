@@ -22,10 +22,11 @@ use crate::api::http::{
     access::{Access, content},
     audit::Audit,
 };
+use crate::api::s2::forwarded_session::ForwardedSession;
 use crate::api::s2::read_session::{self, EventsRequest};
+use crate::api::s2::wire::proto;
 use crate::api::s2::wire::records::ReadBatch;
 use crate::api::s2::wire::{Format, sse::EventId};
-use crate::api::s2::wire::{frame, proto};
 use crate::api::s2::{append_body, append_session, read_params::ReadParams, respond};
 use crate::api::state::{Api, drained};
 use crate::api::v1::error::{Code, Error, Result, TailResponse};
@@ -60,11 +61,8 @@ async fn forward(
         // An append session needs HTTP/2. The local handler reports that error.
         BodyKind::Session if request.version() < Version::HTTP_2 => return None,
         BodyKind::Session => {
-            let last = frame::encode_terminal(&HttpError::draining().into());
-            Transfer::Session {
-                draining: api.options.draining.clone(),
-                last,
-            }
+            let session = ForwardedSession::new(api.options.draining.clone());
+            Transfer::Session(Box::new(session))
         }
         BodyKind::Proto | BodyKind::Json => {
             Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX))
@@ -129,7 +127,7 @@ pub(crate) async fn append(
     headers::check_foreign(&headers, Write::Records)?;
     uri.query().map_or(Ok(()), check_no_condition)?;
     let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
-    let (input, _room) = match headers::body_kind(&headers) {
+    let (input, room) = match headers::body_kind(&headers) {
         BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
         BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
         BodyKind::Session => {
@@ -153,6 +151,7 @@ pub(crate) async fn append(
             append_body::from_json(body, format, &api).await?
         }
     };
+    room.keep_with_body();
     if input.trim_point().is_some() {
         check_query_in(&stream.basin, &uri, &[])?;
     }

@@ -13,6 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::runtime::memory::{Held, OutOfMemory};
+use crate::runtime::request_memory::RequestMemory;
 
 /// Memory that an append may use for its headers without a reservation.
 pub(crate) const UNCOUNTED_BYTES_MAX: usize = 768 * 1024;
@@ -22,11 +23,19 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The right of an append to keep its headers in memory. It must be kept until the append is decided.
 #[derive(Default)]
 pub(crate) struct Room {
-    _held: Option<Held>,
-    _turn: Option<OwnedSemaphorePermit>,
+    held: Option<Held>,
+    turn: Option<OwnedSemaphorePermit>,
 }
 
 impl Room {
+    /// Keeps the room for as long as the body of the current request counts, which is until its batch is decided.
+    pub(crate) fn keep_with_body(self) {
+        let is_reserved = self.held.is_some() || self.turn.is_some();
+        if is_reserved && let Some(memory) = RequestMemory::current() {
+            memory.keep(self);
+        }
+    }
+
     /// Takes the memory from the budget, or else waits for its turn to exceed that.
     pub(crate) async fn take(bytes: usize, api: &Api) -> Result<Self> {
         if let Some(room) = Self::try_take(bytes, api) {
@@ -37,8 +46,8 @@ impl Room {
             return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
         };
         Ok(Self {
-            _held: None,
-            _turn: Some(turn),
+            held: None,
+            turn: Some(turn),
         })
     }
 
@@ -53,14 +62,14 @@ impl Room {
             && !budget.is_short()
         {
             return Some(Self {
-                _held: Some(held),
-                _turn: None,
+                held: Some(held),
+                turn: None,
             });
         }
         let turn = api.beyond_budget.clone().try_acquire_owned().ok()?;
         Some(Self {
-            _held: None,
-            _turn: Some(turn),
+            held: None,
+            turn: Some(turn),
         })
     }
 }

@@ -20,6 +20,7 @@ use crate::engine::append::roll::Roller;
 use crate::engine::contention::{Contention, HintReader};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
+use crate::runtime::request_memory::RequestMemory;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
 use crate::types::durable::Producer;
@@ -130,8 +131,10 @@ pub(crate) struct QueuedBatch {
     pub(crate) session: Option<Arc<Session>>,
     /// Whether the batch should go into the inbox although an earlier append of its producer is missing (`reorder.rs`).
     pub(super) is_early: bool,
-    /// Keeps the batch counted against the memory budget until it is answered.
+    /// Keeps an input of a session counted against the memory budget until it is answered.
     pub(crate) _memory: Option<Held>,
+    /// Keeps the body of a single append counted until the batch is answered, even if its client has left.
+    _request: Option<RequestMemory>,
     /// Taken when the batch is answered.
     pub(crate) reply: Option<oneshot::Sender<AppendOutcome>>,
 }
@@ -139,10 +142,13 @@ pub(crate) struct QueuedBatch {
 impl QueuedBatch {
     /// A batch that was not queued here, such as one of another process. Nobody waits for its outcome.
     pub(crate) fn without_caller(input: Arc<AppendInput>, session: Option<Arc<Session>>) -> Self {
-        Self::new(input, session, None, Deadline::after(Duration::ZERO))
+        let mut batch = Self::new(input, session, None, Deadline::after(Duration::ZERO));
+        batch._request = None;
+        batch
     }
 
-    fn new(
+    /// A batch of the current request.
+    pub(super) fn new(
         input: Arc<AppendInput>,
         session: Option<Arc<Session>>,
         memory: Option<Held>,
@@ -156,6 +162,7 @@ impl QueuedBatch {
             session,
             is_early: false,
             _memory: memory,
+            _request: RequestMemory::current(),
             reply: None,
         }
     }
@@ -300,18 +307,8 @@ impl Queue {
         self.push_batch(QueuedBatch::new(input, session, memory, deadline))
     }
 
-    /// Like [`Queue::push`], for an append that should meet the missing earlier ones of its producer in the inbox.
-    pub(super) fn push_early(
-        &self,
-        input: Arc<AppendInput>,
-        deadline: Deadline,
-    ) -> Result<Submitted> {
-        let mut batch = QueuedBatch::new(input, None, None, deadline);
-        batch.is_early = true;
-        self.push_batch(batch)
-    }
-
-    fn push_batch(&self, mut batch: QueuedBatch) -> Result<Submitted> {
+    /// Like [`Queue::push`], for a batch that has waited elsewhere.
+    pub(super) fn push_batch(&self, mut batch: QueuedBatch) -> Result<Submitted> {
         let encoded_bytes = batch.encoded_bytes;
         let deadline = batch.deadline;
         let session = batch.session.clone();

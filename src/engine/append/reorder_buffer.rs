@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::engine::append::queue::{Queue, Submitted};
+use crate::engine::append::queue::{Queue, QueuedBatch, Submitted};
 use crate::engine::error::Result;
 use crate::runtime::memory::Budget;
 use crate::types::durable::Producer;
@@ -68,8 +68,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct HeldAppend {
-    input: Arc<AppendInput>,
-    deadline: Deadline,
+    batch: QueuedBatch,
     bytes: usize,
     queued: oneshot::Sender<Result<Submitted>>,
 }
@@ -100,8 +99,7 @@ impl ReorderBuffer {
             .map(|record| size_of_val(record) + record.body.len());
         let bytes = REQUEST_BYTES + sizes.sum::<usize>();
         let held = HeldAppend {
-            input,
-            deadline,
+            batch: QueuedBatch::new(input, None, None, deadline),
             bytes,
             queued,
         };
@@ -124,7 +122,7 @@ impl Appends {
     fn release(&mut self, keys: RangeInclusive<Key>, queue: &Queue, release: Release) -> bool {
         let mut may_follow = false;
         for (_, stage) in self.by_key.range_mut(keys) {
-            let held = match std::mem::replace(stage, Stage::Doubtful) {
+            let mut held = match std::mem::replace(stage, Stage::Doubtful) {
                 Stage::Held(held) => held,
                 released => {
                     *stage = released;
@@ -132,11 +130,8 @@ impl Appends {
                 }
             };
             self.held_bytes -= held.bytes;
-            let submitted = if release == Release::ToInbox {
-                queue.push_early(held.input, held.deadline)
-            } else {
-                queue.push(held.input, None, None, held.deadline)
-            };
+            held.batch.is_early = release == Release::ToInbox;
+            let submitted = queue.push_batch(held.batch);
             if release == Release::InOrder && submitted.is_ok() {
                 *stage = Stage::Queued;
                 may_follow = true;

@@ -16,6 +16,8 @@ use crate::{storage, store};
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Why an operation failed. Every variant except [`Error::Indefinite`] promises that nothing was written.
+///
+/// Only the change of a feed and the build of an event index, which take many commits, can have begun. A retry continues them.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// The basin does not exist.

@@ -245,3 +245,54 @@ async fn several_reads_get_only_the_pages_for_which_there_is_memory() {
     let _others = server.leave(3 * MIB).await;
     assert_eq!(count_pages().await, 1);
 }
+
+#[apply(simulated_test!)]
+async fn the_batch_of_a_client_that_has_left_counts_until_it_is_decided() {
+    let Small {
+        client,
+        store,
+        budget,
+    } = Small::new().await;
+    let durable = |method| {
+        client
+            .root(method, "/v1/stream/d")
+            .header("content-type", "text/plain")
+    };
+    durable("PUT").send().await.is(201);
+    add(&client, "a", &[]).await;
+    client.stream("plain").await;
+    let large = "x".repeat(900_000);
+    let of_producer = durable("POST")
+        .header("producer-id", "p")
+        .header("producer-epoch", "0")
+        .header("producer-seq", "0");
+    let record = |record: Value| {
+        client
+            .post("/streams/plain/records")
+            .json(&json!({"records": [record]}))
+    };
+    let event = json!({"events": [{"type": "a", "data": large}]});
+    let appends = [
+        (durable("POST").body("x"), 8_000),
+        (durable("POST").body(large.clone()), 900_000),
+        (of_producer.body(large.clone()), 900_000),
+        (client.post(EVENTS).json(&event), 900_000),
+        (record(json!({"body": large})), 900_000),
+        (record(json!({"headers": vec![["a", "b"]; 20_000]})), MIB),
+    ];
+    let holds_more_than = |bytes| {
+        budget
+            .share()
+            .try_take(budget.bytes_max() - bytes)
+            .is_none()
+    };
+    for (index, (append, bytes)) in appends.into_iter().enumerate() {
+        let slow = Fault::Delay(Duration::from_secs(1));
+        store.inject(Operation::Replace, "manifest/", 1, slow);
+        let left = tokio::time::timeout(Duration::from_millis(500), append.send()).await;
+        assert!(left.is_err(), "append {index} was answered");
+        assert!(holds_more_than(bytes), "append {index} does not count");
+        sleep(Duration::from_secs(5)).await;
+        assert!(!holds_more_than(0), "append {index} still counts");
+    }
+}

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 
-pub(crate) use relay::Transfer;
+pub(crate) use relay::{SessionProtocol, Transfer};
 
 use crate::api::http::forward::relay::{FORWARDED, Outcome, Relay};
 use crate::api::http::forward::{peer::Peer, signer::Signer};

@@ -3,20 +3,25 @@
 //! An ordinary body is buffered, so that this server can still handle the request if the other is unreachable or
 //! refuses to serve. But if the response to an append is lost, the append may have been stored. It is then reported as
 //! indefinite, and never retried. A session is streamed, and cannot be taken back once it is forwarded.
+//!
+//! The ordinary requests of all clients share one HTTP/2 connection, which the other server closes after too many resets. So
+//! such a request runs to its end even if its client leaves.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
-use futures::{Stream, StreamExt, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
+use futures::{StreamExt, stream};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use reqwest::{RequestBuilder, Url};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use tracing::Instrument;
 
-use crate::api::http::body::{self, BodyLimits};
+use crate::api::http::body::{BodyLimits, announced_length, read_as_sent};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS, see_log};
 use crate::api::http::forward::peer::{HEALTH_TIMEOUT, Peer, PeerError};
+use crate::runtime::request_memory::RequestMemory;
 
 /// Header of a request that another server has forwarded. It is not forwarded again.
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("leat-forwarded");
@@ -38,25 +43,25 @@ const OMITTED: [HeaderName; 11] = [
 
 /// Sessions that are forwarded at the same time. Each takes a connection of the other server. More are served here.
 const SESSIONS_MAX: usize = 1_000;
-/// Time without acknowledgements after which a session ends when this server shuts down.
-const QUIET: Duration = Duration::from_millis(500);
 /// Time that a response may take beyond the append timeout.
 const RESPONSE_GRACE: Duration = Duration::from_millis(200);
+/// Largest response to an ordinary request: far more than any acknowledgement or error has.
+const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Time without a response after which the other server is probed.
 const SLOW: Duration = Duration::from_secs(1);
 
 /// How the body of a request is passed on.
-#[derive(Clone, Debug)]
 pub(crate) enum Transfer {
     /// The body is read completely first, so that this server can still handle the request.
     Complete(BodyLimits),
     /// The body is passed on while it arrives.
-    Session {
-        /// Becomes `true` when this server shuts down. From then on, nothing more is passed on.
-        draining: watch::Receiver<bool>,
-        /// Bytes that end the response at a shutdown.
-        last: Bytes,
-    },
+    Session(Box<dyn SessionProtocol>),
+}
+
+/// Wraps the two bodies of a forwarded session, because only its API knows when and how the session may end.
+pub(crate) trait SessionProtocol: Send {
+    fn request(&self, body: Body) -> Body;
+    fn response(&self, body: Body) -> Body;
 }
 
 pub(super) enum Outcome {
@@ -150,11 +155,11 @@ impl Relay {
         let request = |http: &reqwest::Client| http.request(method, url).headers(headers);
         let limits = match transfer {
             Transfer::Complete(limits) => limits,
-            Transfer::Session { draining, last } => {
+            Transfer::Session(protocol) => {
                 let Ok(permit) = self.free_sessions.clone().try_acquire_owned() else {
                     return Outcome::Refused(Request::from_parts(parts, body));
                 };
-                let body = reqwest::Body::wrap_stream(until_draining(body, draining.clone(), None));
+                let body = reqwest::Body::wrap_stream(protocol.request(body).into_data_stream());
                 let response = self
                     .exchange(peer, request(&self.sessions).body(body))
                     .await;
@@ -163,17 +168,19 @@ impl Relay {
                     _permit: permit,
                 };
                 let passed_on = |body| {
-                    let body = until_draining(body, draining, Some(last));
+                    let body = protocol.response(body).into_data_stream();
                     Body::from_stream(body.inspect(move |_piece| _ = &session))
                 };
                 return match response {
-                    Ok(response) => Outcome::Answered(response.map(passed_on)),
+                    Ok(response) if response.status().is_success() => {
+                        Outcome::Answered(response.map(passed_on))
+                    }
+                    Ok(refusal) => Outcome::Answered(refusal),
                     Err(lost) => Outcome::Failed(lost),
                 };
             }
         };
-        // Empty headers keep `read` from decompressing, so the body is forwarded as it was sent.
-        let body = match body::read(&HeaderMap::new(), body, limits).await {
+        let body = match read_as_sent(announced_length(&parts.headers), body, limits).await {
             Ok(body) => body,
             // Hand the error to the local handler, which reports it in the format of its API.
             Err(error) => {
@@ -181,15 +188,44 @@ impl Relay {
                 return Outcome::Refused(Request::from_parts(parts, body));
             }
         };
-        match self
-            .exchange(peer, request(&self.http).body(body.clone()))
-            .await
-        {
+        let request = request(&self.http).body(body.clone());
+        let exchange = self.clone().exchange_completely(
+            peer.clone(),
+            parts.method.clone(),
+            request,
+            RequestMemory::current(),
+        );
+        let finished = tokio::spawn(exchange.in_current_span()).await;
+        match finished.unwrap_or(Err(ForwardFailure::AfterSending)) {
             Ok(response) if !is_refusal(&response) => Outcome::Answered(response),
             Err(lost @ ForwardFailure::AfterSending) if !parts.method.is_safe() => {
                 Outcome::Failed(lost)
             }
             _ => Outcome::Refused(Request::from_parts(parts, Body::from(body))),
+        }
+    }
+
+    /// Sends a request, and reads the whole response. Until then, the body of the request counts against the memory budget.
+    async fn exchange_completely(
+        self,
+        peer: Arc<Peer>,
+        method: Method,
+        request: RequestBuilder,
+        _memory: Option<RequestMemory>,
+    ) -> Result<Response, ForwardFailure> {
+        let response = self.exchange(&peer, request).await?;
+        if method == Method::HEAD || is_refusal(&response) {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let limits = BodyLimits {
+            idle_timeout: self.response_timeout,
+            total_timeout: self.response_timeout,
+            bytes_max: RESPONSE_BYTES_MAX,
+        };
+        match read_as_sent(announced_length(&head.headers), body, limits).await {
+            Ok(body) => Ok(Response::from_parts(head, body.into())),
+            Err(error) => Err(note_lost_response(&peer, &error)),
         }
     }
 
@@ -224,14 +260,21 @@ impl Relay {
             Ok(Err(error)) => error.into(),
             Err(elapsed) => elapsed.into(),
         };
-        tracing::warn!(
-            server = peer.url,
-            error = &*error,
-            "the response to a forwarded request was lost"
-        );
-        peer.note_loss();
-        Err(ForwardFailure::AfterSending)
+        Err(note_lost_response(peer, &*error))
     }
+}
+
+fn note_lost_response(
+    peer: &Arc<Peer>,
+    error: &(dyn std::error::Error + 'static),
+) -> ForwardFailure {
+    tracing::warn!(
+        server = peer.url,
+        error,
+        "the response to a forwarded request was lost"
+    );
+    peer.note_loss();
+    ForwardFailure::AfterSending
 }
 
 /// URL of a request at another server; `None` if the HTTP client would change its path or query. The client resolves `.` and
@@ -243,35 +286,6 @@ fn exact_url(server: &str, uri: &Uri) -> Option<Url> {
         Url::parse(server).ok()?.as_str().trim_end_matches('/')
     );
     Url::parse(&exact).ok().filter(|url| url.as_str() == exact)
-}
-
-/// Passes a body on until this server shuts down. A response then ends with `last`, once nothing more arrives. A request is
-/// left open, so that the other server responds to what it has got.
-fn until_draining(
-    body: Body,
-    draining: watch::Receiver<bool>,
-    last: Option<Bytes>,
-) -> impl Stream<Item = Result<Bytes, axum::Error>> + Send {
-    let state = Some((body.into_data_stream(), draining, last));
-    stream::unfold(state, |state| async move {
-        let (mut body, mut draining, last) = state?;
-        let is_over = async {
-            if draining.wait_for(|draining| *draining).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-            if last.is_some() {
-                tokio::time::sleep(QUIET).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = is_over => match last {
-                Some(last) => Some((Ok(last), None)),
-                None => std::future::pending().await,
-            },
-            piece = body.next() => Some((piece?, Some((body, draining, last)))),
-        }
-    })
 }
 
 /// Whether a server refuses to serve because it shuts down, or because it does not reach the store. It has stored nothing.

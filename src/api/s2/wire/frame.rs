@@ -138,6 +138,55 @@ impl Decoder {
     }
 }
 
+/// Counts the frames of a body that arrives in pieces, without keeping or checking them.
+#[derive(Debug, Default)]
+pub(crate) struct FrameCounter {
+    complete: u64,
+    /// The part of the current frame's length and flag that has arrived.
+    head: Vec<u8>,
+    /// The bytes of the current frame's payload that have arrived.
+    payload_bytes: usize,
+    has_ended: bool,
+}
+
+impl FrameCounter {
+    /// Adds a piece of the body.
+    pub(crate) fn push(&mut self, mut piece: &[u8]) {
+        while piece.has_remaining() {
+            let missing = LENGTH_BYTES + 1 - self.head.len();
+            self.head.put((&mut piece).take(missing));
+            let &[high, middle, low, flag] = self.head.as_slice() else {
+                return;
+            };
+            let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+            let missing = length.saturating_sub(1) - self.payload_bytes;
+            if piece.len() < missing {
+                self.payload_bytes += piece.len();
+                return;
+            }
+            piece.advance(missing);
+            self.head.clear();
+            self.payload_bytes = 0;
+            self.complete += 1;
+            self.has_ended |= flag & TERMINAL != 0;
+        }
+    }
+
+    /// The number of frames that have arrived completely.
+    pub(crate) fn complete(&self) -> u64 {
+        self.complete
+    }
+
+    pub(crate) fn is_between_frames(&self) -> bool {
+        self.head.is_empty()
+    }
+
+    /// Whether a terminal frame has arrived completely.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+}
+
 fn check_flag(flag: u8) -> Result<()> {
     if flag & TERMINAL != 0 {
         return Err(bad_frame(
