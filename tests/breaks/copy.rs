@@ -1,4 +1,4 @@
-//! Builds the simulation in a copy of the crate, in which a variable of the environment switches on one break.
+//! Builds tests in a copy of the crate, in which a variable of the environment switches on one break.
 
 use std::cmp::Reverse;
 use std::fs;
@@ -8,16 +8,17 @@ use std::process::{Command, Stdio};
 use crate::list::Break;
 use crate::root;
 
-/// The variable with the name of the break.
-pub(crate) const SWITCH: &str = "LEAT_BREAK";
+/// The variable with the name of the break. Tests pass no variable that begins with `LEAT_` on to their servers.
+pub(crate) const SWITCH: &str = "DELIBERATE_BREAK";
 /// Cargo would store the artefacts of a copy with the same name in the place of those of the original.
 const PACKAGE: &str = "leat-with-breaks";
-/// What the library and the engine tests are built from, apart from the files that they include.
-const SOURCES: [&str; 5] = [
+/// What the crate and its tests are built from, apart from the files that they include.
+const SOURCES: [&str; 6] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
     "tests/engine",
+    "tests/servers",
     "tests/support",
 ];
 
@@ -30,8 +31,8 @@ pub(crate) enum Build {
     Optimised,
 }
 
-/// Returns the path of the executable. It shares the compiled dependencies with the other tests.
-pub(crate) fn build(breaks: &[Break], build: Build) -> PathBuf {
+/// Returns the path of the executable for a folder below `tests`. It shares the compiled dependencies with the other tests.
+pub(crate) fn build(suite: &str, breaks: &[Break], build: Build) -> PathBuf {
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("breaks");
     for source in SOURCES {
         copy_changed(Path::new(source), &copy, breaks);
@@ -58,7 +59,8 @@ pub(crate) fn build(breaks: &[Break], build: Build) -> PathBuf {
         .args([
             "test",
             "--no-run",
-            "--test=engine",
+            "--test",
+            suite,
             "--message-format=json-render-diagnostics",
         ])
         .arg("--manifest-path")
@@ -81,6 +83,7 @@ pub(crate) fn build(breaks: &[Break], build: Build) -> PathBuf {
         serde_json::Deserializer::from_slice(&built.stdout).into_iter::<serde_json::Value>();
     messages
         .flatten()
+        .filter(|it| it["target"]["name"] == suite)
         .find_map(|it| it["executable"].as_str().map(PathBuf::from))
         .expect("an executable")
 }
@@ -102,7 +105,7 @@ fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
         for entry in entries {
             copy_changed(&path.join(entry.expect("listed").file_name()), copy, breaks);
         }
-    } else if path != "src/main.rs" {
+    } else {
         let content = match String::from_utf8(fs::read(root().join(path)).expect("readable")) {
             Ok(text) => {
                 let text = with_switches(path, text, breaks);
@@ -149,7 +152,7 @@ fn with_original_includes(path: &Path, mut text: String) -> String {
     text
 }
 
-/// Renames the package, adds the switch, and leaves out the binary and the tests that no break names, which take long to build.
+/// Renames the package and its binary, adds the switch, and leaves out the engine tests that no break names, which take long to build.
 fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
     let renamed = || {
         text.replace(
@@ -159,6 +162,9 @@ fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
     };
     let disable = |text: String, test: &str| text.replace(test, &format!("#[cfg(any())] {test}"));
     match path.to_str() {
+        Some("tests/support/server.rs") => {
+            text.replace("BIN_EXE_leat", &format!("BIN_EXE_{PACKAGE}"))
+        }
         Some("Cargo.lock") => renamed(),
         Some("Cargo.toml") => {
             let is_needed = |table: &&str| {

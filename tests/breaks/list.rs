@@ -45,12 +45,25 @@ pub(crate) fn load() -> Vec<Break> {
 }
 
 impl Break {
-    /// Whether its test is a subset of the simulation. Other tests have no seeds.
-    pub(crate) fn is_simulated(&self) -> bool {
-        self.test.starts_with("simulation::")
+    /// Whether its test is a subset of the simulation, or the test through HTTP.
+    pub(crate) fn has_seeds(&self) -> bool {
+        self.is_tested_in("simulation") || self.is_tested_through_http()
     }
 
-    /// Whether its test lies in this file or folder below `tests/engine`.
+    pub(crate) fn is_tested_through_http(&self) -> bool {
+        self.is_tested_in("leaving_clients")
+    }
+
+    /// The folder below `tests` that has its test.
+    pub(crate) fn suite(&self) -> &'static str {
+        if self.is_tested_through_http() {
+            "servers"
+        } else {
+            "engine"
+        }
+    }
+
+    /// Whether its test lies in this file or folder of its suite.
     pub(crate) fn is_tested_in(&self, module: &str) -> bool {
         self.test.split("::").next() == Some(module)
     }

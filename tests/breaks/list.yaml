@@ -5,6 +5,7 @@
 # description  what the broken product does
 # test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`. A rule that no race
 #              concerns, such as a permission, can name another test in tests/engine. So can a break that seeds seldom reach.
+#              A break that needs real connections names the test in tests/servers/leaving_clients.
 # survives     why no seed can catch it, if that is so
 # edits        each replaces the expression `old` in a `file` by the expression `new`, which has the same type. `old` must occur
 #              once in the file, or once in the `function` if that is given. White space and commas do not count.
@@ -496,6 +497,38 @@
   edits:
     - file: src/tools/backup/takeover.rs
       old: '!may_be_lost'
+      new: 'true'
+
+- name: reset-ends-the-body
+  invariant: none
+  description: A request that is reset with NO_ERROR counts as complete, as in hyper 1.12, so half a message is stored.
+  test: leaving_clients::streams_agree_with_what_clients_saw
+  edits:
+    - file: src/api/http/body.rs
+      old: frame.map_err(|error| body_error(&error))?
+      new: >-
+        match frame { Err(error) if format!("{error:?}").contains("NO_ERROR") => break,
+        frame => frame.map_err(|error| body_error(&error))? }
+    - file: src/api/http/body.rs
+      old: sent.len() < announced
+      new: 'false'
+
+- name: draining-before-acknowledgements
+  invariant: none
+  description: A server that shuts down refuses the inputs of a forwarded session, although the other server commits them.
+  test: leaving_clients::streams_agree_with_what_clients_saw
+  edits:
+    - file: src/api/s2/forwarded_session.rs
+      old: session.is_acknowledged_by(acks)
+      new: 'tokio::time::sleep(std::time::Duration::from_millis(500)).await; true'
+
+- name: records-of-abandoned-session
+  invariant: none
+  description: A group keeps its chunk after the batch of an abandoned session has left it, so another append gets those records.
+  test: leaving_clients::streams_agree_with_what_clients_saw
+  edits:
+    - file: src/engine/append/group_chunk.rs
+      old: chunk.has_same_indexes(batches)
       new: 'true'
 
 - name: restored-events-delivered-twice

@@ -15,6 +15,7 @@ mod list;
 mod runs;
 mod seeds;
 
+use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::path::Path;
 use std::time::Instant;
@@ -92,7 +93,11 @@ fn the_simulation_catches_every_break() {
     } else {
         (named, Build::Incremental)
     };
-    let runner = Runner::new(copy::build(&breaks, build));
+    let mut runners = BTreeMap::new();
+    for of in &chosen {
+        let build_suite = || Runner::new(copy::build(of.suite(), &breaks, build));
+        runners.entry(of.suite()).or_insert_with(build_suite);
+    }
     let seeds = Seeds::load();
     let waiting = Mutex::new(chosen.into_iter());
     let next = || waiting.lock().next();
@@ -102,7 +107,7 @@ fn the_simulation_catches_every_break() {
         for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
             scope.spawn(|| {
                 while let Some(of) = next() {
-                    let problem = try_break(of, &runner, &seeds).err();
+                    let problem = try_break(of, &runners[of.suite()], &seeds).err();
                     problems.lock().extend(problem);
                 }
             });

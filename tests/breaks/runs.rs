@@ -50,7 +50,7 @@ impl Runner {
         if listed.starts_with(test.as_bytes()) {
             Ok(())
         } else {
-            Err(format!("`{test}` names no test in tests/engine"))
+            Err(format!("`{test}` names no test"))
         }
     }
 

@@ -8,12 +8,14 @@ use parking_lot::Mutex;
 use crate::list::Break;
 use crate::{read, root};
 
-/// Has a line with the name of each break, and the subset and the seed that have caught it last. `cargo test` runs these seeds.
+/// Has a line with the name of each break, and the subset and the seed that have caught it last. `cargo test` runs these seeds of the simulation.
 const FILE: &str = "tests/breaks/seeds.txt";
 /// Seeds within which a break must be caught.
 const SEEDS: Range<u64> = 0..2_000;
 /// Seeds for a break that cannot be caught, according to the list.
 const SEEDS_OF_SURVIVOR: Range<u64> = 0..20;
+/// Seeds for the test through HTTP, which runs on the real clock, so that a seed does not repeat its course.
+const SEEDS_THROUGH_HTTP: Range<u64> = 0..40;
 /// Seeds that differ by a multiple of this have the same features and faults.
 const PLANS: u64 = 1_000_000_000;
 /// Seeds with the plan of a remembered one that are tried first. A change of the code gives a seed another course, but its plan
@@ -53,11 +55,14 @@ impl Seeds {
     }
 
     pub(crate) fn to_try(&self, of: &Break) -> Vec<u64> {
-        if !of.is_simulated() {
+        if !of.has_seeds() {
             return vec![0];
         }
         if let Some(given) = &self.given {
             return given.clone().collect();
+        }
+        if of.is_tested_through_http() {
+            return SEEDS_THROUGH_HTTP.collect();
         }
         if of.survives.is_some() {
             return SEEDS_OF_SURVIVOR.collect();
@@ -72,7 +77,7 @@ impl Seeds {
 
     /// Writes the file at once, so that an interrupted run is not wasted.
     pub(crate) fn remember(&self, of: &Break, seed: u64) {
-        if !of.is_simulated() || self.given.is_some() {
+        if !of.has_seeds() || self.given.is_some() {
             return;
         }
         let (_, subset) = of.test.rsplit_once("::").expect("a path");

@@ -18,6 +18,7 @@ mod crashes;
 mod events;
 mod folder_journal;
 mod forwarding;
+mod leaving_clients;
 mod measurements;
 mod outages;
 mod recreation;

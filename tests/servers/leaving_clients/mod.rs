@@ -1,0 +1,146 @@
+//! Clients that leave at any moment, on servers that forward to each other, drain and crash.
+//!
+//! The simulation in `tests/engine` skips the HTTP layer, so this test uses real processes and sockets. A seed chooses what each
+//! client does and the order of the troubles, but not the timing. The verdict rests only on what the clients saw.
+
+mod cluster;
+mod ledger;
+mod wire;
+mod writer;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use self::cluster::{Cluster, SERVERS, Trouble};
+use self::ledger::Ledger;
+use self::writer::{Api, Load, Writer};
+use crate::forwarding::PROCESSORS;
+use crate::support::client::{Client, eventually};
+
+/// The name of each stream, its load, and its writers.
+const STREAMS: [(&str, Load, &[Api]); 11] = [
+    ("small-1", Load::Small, &[Api::Append, Api::Session]),
+    ("small-2", Load::Small, &[Api::Append, Api::Session]),
+    ("small-3", Load::Small, &[Api::Session; 2]),
+    ("small-4", Load::Small, &[Api::Session; 2]),
+    ("small-5", Load::Small, &[Api::Session; 2]),
+    ("small-messages", Load::Small, &[Api::Producer; 3]),
+    ("mixed", Load::Mixed, &[Api::Append, Api::Session]),
+    ("mixed-events", Load::Mixed, &[Api::Events; 2]),
+    ("mixed-messages", Load::Mixed, &[Api::Producer; 2]),
+    ("contended-1", Load::Contended, CONTENDERS),
+    ("contended-2", Load::Contended, CONTENDERS),
+];
+const CONTENDERS: &[Api] = &[
+    Api::Append,
+    Api::Append,
+    Api::Append,
+    Api::Session,
+    Api::Session,
+    Api::Session,
+];
+
+/// The seeds in `LEAT_SEEDS`, such as `7` or `0..20`, or else the first one.
+fn seeds() -> Range<u64> {
+    let given = std::env::var("LEAT_SEEDS").unwrap_or_else(|_| "0".to_owned());
+    let number = |text: &str| text.parse::<u64>().expect("a seed");
+    match given.split_once("..") {
+        Some((from, to)) => number(from)..number(to),
+        None => number(&given)..number(&given) + 1,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[allow(clippy::print_stdout, reason = "names the seed that fails")]
+async fn streams_agree_with_what_clients_saw() {
+    let _alone = PROCESSORS.lock().await;
+    for seed in seeds() {
+        let ledger = Arc::new(Ledger::default());
+        println!("seed {seed}");
+        let cluster = run(Rng::with_seed(seed), &ledger).await;
+        println!("{:?}", ledger.tally());
+        for (stream, _, apis) in STREAMS {
+            ledger.check(stream, &read(cluster.observer(), stream, apis[0]).await);
+        }
+    }
+}
+
+async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
+    let mut cluster = Cluster::start().await;
+    let end = CancellationToken::new();
+    let mut writers = JoinSet::new();
+    for (stream, load, apis) in STREAMS {
+        create(cluster.observer(), stream, apis[0]).await;
+        for &api in apis {
+            let writer = Writer {
+                name: format!("writer-{}", writers.len()),
+                api,
+                load,
+                stream: stream.to_owned(),
+                random: random.fork(),
+                balancer: cluster.balancer.clone(),
+                ledger: ledger.clone(),
+            };
+            writers.spawn(writer.run(end.clone()));
+        }
+    }
+    cluster.wait_for_forwarding().await;
+    let mut troubles = [
+        Trouble::Drain,
+        Trouble::Drain,
+        Trouble::Crash,
+        Trouble::Pause,
+        Trouble::Stall,
+        Trouble::LostResponses,
+    ];
+    random.shuffle(&mut troubles);
+    for trouble in troubles {
+        tokio::time::sleep(Duration::from_millis(random.u64(500..1_500))).await;
+        cluster.suffer(trouble, random.usize(..SERVERS)).await;
+    }
+    let has_successes = async || {
+        STREAMS
+            .iter()
+            .all(|(stream, ..)| ledger.has_success_in(stream))
+    };
+    eventually("each stream has an acknowledged batch", has_successes).await;
+    end.cancel();
+    writers.join_all().await;
+    cluster.stop().await;
+    cluster
+}
+
+async fn create(client: &Client, stream: &str, api: Api) {
+    if api == Api::Producer {
+        let create = client.root("PUT", &format!("/v1/stream/{stream}"));
+        create
+            .header("content-type", "text/plain")
+            .send()
+            .await
+            .is(201);
+    } else {
+        client.stream(stream).await;
+    }
+}
+
+async fn read(client: &Client, stream: &str, api: Api) -> Vec<String> {
+    match api {
+        Api::Append | Api::Session => client.read_all(stream).await,
+        Api::Events => {
+            let records = client.read_all(stream).await;
+            let data = |json: &String| serde_json::from_str(json).unwrap();
+            records.iter().map(data).collect()
+        }
+        Api::Producer => {
+            let read = client.root("GET", &format!("/v1/stream/{stream}?offset=-1"));
+            let all = read.send().await.is(200);
+            assert_eq!(all.header("stream-up-to-date"), "true");
+            all.text().lines().map(str::to_owned).collect()
+        }
+    }
+}
