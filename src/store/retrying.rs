@@ -69,6 +69,12 @@ where
             Some(Err(error @ Error::Indefinite { .. })) if outage.remaining() > pause => {
                 last = Some(error);
             }
+            // A refusal promises that nothing was written, but an earlier attempt may have taken effect.
+            Some(Err(Error::Refused { source, .. }))
+                if operation == Operation::Put && last.is_some() =>
+            {
+                return Err(Error::indefinite(operation, key, source));
+            }
             Some(answer) => return answer,
         }
         tokio::time::sleep(pause).await;

@@ -31,6 +31,7 @@ mod basins;
 mod bodies;
 mod browsers;
 mod console;
+mod definite_errors;
 mod destructive;
 mod durable;
 mod durable_conditions;
