@@ -199,7 +199,8 @@ impl Documents<'_> {
         {
             return Ok(None);
         }
-        self.0.context.store().delete(&entry.key()).await?;
+        // The incarnation has ended, so the call must not fail any more. The sweeper removes an entry that is left.
+        self.0.context.remove_unused(&entry.key()).await;
         Ok(Some(()))
     }
 

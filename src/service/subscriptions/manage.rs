@@ -401,11 +401,20 @@ impl Management<'_> {
             Err(error) if error.is_damage() => entries(self.context.store(), container).await?,
             Err(error) => return Err(error),
         };
-        for entry in ending {
-            if entry.name == *name {
-                Documents(self.subscriptions).end(&entry).await?;
-                Documents(self.subscriptions).announce(&entry.topic()).await;
+        let mut is_deleted = false;
+        for entry in &ending {
+            if entry.name != *name {
+                continue;
             }
+            match Documents(self.subscriptions).end(entry).await {
+                Ok(()) => is_deleted = true,
+                // A damaged document can have several entries, and ending the first one has replaced it.
+                Err(error) if is_deleted => {
+                    tracing::warn!(%error, "a deleted subscription leaves an entry to the sweeper");
+                }
+                Err(error) => return Err(error),
+            }
+            Documents(self.subscriptions).announce(&entry.topic()).await;
         }
         Ok(())
     }
