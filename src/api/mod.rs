@@ -42,6 +42,7 @@ use axum::{Extension, Router};
 
 use crate::api::http::access::Access;
 pub use crate::api::http::auth::Auth;
+pub(crate) use crate::api::http::auth::is_read;
 pub use crate::api::http::browser::{Allowed, BrowserAccess};
 pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
@@ -123,6 +124,13 @@ fn is_public(path: &str) -> bool {
 #[must_use]
 pub fn response_too_large(bytes: usize, bytes_max: usize) -> Response {
     gateway::response_too_large(bytes, bytes_max).into_response()
+}
+
+/// Like [`response_too_large`], for a write. Its handler has run, so the code must not promise that nothing was stored.
+pub(crate) fn write_response_too_large(bytes: usize, bytes_max: usize) -> Response {
+    let cause = gateway::response_too_large(bytes, bytes_max).message;
+    let message = format!("the change may have been stored, but {cause}");
+    HttpError::new(Code::Storage, message).into_response()
 }
 
 /// `GET /health`: whether the process accepts requests. Sends no request to the store, so that an outage of the store does

@@ -188,6 +188,11 @@ impl Function {
             request.extensions_mut().insert(DecodedPath);
         }
         let empty = EmptyBody::for_request(&request);
+        let too_large: TooLargeError = if api::is_read(&request) {
+            api::response_too_large
+        } else {
+            api::write_response_too_large
+        };
         let response = match self.app.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
@@ -203,7 +208,8 @@ impl Function {
         self.finish(deadlines).await;
         let bytes = whole.to_bytes();
         if !streams {
-            return Ok(Output::Buffered(fitting(gateway, &parts, &bytes).await));
+            let answer = fitting(gateway, &parts, &bytes, too_large).await;
+            return Ok(Output::Buffered(answer));
         }
         Ok(streamed(parts, stream::iter([bytes]).boxed(), empty).await)
     }
@@ -293,13 +299,15 @@ fn with_limits(
     request
 }
 
+/// Builds the error that replaces a response, from the size of that response and the limit of its gateway.
+type TooLargeError = fn(usize, usize) -> Response;
+
 /// Converts a response, or returns an error response if it is too long.
-async fn fitting(gateway: Gateway, parts: &Parts, body: &[u8]) -> Answer {
+async fn fitting(gateway: Gateway, parts: &Parts, body: &[u8], too_large: TooLargeError) -> Answer {
     match answer::whole(gateway, parts, body) {
         Ok(answer) => answer,
         Err(TooLong { bytes, bytes_max }) => {
-            let error: Response = api::response_too_large(bytes, bytes_max);
-            let (mut error, body) = error.into_parts();
+            let (mut error, body) = too_large(bytes, bytes_max).into_parts();
             for (name, value) in &parts.headers {
                 error.headers.entry(name).or_insert_with(|| value.clone());
             }

@@ -114,7 +114,8 @@ async fn a_response_that_is_too_long_becomes_an_error_of_the_api() {
         .body(Body::empty())
         .unwrap();
     let (parts, _) = response.into_parts();
-    let answer = fitting(Gateway::HttpApi, &parts, &vec![0; 6 << 20]).await;
+    let long = vec![0; 6 << 20];
+    let answer = fitting(Gateway::HttpApi, &parts, &long, api::response_too_large).await;
     let answer = serde_json::to_value(answer).unwrap();
     assert_eq!(answer["statusCode"], 422);
     assert_eq!(answer["headers"]["x-request-id"], "r-1");
@@ -125,6 +126,24 @@ async fn a_response_that_is_too_long_becomes_an_error_of_the_api() {
         body["message"].as_str().unwrap().contains("6291456"),
         "{body}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_response_is_too_long_has_an_unknown_outcome() {
+    let function = Function {
+        app: Router::new().fallback(|| async { vec![0_u8; 1 << 20] }),
+        ..function()
+    };
+    for (method, path, status) in [
+        ("PATCH", "/v1/buckets/chats/subscriptions/all", 500),
+        ("GET", "/v1/buckets/chats/subscriptions/all", 422),
+        ("POST", "/v1/streams/s/events/query", 422),
+    ] {
+        let mut event = balancer(path);
+        event["httpMethod"] = method.into();
+        let (response, _) = invoke(&function, &event).await;
+        assert_eq!(response["statusCode"], status, "{method} {path}");
+    }
 }
 
 /// The event of a GET request with the root token.
