@@ -34,6 +34,9 @@ info:
     Errors are JSON with `code` and `message`. Decide by the status and the code, not by the message. An operation lists the
     errors that have a meaning of their own. Its response `default` stands for the others.
 
+    "Nothing was stored" refers to the requested change: a refused append can still have created its stream. Enabling or removing a
+    feed, and building an event index, can have begun despite a 409, 429 or 503. The same request or a sweep continues them.
+
     | Status | Code of the S2 API | Meaning |
     |---|---|---|
     | 400 | `bad_header` | a header is missing or malformed |
