@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 
 use crate::runtime::telemetry::{SUBSCRIPTION_LAG, SUBSCRIPTION_PARKED};
 use crate::service::subscriptions::Subscriptions;
@@ -159,7 +159,9 @@ async fn visit_topic(
     let mut visits = Vec::new();
     for (entry, written_ms) in entries {
         visits.push(async move {
-            let found = Box::pin(visit(subscriptions, source, entry, *written_ms)).await;
+            let found = visit(subscriptions, source, entry, *written_ms)
+                .boxed()
+                .await;
             found.unwrap_or_else(|error| {
                 let what = format!("subscription `{}` of {container}", entry.name);
                 SweepSummary::failure(&error, &what)
