@@ -7,9 +7,9 @@
 
 use std::{future::Future, io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::{Router, body::Body};
+use axum::{Router, body::Body, response::IntoResponse};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -382,11 +382,14 @@ fn service(
         }
         let mut running = Some(activity.begin(request.version()));
         let client = peers.client(peer, request.headers());
-        let response = app.call(request);
+        let response = has_short_head(&request).then(|| app.call(request));
         let activity = activity.clone();
         let refusals = refusals.clone();
         async move {
-            let Ok(response) = response.await;
+            let Ok(response) = match response {
+                Some(response) => response.await,
+                None => Ok(head_too_long()),
+            };
             if response.status() == StatusCode::UNAUTHORIZED {
                 // Count the connection as idle during the delay, so that it can be closed to make room for others.
                 running = None;
@@ -397,6 +400,22 @@ fn service(
             Ok(response.map(|body| ObservedBody::new(body, activity, running)))
         }
     })
+}
+
+/// Whether the target and the headers of a request keep their limit. Over HTTP/1.1, hyper checks only a head that is incomplete after a
+/// read, so whether a longer one passes would depend on how its bytes arrive.
+fn has_short_head(request: &Request<Incoming>) -> bool {
+    let target = request.uri().path_and_query();
+    let mut bytes = target.map_or(0, |target| target.as_str().len());
+    for (name, value) in request.headers() {
+        bytes += name.as_str().len() + value.len();
+    }
+    bytes <= HEADERS_BYTES_MAX as usize
+}
+
+fn head_too_long() -> Response<Body> {
+    let close = [(header::CONNECTION, "close")];
+    (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, close).into_response()
 }
 
 /// Completes when the server shuts down; never if the sender is gone.
