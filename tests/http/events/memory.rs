@@ -286,9 +286,9 @@ async fn the_batch_of_a_client_that_has_left_counts_until_it_is_decided() {
             .try_take(budget.bytes_max() - bytes)
             .is_none()
     };
+    let slow = Fault::Delay(Duration::from_secs(1));
+    store.inject(Operation::Replace, "manifest/", usize::MAX, slow);
     for (index, (append, bytes)) in appends.into_iter().enumerate() {
-        let slow = Fault::Delay(Duration::from_secs(1));
-        store.inject(Operation::Replace, "manifest/", 1, slow);
         let left = tokio::time::timeout(Duration::from_millis(500), append.send()).await;
         assert!(left.is_err(), "append {index} was answered");
         assert!(holds_more_than(bytes), "append {index} does not count");
