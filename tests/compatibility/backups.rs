@@ -37,7 +37,10 @@ pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
     };
     let count = 3 + count_of(EVENTS_BASIN);
     // These basins have a subscription, but no feed.
-    let without_feed = count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN);
+    let mut without_feed = count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN);
+    // The stream of the subscription with a warning.
+    let mut answers = store.fixture.answers.iter();
+    without_feed += u64::from(answers.any(|answer| answer.path.contains("/streams/reminders")));
     assert_eq!(
         (report.feeds, report.subscriptions, report.problems.count),
         (count, count + without_feed, 0),

@@ -37,6 +37,8 @@ pub(crate) const DELAYED: &str = "/v1/basins/wallets-basin/subscriptions/delayed
 pub(crate) const TIMERS_BASIN: &str = "timers-basin";
 /// The subscription of those timers. Its receiver has quoted [`ADDRESS`] before the erasure, when it refused the first timer.
 pub(crate) const RENEWALS: &str = "/v1/basins/timers-basin/subscriptions/renewals";
+/// A subscription that has sent a timer early.
+pub(crate) const HASTY: &str = "/v1/basins/timers-basin/subscriptions/hasty";
 pub(crate) const ADDRESS: &str = "ann@example.com";
 /// Subscription that wakes a worker for the bucket `chats`.
 pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";

@@ -8,7 +8,7 @@ use leat::store::{self, S3Options, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{ADDRESS, RENEWALS, TIMERS_BASIN};
+use crate::fixture::{ADDRESS, HASTY, RENEWALS, TIMERS_BASIN};
 use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
@@ -33,6 +33,8 @@ const WITHOUT_MARKS: [&str; 3] = [WITHOUT_EVENTS, "b62a749", "ac5da25"];
 const WITHOUT_LASTING_STATES: [&str; 4] = [WITHOUT_EVENTS, "b62a749", "ac5da25", "f79ee431"];
 /// The only later release with lasting states that has no timers.
 const LAST_WITHOUT_TIMERS: &str = "37e94525";
+/// The later releases with lasting states whose subscriptions have no warnings.
+const WITHOUT_WARNINGS: [&str; 2] = [LAST_WITHOUT_TIMERS, "d4960d93"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -137,6 +139,9 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
             recorder.erase_beside_states().await;
             if release != LAST_WITHOUT_TIMERS {
                 recorder.write_timers().await;
+            }
+            if !WITHOUT_WARNINGS.contains(&release) {
+                recorder.cause_warning().await;
             }
         }
         recorder.write_feeds().await;
@@ -564,6 +569,31 @@ impl Recorder {
             let erase = call("POST", "/v1/streams/contracts/erase");
             let erased = send(erase.json(&json!({"positions": [0]}))).await;
             erased.contains(r#""is_complete":true"#)
+        })
+        .await;
+    }
+
+    /// Lets a subscription send a timer before its due time.
+    async fn cause_warning(&self) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/hasty", listener.local_addr().unwrap());
+        tokio::spawn(
+            axum::serve(listener, axum::Router::new().fallback(async || "")).into_future(),
+        );
+        let call = |method, path| in_basin(self.client.root(method, path), TIMERS_BASIN);
+        let append = |event: Value| {
+            send(call("POST", "/v1/streams/reminders/events").json(&json!({"events": [event]})))
+        };
+        append(json!({"type": "opened", "data": 0})).await;
+        send(
+            call("PUT", HASTY)
+                .json(&json!({"url": url, "stream": "reminders", "query": [{"types": ["due"]}]})),
+        )
+        .await;
+        let due_at = Clock::system().now_ms() + DAY_MS;
+        append(json!({"type": "due", "data": 1, "due_at": due_at})).await;
+        eventually("the subscription has a warning", async || {
+            send(call("GET", HASTY)).await.contains("is a timer")
         })
         .await;
     }

@@ -6,9 +6,11 @@ use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 use serde_json::{Value, json};
 
 use crate::feeds::{Receiver, deliver};
-use crate::fixture::{ADDRESS, RENEWALS, TIMERS_BASIN, in_basin};
+use crate::fixture::{ADDRESS, HASTY, RENEWALS, TIMERS_BASIN, in_basin};
 use crate::timed::Timed;
-use crate::upgrade::{DAY_MS, Upgraded, releases_with_timers};
+use crate::upgrade::{
+    DAY_MS, Upgraded, releases_with_left_answers, releases_with_timers, releases_with_warnings,
+};
 
 async fn parked_reason(store: &Upgraded) -> Value {
     let list = store.client().root("GET", &format!("{RENEWALS}/parked"));
@@ -37,7 +39,7 @@ async fn the_waiting_timers_come_at_their_times_also_after_a_restore() {
 
 #[apply(simulated_test!)]
 async fn an_answer_that_an_erasure_of_the_release_has_left_is_hidden_and_leaves_with_the_sweeps() {
-    for release in releases_with_timers() {
+    for release in releases_with_left_answers() {
         let (store, backup) = crate::backups::open(release).await;
         // In a restored store, the erasure counts as cleaned up, as does an old one.
         let restored = crate::backups::restore(&store, &backup).await;
@@ -82,5 +84,21 @@ async fn a_new_subscription_removes_the_answers_of_a_deleted_one_and_backups_rep
         let service = store.service();
         let saved = backup.save(&service, None, Copies::Changes).await.unwrap();
         assert_eq!(saved.generation.damage.count, 0, "{saved}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_warning_remains_and_an_erased_answer_stays_away() {
+    for release in releases_with_warnings() {
+        let store = Upgraded::open(release).await;
+        store.sweep(2 * DAY_MS).await;
+        let status = store.client().root("GET", HASTY).send().await.is(200);
+        let warnings = status.json()["warnings"].to_string();
+        assert!(warnings.contains("sent before its due time"), "{warnings}");
+        assert_eq!(
+            parked_reason(&store).await,
+            "the receiver answered with status 400"
+        );
+        assert_eq!(store.holders(ADDRESS).await, [""; 0]);
     }
 }

@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 14] = [
+const RELEASES: [&str; 16] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -36,6 +36,8 @@ const RELEASES: [&str; 14] = [
     "37e94525-folder",
     "d4960d93",
     "d4960d93-folder",
+    "ae76cd5e",
+    "ae76cd5e-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -64,9 +66,19 @@ pub(crate) fn releases_with_lasting_states() -> &'static [&'static str] {
     &RELEASES[10..]
 }
 
-/// The fixtures that also have timers, and a parked event with the answer of its receiver.
+/// The fixtures that also have timers, and an erasure after a parked event.
 pub(crate) fn releases_with_timers() -> &'static [&'static str] {
     &RELEASES[12..]
+}
+
+/// The fixtures in which that erasure has left the answer of a receiver.
+pub(crate) fn releases_with_left_answers() -> &'static [&'static str] {
+    &RELEASES[12..14]
+}
+
+/// The fixtures that also have a subscription with a warning.
+pub(crate) fn releases_with_warnings() -> &'static [&'static str] {
+    &RELEASES[14..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
