@@ -14,6 +14,7 @@ use crate::support::client::{Client, WITHIN, eventually};
 use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
 
 pub(super) const SERVERS: usize = 3;
+const MEMORY_HELD: &str = "leat_memory_held_bytes";
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses of the running servers.
@@ -150,7 +151,10 @@ impl Cluster {
         sum
     }
 
-    pub(super) async fn wait_for_forwarding(&self) {
+    /// Waits until the servers hold memory for requests, and forward some.
+    pub(super) async fn wait_for_load(&self) {
+        let holds_memory = async || self.metric(MEMORY_HELD, "").await > 0;
+        eventually("the servers hold memory", holds_memory).await;
         eventually("the servers forward requests", async || {
             sleep(Duration::from_millis(200)).await;
             self.metric("leat_forwarded_requests_total", "answered")
@@ -162,7 +166,7 @@ impl Cluster {
 
     /// Asserts that all memory budgets become free, and ends the servers, so that nothing more can be stored.
     pub(super) async fn stop(&mut self) {
-        let is_free = async || self.metric("leat_memory_held_bytes", "").await == 0;
+        let is_free = async || self.metric(MEMORY_HELD, "").await == 0;
         eventually("the memory budgets are free", is_free).await;
         self.servers.clear();
         let is_idle = async || self.proxies.iter().all(|proxy| proxy.open() == 0);

@@ -16,8 +16,8 @@ pub(super) struct Batch {
 pub(super) enum Outcome {
     /// The batch is stored from this position on.
     Acknowledged(u64),
-    /// The server says that an earlier attempt of the producer is stored.
-    Duplicate,
+    /// The server says that an earlier attempt is stored. For events, it also names the position.
+    Duplicate(Option<u64>),
     /// The client has not sent the whole batch.
     Incomplete,
     /// The server has promised with this status or code that the attempt has no effect.
@@ -27,7 +27,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     pub(super) fn is_success(&self) -> bool {
-        matches!(self, Self::Acknowledged(_) | Self::Duplicate)
+        matches!(self, Self::Acknowledged(_) | Self::Duplicate(_))
     }
 
     fn may_have_stored(&self) -> bool {
@@ -66,18 +66,13 @@ impl Ledger {
         self.0.lock()[batch.id].attempts.push(outcome.clone());
     }
 
-    pub(super) fn has_success_in(&self, stream: &str) -> bool {
-        let entries = self.0.lock();
-        let mut own = entries.iter().filter(|entry| entry.stream == stream);
-        own.any(|entry| entry.attempts.iter().any(Outcome::is_success))
-    }
-
     /// The number of attempts with each kind of outcome.
     pub(super) fn tally(&self) -> BTreeMap<String, usize> {
         let mut tally = BTreeMap::new();
         for outcome in self.0.lock().iter().flat_map(|entry| &entry.attempts) {
             let kind = match outcome {
                 Outcome::Acknowledged(_) => "Acknowledged".to_owned(),
+                Outcome::Duplicate(_) => "Duplicate".to_owned(),
                 Outcome::Refused(code) => code.clone(),
                 other => format!("{other:?}"),
             };
@@ -118,8 +113,10 @@ impl Ledger {
         for (id, entry) in entries.iter().enumerate() {
             let start = starts.get(&id);
             let is_true = |outcome: &Outcome| match outcome {
-                Outcome::Acknowledged(position) => start == Some(position),
-                Outcome::Duplicate => start.is_some(),
+                Outcome::Acknowledged(position) | Outcome::Duplicate(Some(position)) => {
+                    start == Some(position)
+                }
+                Outcome::Duplicate(None) => start.is_some(),
                 _ => true,
             };
             assert!(

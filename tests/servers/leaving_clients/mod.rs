@@ -20,7 +20,7 @@ use self::cluster::{Cluster, SERVERS, Trouble};
 use self::ledger::Ledger;
 use self::writer::{Api, Load, Writer};
 use crate::forwarding::PROCESSORS;
-use crate::support::client::{Client, eventually};
+use crate::support::client::{Client, WITHIN};
 
 /// The name of each stream, its load, and its writers.
 const STREAMS: [(&str, Load, &[Api]); 11] = [
@@ -82,6 +82,7 @@ async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
                 api,
                 load,
                 stream: stream.to_owned(),
+                stays: false,
                 random: random.fork(),
                 balancer: cluster.balancer.clone(),
                 ledger: ledger.clone(),
@@ -89,7 +90,7 @@ async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
             writers.spawn(writer.run(end.clone()));
         }
     }
-    cluster.wait_for_forwarding().await;
+    cluster.wait_for_load().await;
     let mut troubles = [
         Trouble::Drain,
         Trouble::Drain,
@@ -103,14 +104,9 @@ async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
         tokio::time::sleep(Duration::from_millis(random.u64(500..1_500))).await;
         cluster.suffer(trouble, random.usize(..SERVERS)).await;
     }
-    let has_successes = async || {
-        STREAMS
-            .iter()
-            .all(|(stream, ..)| ledger.has_success_in(stream))
-    };
-    eventually("each stream has an acknowledged batch", has_successes).await;
     end.cancel();
-    writers.join_all().await;
+    let recovered = tokio::time::timeout(WITHIN * 6, writers.join_all()).await;
+    recovered.expect("each writer succeeds after the last trouble");
     cluster.stop().await;
     cluster
 }

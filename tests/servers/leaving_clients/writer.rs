@@ -44,6 +44,8 @@ pub(super) struct Writer {
     pub(super) api: Api,
     pub(super) load: Load,
     pub(super) stream: String,
+    /// Whether the client has stopped leaving its requests.
+    pub(super) stays: bool,
     pub(super) random: Rng,
     pub(super) balancer: Balancer,
     pub(super) ledger: Arc<Ledger>,
@@ -56,10 +58,13 @@ struct Pending {
 }
 
 impl Writer {
+    /// Writes until a batch succeeds after `end`, which shows that the stream has recovered from all troubles.
     pub(super) async fn run(mut self, end: CancellationToken) {
         let mut pending = Vec::new();
         let mut seq = 0;
-        while !end.is_cancelled() {
+        let mut is_done = false;
+        while !is_done {
+            self.stays = end.is_cancelled();
             let in_flight = match (self.api, self.load) {
                 (Api::Session, Load::Small) => self.random.usize(1..=12),
                 (Api::Session | Api::Producer, _) => self.random.usize(1..=3),
@@ -74,6 +79,7 @@ impl Writer {
                 Api::Session => self.send_in_session(&pending).await,
                 _ => self.send_singly(&pending).await,
             };
+            is_done = self.stays && outcomes.iter().any(Outcome::is_success);
             let is_idempotent = matches!(self.api, Api::Events | Api::Producer);
             for (sent, outcome) in std::mem::take(&mut pending).into_iter().zip(outcomes) {
                 self.ledger.note(&sent.batch, &outcome);
@@ -190,6 +196,7 @@ impl Writer {
             after: self.time_below(150),
         };
         let leaving_percent = match (self.api, self.load) {
+            _ if self.stays => 0,
             (Api::Session, Load::Contended) => 90,
             (Api::Producer, _) => 50,
             _ => 25,
@@ -218,7 +225,10 @@ fn single_outcome(api: Api, seen: &Seen) -> Outcome {
     let body = json_of(seen);
     let position = match (seen.status, api) {
         (None, _) => None,
-        (Some(204), Api::Producer) => return Outcome::Duplicate,
+        (Some(204), Api::Producer) => return Outcome::Duplicate(None),
+        (Some(200), Api::Events) if seen.headers.contains_key("leat-repeat") => {
+            return Outcome::Duplicate(body["first"].as_u64());
+        }
         (Some(200), Api::Producer) => {
             let next = seen.headers["stream-next-offset"].to_str().unwrap();
             Some(u64::from_str_radix(next, 16).unwrap() - 1)
