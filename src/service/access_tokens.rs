@@ -161,7 +161,7 @@ impl AccessTokens {
         if let Some(object) = &found {
             match decode(&key, &object.bytes) {
                 Ok(stored) if stored.token.has_expired(self.context.now_ms()) => {
-                    self.remove_expired(stored, &object.etag).await?;
+                    self.remove_expired(stored, object.etag.clone()).await;
                 }
                 _ => store.delete(&key).await.map_err(write_error)?,
             }
@@ -170,25 +170,27 @@ impl AccessTokens {
         Ok(found.is_some())
     }
 
-    /// Claims and deletes this version of an expired token, unless it is claimed or replaced already.
-    async fn remove_expired(&self, expired: StoredToken, etag: &ETag) -> Result<()> {
+    /// Claims and deletes this version of an expired token, unless it is claimed or replaced already. After a failure, the
+    /// object stays for a later listing.
+    async fn remove_expired(&self, expired: StoredToken, etag: ETag) {
         let now_ms = self.context.now_ms();
         if is_claimed(&expired, now_ms) {
-            return Ok(());
+            return;
         }
         let key = key::token(&expired.token.id);
-        let store = self.context.store();
-        let deadline = self.context.deadline();
-        match store
-            .replace(&key, claim(expired, now_ms).encode(), etag)
-            .await
-        {
-            // After a freeze, the claim may be too old to hold a new token back.
-            Ok(_) if deadline.has_passed() => Ok(()),
-            Ok(_) => Ok(store.delete(&key).await?),
-            Err(store::Error::Conflict { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        let claimed = claim(expired, now_ms).encode();
+        let context = self.context.clone();
+        let deadline = context.deadline();
+        // In a task, because a client that left between the two requests would block the id until the claim lapses.
+        let removal = self.context.tasks.spawn(async move {
+            match context.store().replace(&key, claimed, &etag).await {
+                // After a freeze, the claim may be too old to hold a new token back.
+                Ok(_) if deadline.has_passed() => {}
+                Ok(_) => context.remove_unused(&key).await,
+                Err(error) => tracing::debug!(%error, "an expired token was not claimed"),
+            }
+        });
+        let _ = removal.await;
     }
 
     /// Lists tokens by id, and removes those that expired long ago. With `within`, it lists only the tokens that are
@@ -249,7 +251,7 @@ impl AccessTokens {
             .token
             .has_expired(now_ms.saturating_sub(EXPIRED_KEPT_MS))
         {
-            self.remove_expired(stored, &object.etag).await?;
+            self.remove_expired(stored, object.etag).await;
         }
         Ok(None)
     }

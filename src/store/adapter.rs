@@ -1,7 +1,7 @@
 //! Implements [`Store`] for backends of the `object_store` library.
 //!
 //! The library retries all requests of a client or none. So there are two clients for the same bucket: one retries, the
-//! other sends `create` and `replace` exactly once.
+//! other sends `create`, `replace` and the deletions below [`DELETED_ONCE`] exactly once.
 //!
 //! A hidden retry of a conditional write could conflict with its own first attempt, and so report a write that has
 //! happened as one that has not. The adapter also hides smaller differences between backends, such as ignored ranges.
@@ -19,8 +19,8 @@ use crate::store::classify::{classify, is_missing_bucket, status};
 use crate::store::listing::Listing;
 
 use crate::store::{
-    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, check_key,
-    check_prefix,
+    DELETED_ONCE, ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store,
+    check_key, check_prefix,
 };
 use crate::types::time::Clock;
 
@@ -259,10 +259,12 @@ impl Store for Adapter {
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        let answer = self
-            .retrying
-            .delete(&self.path(Operation::Delete, key)?)
-            .await;
+        let client = if key.starts_with(DELETED_ONCE) {
+            &self.single_attempt
+        } else {
+            &self.retrying
+        };
+        let answer = client.delete(&self.path(Operation::Delete, key)?).await;
         self.found(Operation::Delete, key, answer).map(|_| ())
     }
 

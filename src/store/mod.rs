@@ -385,6 +385,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>>;
 }
 
+/// Prefix of the keys that can get a new object as soon as the former one is gone. Their DELETE is never retried, because the retry
+/// could remove the new object.
+pub(crate) const DELETED_ONCE: &str = "tokens/";
+
 /// Lists all keys with this prefix, page by page.
 pub async fn list_all(store: &dyn Store, prefix: String) -> Result<Vec<Listed>> {
     const PAGE_KEYS: usize = 1_000;

@@ -104,3 +104,17 @@ async fn a_change_of_a_token_that_may_still_arrive_has_an_unknown_outcome() {
     let revoked = root.delete("/access-tokens/worker").send().await;
     revoked.refused(500, "storage", "unknown");
 }
+
+#[apply(simulated_test!)]
+async fn a_client_that_leaves_its_listing_blocks_no_id() {
+    let (store, root) = with_expired_token(DAY).await;
+    store.inject(
+        Operation::Replace,
+        "tokens/",
+        1,
+        Fault::AnswerLate(2 * SECOND),
+    );
+    let left = timeout(SECOND, root.get("/access-tokens").send()).await;
+    assert!(left.is_err());
+    assert_works(&root, issue(&root).await).await;
+}

@@ -2,12 +2,15 @@
 
 use serde_json::json;
 
+use crate::shared_store::{SharedStore, join};
 use crate::support::client::{Client, WITHIN, eventually};
+use crate::support::fault_proxy::Fault;
 use crate::support::server::ServerOptions;
+
+const ROOT: &str = "0123456789abcdef";
 
 #[tokio::test]
 async fn a_revocation_takes_effect_on_other_servers_and_ends_their_responses() {
-    const ROOT: &str = "0123456789abcdef";
     let folder = tempfile::tempdir().unwrap();
     let root = [("LEAT_ROOT_TOKEN".to_owned(), ROOT.to_owned())];
     let servers = [(); 2].map(|()| {
@@ -47,4 +50,26 @@ async fn a_revocation_takes_effect_on_other_servers_and_ends_their_responses() {
         while events.try_next().await.is_ok_and(|event| event.is_some()) {}
     });
     ended.await.expect("the response ends");
+}
+
+/// A retry could remove a token that has taken the id after the first attempt.
+#[tokio::test]
+async fn the_deletion_of_a_token_is_sent_once() {
+    let bucket = SharedStore::bucket().await;
+    let proxy = bucket.proxy().await;
+    let root = [("LEAT_ROOT_TOKEN".to_owned(), ROOT.to_owned())];
+    let server = join(bucket.server_behind(&proxy).variables(&root)).await;
+    let admin = server.with_token(ROOT);
+    let token = json!({"id": "t", "scope": {"basins": {"prefix": ""}, "ops": ["list-basins"]}});
+    admin
+        .post("/access-tokens")
+        .json(&token)
+        .send()
+        .await
+        .is(201);
+
+    proxy.inject("DELETE", "/tokens/", 1, Fault::AnswerAfterApply(500));
+    let revoked = admin.delete("/access-tokens/t").send().await;
+    revoked.refused(500, "storage", "unknown");
+    assert_eq!(proxy.seen("DELETE", "/tokens/"), 1);
 }
