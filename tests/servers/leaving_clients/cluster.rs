@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fastrand::Rng;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
@@ -17,13 +16,13 @@ pub(super) const SERVERS: usize = 3;
 const MEMORY_HELD: &str = "leat_memory_held_bytes";
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The addresses of the running servers.
+/// The addresses of the running servers, oldest first.
 #[derive(Clone, Default)]
 pub(super) struct Balancer(Arc<Mutex<Vec<String>>>);
 
 impl Balancer {
-    pub(super) fn choose(&self, random: &mut Rng) -> String {
-        random.choice(self.0.lock().iter()).unwrap().clone()
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.0.lock().clone()
     }
 }
 

@@ -22,27 +22,35 @@ use self::writer::{Api, Load, Writer};
 use crate::forwarding::PROCESSORS;
 use crate::support::client::{Client, WITHIN};
 
-/// The name of each stream, its load, and its writers.
-const STREAMS: [(&str, Load, &[Api]); 11] = [
-    ("small-1", Load::Small, &[Api::Append, Api::Session]),
-    ("small-2", Load::Small, &[Api::Append, Api::Session]),
-    ("small-3", Load::Small, &[Api::Session; 2]),
-    ("small-4", Load::Small, &[Api::Session; 2]),
-    ("small-5", Load::Small, &[Api::Session; 2]),
-    ("small-messages", Load::Small, &[Api::Producer; 3]),
-    ("mixed", Load::Mixed, &[Api::Append, Api::Session]),
-    ("mixed-events", Load::Mixed, &[Api::Events; 2]),
-    ("mixed-messages", Load::Mixed, &[Api::Producer; 2]),
-    ("contended-1", Load::Contended, CONTENDERS),
-    ("contended-2", Load::Contended, CONTENDERS),
+/// The name of each stream, and its writers.
+const STREAMS: [(&str, &[(Api, Load)]); 12] = [
+    ("small-1", SMALL),
+    ("small-2", SMALL),
+    ("small-3", SMALL),
+    ("small-4", SMALL),
+    ("small-messages", &[(Api::Producer, Load::Small); 3]),
+    (
+        "mixed",
+        &[(Api::Append, Load::Mixed), (Api::Session, Load::Mixed)],
+    ),
+    ("mixed-events", &[(Api::Events, Load::Mixed); 2]),
+    ("mixed-messages", &[(Api::Producer, Load::Mixed); 2]),
+    ("contended-1", CONTENDED),
+    ("contended-2", CONTENDED),
+    ("contended-3", CONTENDED),
+    ("contended-4", CONTENDED),
 ];
-const CONTENDERS: &[Api] = &[
-    Api::Append,
-    Api::Append,
-    Api::Append,
-    Api::Session,
-    Api::Session,
-    Api::Session,
+const SMALL: &[(Api, Load)] = &[
+    (Api::Append, Load::Small),
+    (Api::Session, Load::Small),
+    (Api::Session, Load::Small),
+];
+const CONTENDED: &[(Api, Load)] = &[
+    (Api::Append, Load::Bulk),
+    (Api::Append, Load::Bulk),
+    (Api::Session, Load::Bulk),
+    (Api::Session, Load::Bulk),
+    (Api::Session, Load::Rival),
 ];
 
 /// The seeds in `LEAT_SEEDS`, such as `7` or `0..20`, or else the first one.
@@ -64,8 +72,9 @@ async fn streams_agree_with_what_clients_saw() {
         println!("seed {seed}");
         let cluster = run(Rng::with_seed(seed), &ledger).await;
         println!("{:?}", ledger.tally());
-        for (stream, _, apis) in STREAMS {
-            ledger.check(stream, &read(cluster.observer(), stream, apis[0]).await);
+        for (stream, kinds) in STREAMS {
+            let (api, _) = kinds[0];
+            ledger.check(stream, &read(cluster.observer(), stream, api).await);
         }
     }
 }
@@ -74,9 +83,10 @@ async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
     let mut cluster = Cluster::start().await;
     let end = CancellationToken::new();
     let mut writers = JoinSet::new();
-    for (stream, load, apis) in STREAMS {
-        create(cluster.observer(), stream, apis[0]).await;
-        for &api in apis {
+    for (stream, kinds) in STREAMS {
+        let (api, _) = kinds[0];
+        create(cluster.observer(), stream, api).await;
+        for &(api, load) in kinds {
             let writer = Writer {
                 name: format!("writer-{}", writers.len()),
                 api,

@@ -35,8 +35,10 @@ pub(super) enum Load {
     Small,
     /// Mostly small batches, and some of almost the largest size.
     Mixed,
-    /// Batches that need a chunk. No server forwards them, as if the servers could not reach each other, so their commits compete.
-    Contended,
+    /// Batches that need a chunk, all to the oldest server, so that they share their commits.
+    Bulk,
+    /// Short bursts of small batches to the newest server, which make the commits of a bulk load lose their races.
+    Rival,
 }
 
 pub(super) struct Writer {
@@ -66,7 +68,7 @@ impl Writer {
         while !is_done {
             self.stays = end.is_cancelled();
             let in_flight = match (self.api, self.load) {
-                (Api::Session, Load::Small) => self.random.usize(1..=12),
+                (Api::Session, Load::Small | Load::Rival) => self.random.usize(1..=12),
                 (Api::Session | Api::Producer, _) => self.random.usize(1..=3),
                 (Api::Append | Api::Events, _) => 1,
             };
@@ -87,8 +89,19 @@ impl Writer {
                     pending.push(sent);
                 }
             }
-            sleep(self.time_below(60)).await;
+            let pause_ms_max = if self.load == Load::Rival { 400 } else { 60 };
+            sleep(self.time_below(pause_ms_max)).await;
         }
+    }
+
+    fn choose_server(&mut self) -> String {
+        let addresses = self.balancer.addresses();
+        let index = match self.load {
+            Load::Bulk => 0,
+            Load::Rival => addresses.len() - 1,
+            Load::Small | Load::Mixed => self.random.usize(..addresses.len()),
+        };
+        addresses[index].clone()
     }
 
     fn time_below(&mut self, milliseconds: u64) -> Duration {
@@ -97,12 +110,12 @@ impl Writer {
 
     fn new_batch(&mut self) -> Batch {
         let count = match (self.api, self.load) {
-            (Api::Producer, _) | (_, Load::Contended) => 1,
+            (Api::Producer, _) | (_, Load::Bulk) => 1,
             _ => self.random.usize(1..=3),
         };
         let bytes = match (self.load, self.random.u8(..20)) {
             (Load::Mixed, 0) => 900_000,
-            (Load::Mixed, 1..4) | (Load::Contended, _) => 35_000,
+            (Load::Mixed, 1..4) | (Load::Bulk, _) => 35_000,
             _ => self.random.usize(..500),
         };
         self.ledger.new_batch(&self.stream, count, bytes / count)
@@ -113,7 +126,7 @@ impl Writer {
         let mut attempts = Vec::new();
         for one in pending {
             let request = self.single_request(one);
-            let address = self.balancer.choose(&mut self.random);
+            let address = self.choose_server();
             attempts.push(async move { request.send(&address).await });
         }
         let all_seen = join_all(attempts).await;
@@ -153,7 +166,7 @@ impl Writer {
             frame_of(&all)
         };
         let request = self.request(pending.iter().map(frame).collect());
-        let address = self.balancer.choose(&mut self.random);
+        let address = self.choose_server();
         let mut outcomes = session_outcomes(&request.send(&address).await);
         outcomes.resize(pending.len(), Outcome::Incomplete);
         outcomes
@@ -171,7 +184,8 @@ impl Writer {
         if self.api != Api::Producer {
             headers.push(("s2-basin", BASIN.to_owned()));
         }
-        if self.load == Load::Contended {
+        if matches!(self.load, Load::Bulk | Load::Rival) {
+            // No server forwards this request, as if the servers could not reach each other.
             headers.push(("leat-forwarded", "1".to_owned()));
         }
         let is_session = self.api == Api::Session;
@@ -190,14 +204,17 @@ impl Writer {
             );
             ways.extend((is_session || announces_length).then_some(Way::EndStream));
         }
+        // A bulk load is about clients that leave during a commit.
+        let is_cut = self.load != Load::Bulk && self.random.bool();
         let departure = Departure {
             way: self.random.choice(ways).unwrap(),
-            cut: self.random.bool().then(|| self.random.usize(..length)),
-            after: self.time_below(150),
+            cut: is_cut.then(|| self.random.usize(..length)),
+            after: self.time_below(250),
         };
         let leaving_percent = match (self.api, self.load) {
             _ if self.stays => 0,
-            (Api::Session, Load::Contended) => 90,
+            (Api::Session, Load::Bulk) => 90,
+            (_, Load::Rival) => 0,
             (Api::Producer, _) => 50,
             _ => 25,
         };
