@@ -282,8 +282,8 @@ impl<'a, S> Command<'a, S> {
         }
     }
 
-    /// Handles a command whose id is already stored. It is an idempotent retry if the decision, on the state from
-    /// before the stored command, gives the same events. An equal input can spare that check.
+    /// Handles a command whose id is already stored: returns the stored positions for a retry, and fails otherwise. If
+    /// the input does not settle that, the decision runs on the state from before the stored command.
     async fn repeat<E>(
         &self,
         mut earlier: StoredCommand,
@@ -305,23 +305,20 @@ impl<'a, S> Command<'a, S> {
             return Err(Declined::OtherHistory.into());
         }
         let state = self.model.state_of(&json_of(&parts))?;
-        let mut decide_or_refuse = || match decide(&state) {
-            Ok(decided) => Ok(self.with_own_tag(decided)),
-            Err(_) => Err(EventError::CommandIdInUse { position }),
+        let Ok(decided) = decide(&state) else {
+            return Err(EventError::CommandIdInUse { position });
         };
-        let mut decided = decide_or_refuse()?;
+        let decided = self.with_own_tag(decided);
+        if let Some(appended) = earlier.confirm_entities(&decided, self.now_ms()) {
+            return Ok(appended);
+        }
+        // Equal events count with any input, because another release may declare other tags for them.
         if let Some(types) = self.types {
             for (stored, decided) in earlier.events.iter_mut().zip(&decided) {
                 types.restate(stored, decided)?;
             }
         }
-        if earlier.may_have_random_tags(&decided) {
-            earlier.replace_random_tags(&mut decided, &decide_or_refuse()?);
-        }
-        match earlier.confirm(&decided, self.now_ms()) {
-            Err(Declined::IdInUse { position }) => Err(EventError::CommandIdInUse { position }),
-            confirmed => Ok(confirmed?),
-        }
+        earlier.confirm_events(&decided, self.now_ms())
     }
 
     fn now_ms(&self) -> u64 {

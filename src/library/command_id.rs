@@ -7,9 +7,10 @@
 //! Programs copy the tags of an event into new events and queries, and may have tags that begin with `command:` themselves. So an
 //! event names the tag of its command in its metadata. Reads remove that mark, and remember the tag. The other clients do the same.
 //!
-//! The general way to recognise a retry is to decide on the state from before the stored command, and to compare the events. An equal
-//! hash of the input spares that fold. But two callers can send the same id and input, each for an entity that comes from their
-//! login. So the hash suffices only if the call also names exactly the tags of the stored events.
+//! A call with the same hash of its input is a retry. But two callers can send the same id and input, each for an
+//! entity that comes from their login. So if the call reads another entity than the stored events have, its decision
+//! must yield the stored one. Without an equal hash, the decision must yield the stored events. In both cases, it runs
+//! on the states from before the stored command.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{LazyLock, Once};
@@ -19,10 +20,11 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::library::event_error::{EventError, EventResult};
 use crate::library::{CommandInput, Stream};
 use crate::service::{Error, Result};
 use crate::types::due::{DueComparison, DueTime};
-use crate::types::event::{Appended, Declined, EventRead, NewEvent, StoredEvent};
+use crate::types::event::{Appended, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{Query, QueryItem};
 
@@ -47,8 +49,6 @@ struct RecentTags {
 pub(super) struct CommandId {
     tag: String,
     input_hash: Option<String>,
-    /// The tags that the fields of the input name.
-    input_tags: BTreeSet<String>,
 }
 
 /// How the input of an earlier command compares with that of the current call.
@@ -65,10 +65,8 @@ pub(super) struct StoredCommand {
     tag: String,
     pub(super) events: Vec<StoredEvent>,
     input: InputMatch,
-    /// Whether the call has the same input, names a tag of the events, and reads no entity that those lack.
-    is_same_request: bool,
-    /// Whether the queries or the input of the call name each tag of the events, and leave no doubt which entity has which role.
-    are_entities_certain: bool,
+    /// Has `account` if the call reads `account:bob`, and the events have only other accounts.
+    compared_prefixes: BTreeSet<String>,
     /// What a retry of the command returns.
     pub(super) appended: Appended,
 }
@@ -83,7 +81,6 @@ impl CommandId {
         Ok(Self {
             tag: format!("{PREFIX}{id}"),
             input_hash: input.map(|input| input.hash(id)),
-            input_tags: input.map(CommandInput::tags).unwrap_or_default(),
         })
     }
 
@@ -174,103 +171,66 @@ impl CommandId {
             history: last_page.history,
             retention_secs: last_page.retention_secs,
         };
-        Ok(Some(self.compare_with(events, appended, items)))
+        Ok(Some(StoredCommand {
+            tag: self.tag.clone(),
+            input: self.compare_input(&events),
+            compared_prefixes: self.compared_prefixes(&events, items),
+            events,
+            appended,
+        }))
     }
 
-    /// Compares the input and the queries of the current call with the events of an earlier command. An erasure keeps their tags.
-    fn compare_with(
-        &self,
-        events: Vec<StoredEvent>,
-        appended: Appended,
-        items: &[QueryItem],
-    ) -> StoredCommand {
-        let stored_tags: BTreeSet<&String> = events
-            .iter()
-            .flat_map(|event| &event.tags)
-            .filter(|tag| **tag != self.tag)
-            .collect();
-        let query_tags: BTreeSet<&String> = items.iter().flat_map(|item| &item.tags).collect();
-        let is_named = |tag: &String| query_tags.contains(tag) || self.input_tags.contains(tag);
-        let is_known = |tag: &String| stored_tags.contains(tag) || self.input_tags.contains(tag);
-        let is_any_tag_named = stored_tags.iter().copied().any(is_named);
-        let are_all_tags_named = stored_tags.iter().copied().all(is_named);
-        let has_same_entities = is_any_tag_named && query_tags.iter().copied().all(is_known);
-        let input = self.compare_input(&events);
-        let are_entities_certain = are_all_tags_named
-            && !may_be_other_participant(&stored_tags, &query_tags, &self.input_tags);
-        StoredCommand {
-            tag: self.tag.clone(),
-            events,
-            input,
-            is_same_request: input == InputMatch::Same && has_same_entities,
-            are_entities_certain,
-            appended,
-        }
+    /// The prefixes of the tags that `items` read and `events` lack, although those have another tag with the same prefix.
+    /// An erasure keeps the tags of an event.
+    fn compared_prefixes(&self, events: &[StoredEvent], items: &[QueryItem]) -> BTreeSet<String> {
+        let stored = entities_in(events.iter().flat_map(|event| &event.tags), &self.tag);
+        let read = entities_in(items.iter().flat_map(|item| &item.tags), &self.tag);
+        read.difference(&stored)
+            .filter(|(prefix, _)| stored.iter().any(|(other, _)| other == prefix))
+            .map(|&(prefix, _)| prefix.to_owned())
+            .collect()
     }
 }
 
 impl StoredCommand {
-    /// Returns the stored positions if the call is a duplicate that needs no decision.
+    /// Returns the stored positions if the call is a retry that needs no decision.
     pub(super) fn recognise(&self, now_ms: u64) -> Option<Appended> {
-        if !(self.is_same_request && self.are_entities_certain) {
+        if self.input != InputMatch::Same || !self.compared_prefixes.is_empty() {
             return None;
         }
         self.warn_of_fired_timer(now_ms);
         Some(self.appended)
     }
 
-    /// Whether a second run of the decision could show that the call is a retry, although its tags differ.
-    pub(super) fn may_have_random_tags(&self, decided: &[NewEvent]) -> bool {
-        let mut pairs = decided.iter().zip(&self.events);
-        self.is_same_request && !pairs.all(|(new, stored)| has_same_type_and_tags(new, stored))
+    /// Returns the stored positions if the input is the same, and the decided events have exactly the stored tags for each
+    /// compared prefix.
+    pub(super) fn confirm_entities(&self, decided: &[NewEvent], now_ms: u64) -> Option<Appended> {
+        let stored = entities_in(self.events.iter().flat_map(|event| &event.tags), &self.tag);
+        let decided = entities_in(decided.iter().flat_map(|event| &event.tags), &self.tag);
+        let has_other_entity = stored
+            .symmetric_difference(&decided)
+            .any(|&(prefix, _)| self.compared_prefixes.contains(prefix));
+        if self.input != InputMatch::Same || has_other_entity {
+            return None;
+        }
+        self.warn_of_fired_timer(now_ms);
+        Some(self.appended)
     }
 
-    /// Gives the decided events the stored tags, where they differ only in tags that are missing from a second run, `again`.
-    ///
-    /// The decision makes up such a tag, as with a random id. The stored tag must be of the same kind.
-    pub(super) fn replace_random_tags(&self, decided: &mut [NewEvent], again: &[NewEvent]) {
-        for ((event, second), stored) in decided.iter_mut().zip(again).zip(&self.events) {
-            let tags = BTreeSet::from_iter(&event.tags);
-            let stored_tags = BTreeSet::from_iter(&stored.tags);
-            let mut stable = second.tags.iter().filter(|tag| tags.contains(tag));
-            // The tags are sorted, so their kinds have the same order.
-            let has_same_kinds = tags.len() == stored_tags.len()
-                && kinds_of(tags.iter().copied()) == kinds_of(stored_tags.iter().copied());
-            if has_same_kinds && stable.all(|tag| stored_tags.contains(tag)) {
-                event.tags.clone_from(&stored.tags);
-            }
-        }
-        if !self.may_have_random_tags(decided) {
-            tracing::warn!(
-                tag = %self.tag,
-                position = self.appended.first,
-                "a command counts as a retry, although its decision makes up other tags in each run: the stored tags stay, so derive new ids from the command"
-            );
-        }
-    }
-
-    /// Returns the stored positions if the decided events make the call a duplicate. Ids and metadata can differ between attempts.
-    pub(super) fn confirm(
+    /// Returns the stored positions if the decided events equal the stored ones. Ids and metadata can differ between attempts.
+    pub(super) fn confirm_events(
         &self,
         decided: &[NewEvent],
         now_ms: u64,
-    ) -> std::result::Result<Appended, Declined> {
+    ) -> EventResult<Appended> {
         let position = self.appended.first;
-        let pairs = || decided.iter().zip(&self.events);
+        let mut pairs = decided.iter().zip(&self.events);
         if decided.len() != self.events.len()
-            || !pairs().all(|(new, stored)| has_same_type_and_tags(new, stored))
+            || !pairs.all(|(new, stored)| {
+                has_same_type_and_tags(new, stored) && has_same_data(new, stored)
+            })
         {
-            return Err(Declined::IdInUse { position });
-        }
-        if !pairs().all(|(new, stored)| has_same_data(new, stored)) {
-            if !self.is_same_request {
-                return Err(Declined::IdInUse { position });
-            }
-            tracing::warn!(
-                tag = %self.tag,
-                position,
-                "a command has the id, input and tags of a stored one, but other data, which is not stored: if it is another command, give it another id, or put all that tells it apart into the input"
-            );
+            return Err(EventError::CommandIdInUse { position });
         }
         if self.input == InputMatch::Same {
             self.warn_of_fired_timer(now_ms);
@@ -280,18 +240,14 @@ impl StoredCommand {
     }
 
     /// Compares the due times as an append with an id does. With another input, they must be equal.
-    fn confirm_due_times(
-        &self,
-        decided: &[NewEvent],
-        now_ms: u64,
-    ) -> std::result::Result<Appended, Declined> {
+    fn confirm_due_times(&self, decided: &[NewEvent], now_ms: u64) -> EventResult<Appended> {
         let position = self.appended.first;
         let mut due_times = DueComparison::Retry;
         for (new, stored) in decided.iter().zip(&self.events) {
             let new_due = new.due_at.map(rounded_up);
             let stored_due = stored.due_at.map(rounded_up);
             if self.input == InputMatch::Other && new_due != stored_due {
-                return Err(Declined::IdInUse { position });
+                return Err(EventError::CommandIdInUse { position });
             }
             due_times = due_times.max(DueComparison::of(
                 stored_due,
@@ -306,14 +262,13 @@ impl StoredCommand {
                 tracing::warn!(
                     tag = %self.tag,
                     position,
-                    "a command with another due time counts as a retry, so the stored time stays"
+                    "a command with another due time counts as a retry, so the stored time stays: another timer, such as the next one of a series, needs an id of its own"
                 );
                 Ok(Appended {
                     has_other_due_time: true,
                     ..self.appended
                 })
             }
-            DueComparison::OtherTimer => Err(Declined::OtherTimer { position }),
         }
     }
 
@@ -336,35 +291,14 @@ fn rounded_up(due_at_ms: u64) -> DueTime {
     DueTime::from_second(due_at_ms.div_ceil(1_000))
 }
 
-/// Whether a call may come from another entity of the same kind, although it names all stored tags.
-///
-/// Two members of a group can send one list of its members, and two accounts can send each other the same amount.
-fn may_be_other_participant(
-    stored: &BTreeSet<&String>,
-    queried: &BTreeSet<&String>,
-    input: &BTreeSet<String>,
-) -> bool {
-    let unread = kinds_of(stored.difference(queried).copied());
-    let unstored = kinds_of(queried.difference(stored).copied());
-    if unread.iter().any(|kind| unstored.contains(kind)) {
-        return true;
-    }
-    // Only the input can tell which of two entities has which role.
-    let values: BTreeSet<_> = input.iter().map(|tag| value_of(tag)).collect();
-    let without_role = stored.iter().filter(|tag| !values.contains(value_of(tag)));
-    let kinds = kinds_of(without_role.copied());
-    BTreeSet::from_iter(&kinds).len() < kinds.len()
-}
-
-/// Returns `account` for `account:7`, and nothing for a tag without a colon.
-fn kinds_of<'a>(tags: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
-    let parts = tags.filter_map(|tag| tag.split_once(':'));
-    parts.map(|(kind, _)| kind).collect()
-}
-
-/// Returns `7` for `account:7`.
-fn value_of(tag: &str) -> &str {
-    tag.split_once(':').map_or(tag, |(_, value)| value)
+/// Splits tags such as `account:7` into their prefix and id. It leaves out tags without a colon, and the tag of the command.
+fn entities_in<'a>(
+    tags: impl Iterator<Item = &'a String>,
+    command_tag: &str,
+) -> BTreeSet<(&'a str, &'a str)> {
+    tags.filter(|tag| *tag != command_tag)
+        .filter_map(|tag| tag.split_once(':'))
+        .collect()
 }
 
 fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {

@@ -4,8 +4,6 @@
 //! canonical JSON (RFC 8785), and must never change. An unkeyed hash of personal data can confirm a guess, so a key
 //! turns it into an HMAC.
 
-use std::collections::BTreeSet;
-
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use ring::{digest, hmac};
 use serde_json::Value;
@@ -65,27 +63,6 @@ impl CommandInput {
             Some(key) => BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(key, &text)),
             None => BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, &text)),
         }
-    }
-
-    /// The tags that the fields of the input name, such as `order:7` for `{"order": 7}`.
-    pub(super) fn tags(&self) -> BTreeSet<String> {
-        tags_in(&self.input, None).into_iter().collect()
-    }
-}
-
-/// Returns `field:value` for each string and integer in a field, at any depth.
-fn tags_in(value: &Value, field: Option<&str>) -> Vec<String> {
-    match (value, field) {
-        (Value::Array(items), _) => items.iter().flat_map(|item| tags_in(item, field)).collect(),
-        (Value::Object(fields), _) => fields
-            .iter()
-            .flat_map(|(name, inner)| tags_in(inner, Some(name.as_str())))
-            .collect(),
-        (Value::String(text), Some(field)) => vec![format!("{field}:{text}")],
-        (Value::Number(number), Some(field)) if !number.is_f64() => {
-            vec![format!("{field}:{number}")]
-        }
-        _ => Vec::new(),
     }
 }
 

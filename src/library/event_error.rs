@@ -115,7 +115,7 @@ pub enum EventError {
     },
     /// Another command has stored other events under the id of this command.
     #[error(
-        "the command at position {position} has this command id, but other events: give each command its own id, and let a retry decide the same events"
+        "the command at position {position} has this command id, but other events: give each command its own id, and let a retry decide the same events; with an equal input, it must only read and decide the same entities, so derive their ids from the request"
     )]
     #[non_exhaustive]
     CommandIdInUse {

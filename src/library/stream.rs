@@ -343,9 +343,11 @@ impl Stream {
         command.decide(decide).await.map_err(AppendError::of)?
     }
 
-    /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a repeat without a fold or a decision,
-    /// if the model's queries and the input name exactly the tags of the stored events. `{"order": 7}` names `order:7`. The input must
-    /// have all that the caller has chosen, and also the caller if only the data of the events has it.
+    /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a retry, and gets the first result without
+    /// a fold or a decision. So the input must have all that the caller has chosen, and the caller, unless the id is unique to them.
+    ///
+    /// One exception protects another entity. If the model reads `account:bob`, and the stored events have only other `account:`
+    /// tags, `decide` runs. Unless it yields exactly those tags, the call fails with [`Declined::IdInUse`].
     ///
     /// ```
     /// # use leat::{AppendError, BasinConfig, CommandInput, Leat, Model, NewEvent, QueryItem};

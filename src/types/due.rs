@@ -33,15 +33,13 @@ pub(crate) enum DueComparison {
     Retry,
     /// The request counts as a retry, but its caller needs a warning that the stored time stays.
     Doubtful,
-    /// The request asks for another timer, which would never fire if the request counted as a retry.
-    OtherTimer,
 }
 
 impl DueComparison {
     /// Compares the due time that was `sent` with the `stored` one, whose event has the timestamp `stored_at_ms`.
     ///
-    /// A client that builds its request again may compute a later time, so equality is too strict. But the next timer of a series
-    /// also differs only in its time. It shows by coming when the stored timer has fired.
+    /// The result only decides about a warning. Once the stored timer has fired, a late retry that computes its time again looks
+    /// exactly like the next timer of a series, and refusing it would block its subscription for good.
     pub(crate) fn of(
         stored: Option<DueTime>,
         sent: Option<DueTime>,
@@ -52,15 +50,11 @@ impl DueComparison {
             return Self::Retry;
         }
         let (Some(DueTime(stored)), Some(DueTime(sent))) = (stored, sent) else {
-            return Self::OtherTimer;
+            return Self::Doubtful;
         };
         let now = now_ms.div_ceil(1_000);
         if stored <= now {
-            return if sent > now {
-                Self::OtherTimer
-            } else {
-                Self::Doubtful
-            };
+            return Self::Doubtful;
         }
         let age_secs = now.saturating_sub(stored_at_ms / 1_000);
         let earliest = stored.saturating_sub(RETRY_TOLERANCE_SECS);
@@ -189,11 +183,11 @@ fn lacks_zone(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::DueComparison::{Doubtful, OtherTimer, Retry};
+    use super::DueComparison::{Doubtful, Retry};
     use super::*;
 
     #[test]
-    fn a_due_time_counts_as_a_retry_unless_its_timer_would_be_lost() {
+    fn another_due_time_is_doubtful_unless_a_retry_of_a_waiting_timer_explains_it() {
         // The event was stored at second 1,000, and it is second 2,000 now.
         for (stored, sent, expected) in [
             (None, None, Retry),
@@ -204,9 +198,9 @@ mod tests {
             (Some(4_600), Some(4_539), Doubtful),
             (Some(4_600), Some(5_661), Doubtful),
             (Some(1_000), Some(2_000), Doubtful),
-            (Some(2_000), Some(2_001), OtherTimer),
-            (Some(4_600), None, OtherTimer),
-            (None, Some(4_600), OtherTimer),
+            (Some(2_000), Some(2_001), Doubtful),
+            (Some(4_600), None, Doubtful),
+            (None, Some(4_600), Doubtful),
         ] {
             let found =
                 DueComparison::of(stored.map(DueTime), sent.map(DueTime), 1_000_000, 2_000_000);

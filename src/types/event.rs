@@ -347,8 +347,8 @@ pub struct Appended {
     pub last: u64,
     /// Whether this was an idempotent retry: an earlier append had stored the events, and this one stored nothing.
     pub is_repeat: bool,
-    /// Whether this retry has asked for another due time than the stored event has, and a later `now` does not explain that.
-    /// The stored time stays.
+    /// Whether this retry has asked for another due time than the stored event has. The stored time stays. While the stored
+    /// timer still waits, a difference that a later `now` explains does not count.
     pub has_other_due_time: bool,
     /// History to which the positions refer; `None` if the process has learned of another history during the append.
     pub history: Option<History>,
@@ -376,10 +376,10 @@ pub enum Declined {
         /// Position of the event with that id.
         position: u64,
     },
-    /// The id of the first event is in use by equal events, but the request asks for a timer that they do not set. Over HTTP, this
-    /// is `id_in_use`, too.
+    /// Only Leat 0.1.8 returns this, for equal events with another due time. Such an append is a duplicate, with
+    /// [`Appended::has_other_due_time`].
     #[error(
-        "the event at position {position} has the `id` of the first event, but its append set no timer for this `due_at`: the stored time has passed and the new one has not, or only one of the two requests has a time. Give each timer of a series its own id, for example with its due time in it. If this request is a retry, the events are stored: let retries send the same `due_at`"
+        "the event at position {position} has the `id` of the first event, but another `due_at`"
     )]
     OtherTimer {
         /// Position of the event with that id.

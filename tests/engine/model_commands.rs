@@ -29,7 +29,7 @@ const CALLS: usize = 70;
 /// A command is decided again for 30 seconds, and its last append has a time limit of its own.
 const CALL_TIME_MAX: Duration = Duration::from_secs(90);
 /// The tags of two accounts and of a stock.
-const ENTITIES: [&str; 3] = ["a", "b", "stock"];
+const ENTITIES: [&str; 3] = ["account:a", "account:b", "stock"];
 const STOCK: usize = 2;
 
 /// A number for each entity.
@@ -286,23 +286,23 @@ impl Call {
         progress.acknowledged_events = progress.acknowledged_events.max(position as usize + 1);
     }
 
-    /// Sends the id and input of a stored command again: as a retry, and for the entity `c` in the place of the first that it changes.
-    async fn send_again(&self, id: &str, input: &CommandInput, position: u64) -> Outcome {
-        let replaced = ENTITIES[self.plan.changes[0].0];
-        for entity in [replaced, "c"] {
-            let rename = |tag: &str| String::from(if tag == replaced { entity } else { tag });
-            // The stock has a query by type, which is the same for both callers.
-            let item_of = |&read: &usize| match read {
-                STOCK => QueryItem::of_type("ordered"),
-                _ => QueryItem::tag(rename(ENTITIES[read])),
-            };
-            let query: Query = self.plan.entities.iter().map(item_of).collect();
+    /// Sends the id and input of a stored command again, with a random model. The event has a new id among its tags, other data,
+    /// and perhaps other accounts. Only those accounts count, and only if the call reads one that the stored event lacks.
+    async fn send_again(&mut self, id: &str, input: &CommandInput, position: u64) -> Outcome {
+        let changed = self.plan.changes.iter().map(|change| ENTITIES[change.0]);
+        let stored: Vec<_> = changed.filter(|tag| *tag != ENTITIES[STOCK]).collect();
+        for written in [stored.clone(), self.some_accounts()] {
+            let read = self.some_accounts();
+            let items = read.iter().map(|tag| QueryItem::tag(*tag));
+            let query: Query = items.chain([QueryItem::of_type("ordered")]).collect();
             let model = Model::new("again", query, 0_u64, |count, _| *count += 1);
-            let mut event = self.plan.event(self.number);
-            event.tags = event.tags.iter().map(|tag| rename(tag.as_str())).collect();
-            let decide = |_: &u64| Ok::<_, AppendError>(vec![event.clone()]);
+            let must_decide = !stored.is_empty() && read.iter().any(|tag| !stored.contains(tag));
+            let mut event = NewEvent::new(self.plan.event_type, "later").with_tag("call:new");
+            event.tags.extend(written.iter().copied().map(String::from));
+            let decide =
+                |_: &u64| Ok::<_, AppendError>(Vec::from_iter(must_decide.then(|| event.clone())));
             let stream = &self.process.stream;
-            let is_retry = entity == replaced;
+            let is_retry = !must_decide || written == stored;
             match stream.decide_with_input(id, input, &model, decide).await {
                 Ok(appended)
                     if !is_retry || appended.map(|stored| stored.first) != Some(position) =>
@@ -310,12 +310,22 @@ impl Call {
                     return Outcome::Misjudged("a call with its id gets a wrong position");
                 }
                 Err(AppendError::Declined(Declined::IdInUse { .. })) if is_retry => {
-                    return Outcome::Misjudged("its retry is refused");
+                    // An erasure removes the hash of the input.
+                    let own = Query::tag(format!("call:{}", self.number));
+                    let found = stream.last_event(own).await.expect("read");
+                    if !found.expect("stored").is_erased {
+                        return Outcome::Misjudged("its retry is refused");
+                    }
                 }
                 Ok(_) | Err(_) => {}
             }
         }
         Outcome::Stored
+    }
+
+    fn some_accounts(&mut self) -> Vec<&'static str> {
+        let accounts = [ENTITIES[0], ENTITIES[1], "account:c"].into_iter();
+        accounts.filter(|_| self.random.bool()).collect()
     }
 }
 

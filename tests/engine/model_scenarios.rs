@@ -21,7 +21,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 
-const SCENARIOS: &str = include_str!("../../integrations/scenarios/models.json");
+const MODELS: &str = include_str!("../../integrations/scenarios/models.json");
+const RETRIES: &str = include_str!("../../integrations/scenarios/retries.json");
 const EXPECTATIONS: [&str; 7] = ["is", "outcome", "saw", "error", "received", "data", "tags"];
 const PAGE_EVENTS: u64 = 1_000;
 
@@ -271,9 +272,7 @@ fn events_of(step: &Value) -> Vec<NewEvent> {
 
 fn code_of(error: &AppendError) -> &'static str {
     match error {
-        AppendError::Declined(Declined::IdInUse { .. } | Declined::OtherTimer { .. }) => {
-            "id_in_use"
-        }
+        AppendError::Declined(Declined::IdInUse { .. }) => "id_in_use",
         AppendError::Error(Error::Invalid(why)) if why.contains("trimmed") => "events_gone",
         AppendError::Error(Error::Invalid(_)) => "bad_model",
         _ => "unexpected",
@@ -318,7 +317,16 @@ fn play(scenario: &Value) {
 
 #[test]
 fn the_library_keeps_the_rules_of_all_clients() {
-    let scenarios: Vec<Value> = serde_json::from_str(SCENARIOS).expect("JSON");
+    play_all(MODELS);
+}
+
+#[test]
+fn the_library_recognises_retries_as_all_clients_do() {
+    play_all(RETRIES);
+}
+
+fn play_all(json: &str) {
+    let scenarios: Vec<Value> = serde_json::from_str(json).expect("JSON");
     let is_for_rust = |scenario: &&Value| !list(&scenario["except"]).contains(&json!("rust"));
     std::thread::scope(|scope| {
         for scenario in scenarios.iter().filter(is_for_rust) {

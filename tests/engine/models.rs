@@ -367,35 +367,6 @@ async fn a_repeat_with_the_same_input_needs_no_fold_and_any_other_is_compared() 
 }
 
 #[tokio::test]
-async fn a_retry_succeeds_if_its_decision_makes_up_an_id_but_not_for_another_caller() {
-    let (_leat, stream) = open("memory:").await;
-    let model = Model::new(
-        "orders-1",
-        Query::from(QueryItem::tag("show")),
-        0,
-        |_, _| {},
-    );
-    let input = CommandInput::new("order", 1).unwrap();
-    let order = async |buyer: &str, kind: &str| {
-        let decide = |_: &u64| {
-            let mut event = NewEvent::new("ordered", "1");
-            let id = format!("{kind}:{}", fastrand::u64(..));
-            event.tags = vec!["show".to_owned(), format!("buyer:{buyer}"), id];
-            Ok::<_, AppendError>(vec![event])
-        };
-        stream.decide_with_input("7", &input, &model, decide).await
-    };
-    assert!(!order("ann", "order").await.unwrap().unwrap().is_repeat);
-    assert!(order("ann", "order").await.unwrap().unwrap().is_repeat);
-    for (buyer, kind) in [("bob", "order"), ("ann", "guest")] {
-        assert!(matches!(
-            order(buyer, kind).await,
-            Err(AppendError::Declined(Declined::IdInUse { position: 0 }))
-        ));
-    }
-}
-
-#[tokio::test]
 async fn an_input_has_the_same_hash_as_in_the_other_clients() {
     let vectors = include_str!("../../integrations/scenarios/vectors/input-hashes.json");
     for vector in serde_json::from_str::<Vec<Value>>(vectors).unwrap() {

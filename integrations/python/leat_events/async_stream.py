@@ -19,7 +19,7 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from .commands.command import HOLD_SHARE, AsyncDecision, Command, Decided
-from .commands.input_hash import input_of_call
+from .commands.input_hash import hash_input
 from .commands.repeats import CommandId
 from .common.checks import check_choice, check_whole_number, milliseconds
 from .common.runtime import Runtime
@@ -408,7 +408,7 @@ class AsyncEventStream(Handlers):
             raise TypeError(f"decide needs a Model, or a tuple or list of them, but got {models!r}")
         if command_id is not None and (not isinstance(command_id, str) or not command_id):
             raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
-        hashed = input_of_call(command_id, command_name, input, input_key)
+        hashed = hash_input(command_id, command_name, input, input_key)
         identified = None if command_id is None else CommandId(self._routes, command_id, hashed)
         metadata = common_metadata(self._metadata)
         return await Command(self._routes, self._states, self._turns, checked, decision, identified, metadata).run()

@@ -322,10 +322,11 @@ class EventStream(Handlers):
         Of all commands with one `command_id`, only one appends. For the others, `decision` gets the states from before
         that command. It must then return the same types, tags and data, or the call fails with `id_in_use`.
 
-        `input` is what the caller has asked for, as JSON, a dataclass or a Pydantic model. A repeat with the same
-        `command_id`, `command_name` and `input` needs no fold and no decision, if the queries and the input name
-        exactly the tags of the stored events. `{"order": 7}` names `order:7`. Include the caller if only the data of
-        the events has it. The events keep a hash of the input, so one with personal data needs the secret `input_key`.
+        `input` is what the caller has asked for, as JSON, a dataclass or a Pydantic model. A call with the same
+        `command_id`, `command_name` and `input` is a retry, and gets the first result. Its decision runs only if it
+        reads a tag such as `account:bob`, and the stored events have only other `account:` tags, which it must then
+        yield. So include the caller, unless the id is unique to them. The events keep a hash of the input, so one with
+        personal data needs the secret `input_key`.
 
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any, NoReturn
 from unittest import TestCase
 from unittest.mock import patch
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from pages import reads_alone
 from pydantic import BaseModel, SecretStr
 from support import ClientCase, everywhere, methods, recorded_requests
 
-from leat_events import Appended, Event, EventStream, LeatError, MemoryStore, Model
+from leat_events import Appended, Event, EventStream, MemoryStore, Model, event_type
 from leat_events.commands.input_hash import canonical
 from leat_events.http.connections import Response
 
@@ -48,23 +48,6 @@ def unreachable(*_: object) -> NoReturn:
 
 @everywhere
 class Repeats(ClientCase):
-    def test_a_retry_succeeds_if_its_decision_makes_up_an_id_but_not_for_another_caller(self) -> None:
-        def order(buyer, kind="order"):
-            def decide(_):
-                return [Event("added", ["total", f"buyer:{buyer}", f"{kind}:{uuid4()}"], 1)]
-
-            return self.stream.decide(total(), decide, **ORDER)
-
-        stored = order("ann")
-        with self.assertLogs(level="WARNING") as logs:
-            again = order("ann")
-        self.assertIn("makes up other tags", logs.output[0])
-        self.assertEqual((again.is_repeat, again.first), (True, stored.first))
-        for buyer, kind in [("bob", "order"), ("ann", "guest")]:
-            with self.assertRaises(LeatError) as refused:
-                order(buyer, kind)
-            self.assertEqual(refused.exception.code, "id_in_use")
-
     def test_a_repeat_with_the_same_input_needs_no_fold_and_no_decision(self) -> None:
         self.stream.decide(total(), lambda _: add(1, 2), **ORDER)
         changed = Model("changed", [{"tags": ["total"]}], 0, unreachable)
@@ -82,14 +65,24 @@ class Repeats(ClientCase):
             self.assert_fails("id_in_use", self.stream.decide, total(), lambda _: add(2), **options)
             self.assertTrue(self.stream.decide(total(), lambda _: add(1), **options).is_repeat)
 
-    def test_a_tag_that_the_call_does_not_name_is_compared_and_other_data_then_gives_a_warning(self) -> None:
+    def test_a_call_that_reads_another_entity_must_decide_the_stored_one_and_its_error_names_the_prefix(self) -> None:
         first = self.stream.decide(total(), lambda _: add(3), **ORDER)
-        self.assert_fails("id_in_use", self.stream.decide, total(), lambda _: add(4), **ORDER)
+        other = Model("other", [{"tags": ["number:4"]}], 0, unreachable)
+        for decision in [lambda _: add(4), lambda _: self.fail("the decision refuses")]:
+            error = self.assert_fails("id_in_use", self.stream.decide, other, decision, **ORDER)
+            self.assertIn("reads another 'number:' tag", str(error))
         with self.assertNoLogs("leat_events"):
-            self.assertEqual(self.stream.decide(total(), lambda _: add(3), **ORDER), first)
-        with self.assertLogs("leat_events") as logs:
-            self.assertEqual(self.stream.decide(total(), lambda _: [replace(*add(3), data=4)], **ORDER), first)
-        self.assertRegex(logs.output[0], "'c1' .* but other data")
+            self.assertEqual(self.stream.decide(other, lambda _: [replace(*add(3), data=4)], **ORDER), first)
+
+    def test_a_retry_with_an_input_is_a_duplicate_in_a_release_that_tags_a_further_entity(self) -> None:
+        def pay(order: int, *further: str) -> Appended:
+            paid = event_type("paid", Ticket, tags=lambda ticket: [f"order:{ticket.id}", *further])
+            model = Model("orders", [{"tags": ["order:any"]}], 0, unreachable)
+            return self.stream.decide(model, lambda _: [paid.event(Ticket([], UUID(int=order)))], **ORDER)
+
+        first = pay(1)
+        self.assertEqual(pay(1, "order:any"), first)
+        self.assert_fails("id_in_use", pay, 2, "order:any")
 
     def test_the_hash_counts_until_the_last_event_of_its_command_is_erased(self) -> None:
         first = self.stream.decide(total(), lambda _: add(1, 2), **ORDER)

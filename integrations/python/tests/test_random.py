@@ -43,7 +43,7 @@ class Moment(NamedTuple):
 
 class Fold(NamedTuple):
     model: Model
-    tag: str
+    key: str
     initial: int
     apply: Callable
 
@@ -68,7 +68,7 @@ class Change:
 def rescaled(version, next_version):
     def cast(data):
         amounts = data["amounts"]
-        return data | {"amounts": amounts and {tag: one // version * next_version for tag, one in amounts.items()}}
+        return data | {"amounts": amounts and {key: one // version * next_version for key, one in amounts.items()}}
 
     return cast
 
@@ -88,25 +88,30 @@ def declare(random, version):
     return moved | ordered | restocked, newest
 
 
+def tag_of(key: str) -> str:
+    """The tag of an account, or of the stock."""
+    return key if key == "stock" else f"account:{key}"
+
+
 def deploy(random, version):
     """Models with the same names in all deployments, but other initial states, functions and captured values."""
     initial = random.choice([0, 10])
     fees = {"moved": random.choice([0, 1])}
     is_generous = random.random() < 0.3
 
-    def amount_of(event, tag):
+    def amount_of(event, key):
         """The plain folds, and clients without declarations, get JSON of the first version."""
-        return event.data["amounts"][tag] if isinstance(event.data, dict) else event.data.amounts[tag] // version
+        return event.data["amounts"][key] if isinstance(event.data, dict) else event.data.amounts[key] // version
 
-    def account(tag):
+    def account(key):
         def generous(cents, event):
-            return cents + amount_of(event, tag) + 1
+            return cents + amount_of(event, key) + 1
 
         def strict(cents, event):
-            return cents + amount_of(event, tag) - fees[event.type]
+            return cents + amount_of(event, key) - fees[event.type]
 
         apply = generous if is_generous else strict
-        return Fold(Model("account", [{"tags": [tag]}], initial, apply), tag, initial, apply)
+        return Fold(Model("account", [{"tags": [tag_of(key)]}], initial, apply), key, initial, apply)
 
     def restock(left, event):
         return left + amount_of(event, "stock")
@@ -123,7 +128,8 @@ class World:
         self.store = MemoryStore()
         # The accounts begin with a history of several pages.
         amounts = [self.random.randint(-20, 20) for _ in range(EARLIER_EVENTS)]
-        self.log = [Event("moved", ["a", "b"], {"call": None, "amounts": {"a": one, "b": -one}}) for one in amounts]
+        tags = [tag_of("a"), tag_of("b")]
+        self.log = [Event("moved", tags, {"call": None, "amounts": {"a": one, "b": -one}}) for one in amounts]
         operator = EventStream(self.store, BASIN, "events")
         operator.set_up()
         operator.append(self.log)
@@ -176,7 +182,9 @@ class World:
 
         def change(kind, **amounts):
             return Event(
-                kind, [*amounts, f"call:{number}"], {"call": number, "amounts": None if is_poison else amounts}
+                kind,
+                [*map(tag_of, amounts), f"call:{number}"],
+                {"call": number, "amounts": None if is_poison else amounts},
             )
 
         cents = self.random.randint(-20, 20)
@@ -248,7 +256,7 @@ class World:
             call.copies = (1,)
             if "input" in options:
                 self.tasks.append(asyncio.create_task(self.repeat(call, options, appended.first)))
-                self.tasks.append(asyncio.create_task(self.send_for_other_entity(call, options)))
+                self.tasks.append(asyncio.create_task(self.send_with_other_events(call, options, appended.first)))
         else:
             has_existed = any(self.states(call, moment) == seen[-1] for moment in self.moments_of(call))
             self.check(has_existed, f"call {number} is refused on {seen[-1]}, which has not existed during it")
@@ -256,36 +264,42 @@ class World:
     async def repeat(self, call, options, position):
         """Another deployment sends the same command, or another one with its id, whose decision has no events."""
         change = self.random.choice([{}, {}, {"command_name": "other"}, {"input": []}])
-        tags = [fold.tag for fold in call.folds]
-        outcome = await self.send_again(tags, [] if change else [call.event], options | change)
+        keys = [fold.key for fold in call.folds]
+        outcome = await self.send_again(keys, [] if change else [call.event], options | change)
         may_fail = outcome != "id_in_use" or change
         is_right = not change and outcome == position if isinstance(outcome, int) else may_fail
         self.check(is_right, f"call {options['command_id']} is sent again with {change}, and gets {outcome}")
 
-    async def send_for_other_entity(self, call, options):
-        """Another caller sends the same id, name and input, but has the entity `c` in the place of one of the call's.
+    async def send_with_other_events(self, call: Call, options: dict, position: int) -> None:
+        """Sends the same id, name and input with random models.
 
-        The other models are shared, and the stock has a query by type, which is the same for both callers.
+        The event has a new id among its tags, other data, and perhaps other accounts. Only those accounts count, and
+        only if the call reads one that the stored event lacks.
         """
-        replaced = self.random.choice(call.folds).tag
-        tags = [fold.tag for fold in call.folds if fold.tag != replaced]
-        reads_only_shared = tags and replaced in call.event.tags and self.chance(0.5)
-        if not reads_only_shared:
-            tags.append("stock" if replaced == "stock" else "c")
-        data = call.event.data | {"amounts": call.event.data["amounts"] | {"c": 1}}
-        event = replace(call.event, tags=["c" if tag == replaced else tag for tag in call.event.tags], data=data)
-        outcome = await self.send_again(tags, [event], options)
-        fact = f"call {options['command_id']} for c instead of {replaced} gets {outcome}"
-        self.check(not isinstance(outcome, int), fact)
 
-    async def send_again(self, tags, events, options):
-        """A new deployment decides on the models of these tags. Returns the first position, or the code of an error."""
+        def some_accounts() -> list[str]:
+            return [key for key in ["a", "b", "c"] if self.chance(0.5)]
+
+        stored = [key for key in call.event.data["amounts"] if key != "stock"]
+        read = some_accounts()
+        written = stored if self.chance(0.5) else some_accounts()
+        must_decide = stored and any(key not in stored for key in read)
+        event = replace(call.event, tags=[*map(tag_of, written), "call:new"], data=call.event.data | {"amounts": {}})
+        outcome = await self.send_again(["stock", *read], [event] if must_decide else [], options)
+        is_retry = not must_decide or written == stored
+        # An erasure removes the hash of the input.
+        may_fail = outcome != "id_in_use" or not is_retry or position in self.moments[-1].erased
+        is_right = is_retry and outcome == position if isinstance(outcome, int) else may_fail
+        self.check(is_right, f"call {options['command_id']} gets {outcome} with {stored=}, {read=}, {written=}")
+
+    async def send_again(self, keys, events, options):
+        """A new deployment decides on the models of these keys. Returns the first position, or the code of an error."""
         await asyncio.sleep(self.random.uniform(0, 0.5))
         stream, folds, version, _ = self.open()
-        models = {fold.tag: fold.model for fold in folds} | {"c": Model("c", [{"tags": ["c"]}], 0, max)}
+        models = {fold.key: fold.model for fold in folds} | {"c": Model("c", [{"tags": [tag_of("c")]}], 0, max)}
         decided = [replace(event, data=rescaled(1, version)(event.data)) for event in events]
         try:
-            appended = await self.perform(stream.decide, [models[tag] for tag in tags], lambda *_: decided, **options)
+            appended = await self.perform(stream.decide, [models[key] for key in keys], lambda *_: decided, **options)
         except LeatError as error:
             return error.code
         return appended.first
@@ -342,9 +356,9 @@ class World:
 
     def states(self, call, moment):
         states = []
-        for _, tag, state, apply in call.folds:
+        for _, key, state, apply in call.folds:
             for position, event in enumerate(self.log[: moment.tail]):
-                if tag in event.tags and position not in moment.erased and event.data["amounts"]:
+                if tag_of(key) in event.tags and position not in moment.erased and event.data["amounts"]:
                     state = apply(state, event)
             states.append(state)
         return states

@@ -15,7 +15,8 @@ from leat_events import Event, LeatError, Model, capacity
 from leat_events.events.due_time import moment_of
 from leat_events.http.api import Api
 
-SCENARIOS = json.loads(Path(__file__).parents[2].joinpath("scenarios/models.json").read_text("utf-8"))
+FILES = [Path(__file__).parents[2] / "scenarios" / name for name in ["models.json", "retries.json"]]
+SCENARIOS = [scenario for file in FILES for scenario in json.loads(file.read_text("utf-8"))]
 EXPECTATIONS = {"is", "outcome", "saw", "error", "requests", "received", "data", "tags"}
 KINDS_OF_REQUESTS = {"GET": "reads", "POST": "appends", "PUT": "saves"}
 

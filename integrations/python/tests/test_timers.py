@@ -58,13 +58,10 @@ class Retries(TestCase):
 
     def outcome_of(self, kind, seconds):
         with patch("logging.Logger.warning") as warn:
-            try:
-                self.send(kind, seconds)
-            except LeatError as error:
-                return error.code
+            self.send(kind, seconds)
         return "warning" if warn.called else "duplicate"
 
-    def test_another_due_time_is_a_duplicate_a_warning_or_a_conflict_by_the_clock_of_the_store(self):
+    def test_another_due_time_is_a_duplicate_with_or_without_a_warning_by_the_clock_of_the_store(self):
         for vector, kind in product(DUE_TIMES, ["append", "command"]):
             self.open()
             self.send(kind, vector["stored"])
@@ -72,7 +69,7 @@ class Retries(TestCase):
             outcomes = [self.outcome_of(kind, vector["new"]) for _ in range(2)]
             self.assertEqual((outcomes, len(times_in(self.stream))), ([vector["outcome"]] * 2, 1), (kind, vector))
 
-    def test_a_series_of_timers_with_one_id_fails_or_warns_also_when_the_store_delivers_it_late(self):
+    def test_a_series_of_timers_with_one_id_warns_also_when_the_store_delivers_it_late(self):
         self.open(events=event_type("set", Alarm))
         with_input = {"command_name": "plan", "input": {}}
         self.stream.subscribe("series", url=URL, when="due")
@@ -84,13 +81,15 @@ class Retries(TestCase):
 
         def plan_next(*_):
             for kind in ["append", "command"]:
-                self.assertRaisesRegex(LeatError, "Z, and the new one is .*Z. .* id of its own", self.send, kind, 120)
+                self.send(kind, 120)
             self.send("with input", 120, **with_input)
 
         self.store.advance(24 * HOUR)
         with self.assertLogs("leat_events") as logs:
             self.store.deliver("series", plan_next)
-        self.assertRegex(logs.output[0], "sets no new one")
+        for warning in logs.output[:2]:
+            self.assertRegex(warning, "Z, and the new one is .*Z. .* id of its own")
+        self.assertRegex(logs.output[2], "sets no new one")
 
 
 class Fields(ClientCase):

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { defineEvents, EventStream } from "leat-events";
 import type { DecideOptions, Model } from "leat-events";
 import { withShortPages } from "./pages.js";
 import { added, lose, MINE, numbers, range, refuse, setUp, TAG } from "./support.js";
@@ -74,18 +75,34 @@ test("with another input, name or key, or with none, the events are compared", a
   }
 });
 
-test("a tag that the call does not name is compared, and other data then gives a warning", async (context) => {
+test("a call that reads another entity must decide the stored one, and its error names the prefix", async (context) => {
   const { stream } = await setUp();
   const warn = context.mock.method(console, "warn", () => {});
   const join = (student: string, data: number) => () => [{ type: "added" as const, tags: [TAG, student], data }];
-  const first = await stream.decide(sum, join("ann", 1), ORDER);
-  for (const subject of [sum, MINE] as (typeof sum)[]) {
-    await assert.rejects(stream.decide(subject, join("bob", 1), ORDER), { code: "id_in_use" });
-    assert.deepEqual([await stream.decide(subject, join("ann", 1), ORDER), warn.mock.callCount()], [first, 0]);
-    assert.deepEqual(await stream.decide(subject, join("ann", 2), ORDER), first);
-    assert.match(warn.mock.calls[0]?.arguments[0], /"c1" .* but other data/);
-    warn.mock.resetCalls();
+  const first = await stream.decide(sum, join("student:ann", 1), ORDER);
+  const query = [{ tags: ["student:bob"] }];
+  const refusal = { code: "id_in_use", message: /reads another "student:" tag/ };
+  for (const subject of [{ ...sum, query }, query] as (typeof sum)[]) {
+    await assert.rejects(stream.decide(subject, join("student:bob", 1), ORDER), refusal);
+    await assert.rejects(
+      stream.decide(subject, () => assert.fail("the course is full"), ORDER),
+      refusal,
+    );
+    assert.deepEqual(await stream.decide(subject, join("student:ann", 2), ORDER), first);
   }
+  assert.equal(warn.mock.callCount(), 0);
+});
+
+test("a retry with an input is a duplicate in a release that tags a further entity", async () => {
+  const { options } = await setUp();
+  const pay = (order: number, further: string[]) => {
+    const events = defineEvents({ paid: { tags: (data) => [`order:${data.order}`, ...further] } });
+    const stream = new EventStream({ ...options, events });
+    return stream.decide([{ tags: ["order:any"] }], () => [{ type: "paid", data: { order } }], ORDER);
+  };
+  const first = await pay(1, []);
+  assert.deepEqual(await pay(1, ["order:any"]), first);
+  await assert.rejects(pay(2, ["order:any"]), { code: "id_in_use" });
 });
 
 test("the hash counts until the last event of its command is erased", async () => {
@@ -158,19 +175,4 @@ test("up to eight reads share a request, go alone after a failure, and stay so i
     assert.deepEqual(numbers(await stream.read()), [1, 11]);
     assert.deepEqual(sent, { together, alone: fail ? 20 : 0 });
   }
-});
-
-test("a retry succeeds if its decision makes up an id, but not for another caller", async (t) => {
-  const warn = t.mock.method(console, "warn", () => {});
-  const { stream } = await setUp();
-  let orders = 0;
-  const order = (buyer: string, kind = "order") =>
-    stream.decide(sum, () => [{ type: "added", tags: [TAG, `buyer:${buyer}`, `${kind}:${orders++}`], data: 1 }], ORDER);
-  const stored = await order("ann");
-  const again = await order("ann");
-  assert.deepEqual([again?.isRepeat, again?.first], [true, stored?.first]);
-  await assert.rejects(order("bob"), { code: "id_in_use" });
-  await assert.rejects(order("ann", "guest"), { code: "id_in_use" });
-  const warnings = warn.mock.calls.filter((call) => String(call.arguments[0]).includes("makes up other tags"));
-  assert.equal(warnings.length, 1);
 });

@@ -54,16 +54,21 @@ type Call = Plan & {
   outcome?: "stored" | "not stored" | "unknown";
 };
 
+/** The tag of an account, or of the stock. */
+function tagOf(key: string): string {
+  return key === "stock" ? key : `account:${key}`;
+}
+
 /** Models with the same names in all deployments, but other initial states, functions and captured values. */
 function deploy(simulation: Simulation): Models {
   const [initial, fee, isGenerous] = [10 * simulation.below(2), simulation.below(2), simulation.chance(0.3)];
-  const account = (tag: string): Model<number, Change> => ({
+  const account = (key: string): Model<number, Change> => ({
     name: "account",
-    query: [{ tags: [tag] }],
+    query: [{ tags: [tagOf(key)] }],
     initial,
     apply: isGenerous
-      ? (cents, { data }) => cents + data.amounts![tag]! + 1
-      : (cents, { data }) => cents + data.amounts![tag]! - fee,
+      ? (cents, { data }) => cents + data.amounts![key]! + 1
+      : (cents, { data }) => cents + data.amounts![key]! - fee,
   });
   const uses = { types: ["ordered" as const] };
   const stock: Model<number, Change> = {
@@ -73,7 +78,7 @@ function deploy(simulation: Simulation): Models {
     apply: (left, { data }) => left + data.amounts!.stock!,
     counts: { uses, left: (left) => left },
   };
-  return { a: account("a"), b: account("b"), stock };
+  return { a: account("a"), b: account("b"), c: account("c"), stock };
 }
 
 function scaled(data: Change["data"], factor: number): Change["data"] {
@@ -151,7 +156,7 @@ class World {
     for (const position of range(EARLIER_EVENTS)) {
       const cents = this.#simulation.below(41) - 20;
       const data = { call: -1 - position, amounts: { a: cents, b: -cents } };
-      const event = { type: "moved" as const, tags: ["a", "b", `call:${data.call}`], data };
+      const event = { type: "moved" as const, tags: [tagOf("a"), tagOf("b"), `call:${data.call}`], data };
       await this.#operator.append([event]);
       this.#log.push({ ...event, position, timestamp: 0 });
     }
@@ -173,7 +178,7 @@ class World {
     const isPoison = simulation.chance(0.03);
     const change = (type: Change["type"], amounts: States): NewEvent<Change>[] => {
       const data = { call, amounts: isPoison ? undefined : amounts };
-      return [{ type, tags: [...Object.keys(amounts), `call:${call}`], data }];
+      return [{ type, tags: [...Object.keys(amounts).map(tagOf), `call:${call}`], data }];
     };
     const cents = simulation.below(41) - 20;
     const units = simulation.chance(0.3) ? 3 : 1;
@@ -237,7 +242,7 @@ class World {
     call.outcome = appended ? "stored" : "not stored";
     if (appended && withInput) {
       simulation.after(simulation.below(500), () => this.#repeat(call, withInput, appended.first));
-      simulation.after(simulation.below(500), () => this.#sendForOtherEntity(call, withInput));
+      simulation.after(simulation.below(500), () => this.#sendWithOtherEvents(call, withInput, appended.first));
     }
     if (appended) return;
     const hasExisted = this.#momentsOf(call).some((moment) => isDeepStrictEqual(this.#fold(call.models, moment), seen));
@@ -256,23 +261,27 @@ class World {
   }
 
   /**
-   * Another caller sends the same id, name and input, but has the entity `c` in the place of one of the call's. The
-   * other models are shared, and a query by type is the same for both callers.
+   * Sends the same id, name and input with random models. The event has a new id among its tags, other data, and
+   * perhaps other accounts. Only those accounts count, and only if the call reads one that the stored event lacks.
    */
-  async #sendForOtherEntity(call: Call, options: DecideOptions): Promise<void> {
+  async #sendWithOtherEvents(call: Call, options: DecideOptions, position: number): Promise<void> {
+    const simulation = this.#simulation;
     const client = this.#open();
-    const keys = Object.keys(call.models);
-    const replaced = keys[this.#simulation.below(keys.length)]!;
-    const rename = (tags: readonly string[] = []) => tags.map((tag) => (tag === replaced ? "c" : tag));
-    const event = call.events[0]!;
-    const data = { ...event.data, amounts: { ...event.data.amounts, c: 1 } };
-    const readsOnlyShared = keys.length > 1 && event.tags!.includes(replaced) && this.#simulation.chance(0.5);
-    const models = keys
-      .filter((key) => !readsOnlyShared || key !== replaced)
-      .map((key) => client.models[key]!)
-      .map((model) => ({ ...model, query: model.query.map((item) => ({ ...item, tags: rename(item.tags) })) }));
-    const outcome = await this.#sendAgain(client, models, [{ ...event, tags: rename(event.tags), data }], options);
-    this.#check(typeof outcome === "string", `call ${options.commandId} for c instead of ${replaced} gets ${outcome}`);
+    const someAccounts = () => ["a", "b", "c"].filter(() => simulation.chance(0.5));
+    const { type, data } = call.events[0]!;
+    const stored = Object.keys(data.amounts!).filter((key) => key !== "stock");
+    const read = someAccounts();
+    const written = simulation.chance(0.5) ? stored : someAccounts();
+    const mustDecide = stored.length > 0 && read.some((key) => !stored.includes(key));
+    const event = { type, tags: [...written.map(tagOf), "call:new"], data: { ...data, amounts: {} } };
+    const models = ["stock", ...read].map((key) => client.models[key]!);
+    const outcome = await this.#sendAgain(client, models, mustDecide ? [event] : [], options);
+    const isRetry = !mustDecide || isDeepStrictEqual(written, stored);
+    // An erasure removes the hash of the input.
+    const mayBeRefused = !isRetry || this.#moments.at(-1)!.erased.has(position);
+    const isRight =
+      typeof outcome === "string" ? outcome !== "id_in_use" || mayBeRefused : isRetry && outcome === position;
+    this.#check(isRight, `call ${options.commandId} gets ${outcome} with ${JSON.stringify({ stored, read, written })}`);
   }
 
   /** Decides on the models, or on their queries. Returns the first position, or the code of the error. */
@@ -341,7 +350,7 @@ class World {
   #fold(models: Models, { tail, erased }: Moment): States {
     const events = this.#log.slice(0, tail).filter(({ position, data }) => !erased.has(position) && data.amounts);
     const stateOf = (key: string, { initial, apply }: Models[string]) =>
-      events.filter(({ tags }) => tags.includes(key)).reduce(apply, initial);
+      events.filter(({ tags }) => tags.includes(tagOf(key))).reduce(apply, initial);
     return Object.fromEntries(Object.entries(models).map(([key, model]) => [key, stateOf(key, model)]));
   }
 

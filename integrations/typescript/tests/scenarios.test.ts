@@ -191,8 +191,10 @@ async function play(scenario: Scenario): Promise<void> {
   await run(scenario.steps);
 }
 
-const file = new URL("../../../scenarios/models.json", import.meta.url);
-const scenarios: Scenario[] = JSON.parse(readFileSync(file, "utf8"));
+const scenarios = ["models", "retries"].flatMap((name): Scenario[] => {
+  const file = new URL(`../../../scenarios/${name}.json`, import.meta.url);
+  return JSON.parse(readFileSync(file, "utf8"));
+});
 for (const scenario of scenarios) {
   const needsLeat = scenario.steps.some((step) => step.do === "trim");
   (needsLeat ? testOfLeat : test)(scenario.name, (context) => {

@@ -89,7 +89,7 @@ test("a repeat keeps the first time, and a model gets that time also on trial", 
   assert.equal(await stream.state(model), 2 * LATER_MS);
 });
 
-test("another due time is a duplicate, a warning or a conflict, by the clock of the store", async (context) => {
+test("another due time is a duplicate, with or without a warning, by the clock of the store", async (context) => {
   type Vector = { stored: number | null; now: number; new: number | null; outcome: string };
   const file = new URL("../../../scenarios/vectors/due-times.json", import.meta.url);
   const warn = context.mock.method(console, "warn", () => {});
@@ -118,7 +118,7 @@ test("another due time is a duplicate, a warning or a conflict, by the clock of 
   }
 });
 
-test("a series of timers with one id fails or warns, also when the store delivers it late", async (context) => {
+test("a series of timers with one id warns, also when the store delivers it late", async (context) => {
   const warn = context.mock.method(console, "warn", () => {});
   const { store, inHours, subscribe } = inMemory();
   const stream = store.open({ events: defineEvents({ added: {} }) });
@@ -132,13 +132,16 @@ test("a series of timers with one id fails or warns, also when the store deliver
   assert.deepEqual([(await plan(2, withInput))?.isRepeat, warn.mock.callCount()], [true, 0]);
   store.advance(24 * HOUR_MS);
   await store.deliver(async () => {
-    const failure = { code: "id_in_use", message: /:\d\dZ, and the new one is .*Z\. .* an id of its own/ };
-    await assert.rejects(stream.append([{ ...inHours(2), id: "series" }]), failure);
-    await assert.rejects(plan(2, { commandId: "without" }), failure);
+    await stream.append([{ ...inHours(2), id: "series" }]);
+    await plan(2, { commandId: "without" });
     await plan(2, withInput);
     return new Response();
   });
-  assert.match(warn.mock.calls[0]?.arguments[0], /sets no new one/);
+  const [ofAppend, ofCommand, ofInput] = warn.mock.calls.map((call) => call.arguments[0]);
+  for (const warning of [ofAppend, ofCommand]) {
+    assert.match(warning, /:\d\dZ, and the new one is .*Z\. .* an id of its own/);
+  }
+  assert.match(ofInput, /sets no new one/);
 });
 
 test("a declaration gives a time to an event that has none", async () => {

@@ -196,7 +196,7 @@ pub(super) fn appended(
 fn other_due_time_warning(position: u64) -> String {
     format!(
         "the append at position {position} has the same ids and data, but another `due_at`; this request counts as its retry, \
-         so the stored time stays: to set another timer, use another id"
+         so the stored time stays: to set another timer, such as the next one of a series, use another id"
     )
 }
 

@@ -465,11 +465,6 @@ impl Check<'_> {
         if unmatched.next().is_some() {
             return in_use;
         }
-        if due_times == DueComparison::OtherTimer {
-            return Ok(CheckOutcome::Declined(Declined::OtherTimer {
-                position: first,
-            }));
-        }
         Ok(CheckOutcome::Repeat(Appended {
             first,
             last,

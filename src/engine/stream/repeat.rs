@@ -5,7 +5,7 @@
 //! never stored.
 //!
 //! Metadata does not count, because a client that builds its request again may put another time or trace id there. Due times
-//! may differ within the limits of [`DueComparison`].
+//! do not count either, and [`DueComparison`] says which differences get a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 

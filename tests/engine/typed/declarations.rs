@@ -276,6 +276,40 @@ async fn a_retry_in_a_release_with_other_tags_and_a_new_default_is_a_duplicate()
 }
 
 #[tokio::test]
+async fn a_retry_with_an_input_is_a_duplicate_in_a_release_that_tags_a_further_entity() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    enum Later {
+        Paid { order: u64 },
+    }
+    impl DomainEvent for Later {
+        fn tags(&self) -> Vec<String> {
+            let Self::Paid { order } = self;
+            vec![format!("order:{order}"), "order:any".to_owned()]
+        }
+    }
+    let leat = Leat::open("memory:").await.unwrap();
+    let input = leat::CommandInput::new("pay", 1).unwrap();
+    let decide = |_: &u64| Ok::<_, Infallible>(vec![paid(1)]);
+    let shop = shop_in(&leat).await;
+    shop.decide_with_input("c", &input, &payments(), decide)
+        .await
+        .unwrap();
+
+    let later = EventStream::<Later>::new(&leat, BASIN, "shop").unwrap();
+    let model = EventModel::capacity(QueryItem::tag("order:any"), 9);
+    let retry = async |order| {
+        let decide = |_: &u64| Ok::<_, Infallible>(vec![Later::Paid { order }]);
+        later.decide_with_input("c", &input, &model, decide).await
+    };
+    assert!(retry(1).await.unwrap().unwrap().is_repeat);
+    assert!(matches!(
+        retry(2).await,
+        Err(CommandError::Failed(EventError::CommandIdInUse { .. }))
+    ));
+}
+
+#[tokio::test]
 async fn typed_calls_can_run_in_a_task_of_their_own() {
     let shop = new_shop().await;
     let task = tokio::spawn(async move {

@@ -45,7 +45,7 @@ async fn a_due_time_is_rounded_up_and_outlives_a_repeat_and_an_erasure() {
 }
 
 #[apply(simulated_test!)]
-async fn a_retry_keeps_the_first_due_time_unless_its_timer_would_be_lost() {
+async fn a_retry_keeps_the_first_due_time_and_warns_if_a_timer_may_be_lost() {
     const HOUR_MS: u64 = 3_600_000;
     let client = server().await;
     let in_hours = |hours: u64| json!(Clock::system().now_ms() + hours * HOUR_MS);
@@ -65,19 +65,20 @@ async fn a_retry_keeps_the_first_due_time_unless_its_timer_would_be_lost() {
     tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
     let retry = append("a", in_hours(1)).await.is(200).json();
     assert_eq!(retry, json!({"first": 0, "last": 1}));
-    for other in [in_hours(0), in_hours(8)] {
-        let warning = append("a", other).await.is(200).json()["warning"].take();
-        assert!(warning.as_str().unwrap().contains("the stored time stays"));
+    let expect_warning = async |id: &str, due_at: Value| {
+        let warning = append(id, due_at).await.is(200).json()["warning"].take();
+        let warning = warning.as_str().unwrap();
+        // The clients tell this warning from that about retention by the name of the field.
+        assert!(warning.contains("`due_at`") && warning.contains("the stored time stays"));
+    };
+    for other in [in_hours(0), in_hours(8), Value::Null] {
+        expect_warning("a", other).await;
     }
-    for (id, due_at) in [("a", Value::Null), ("without", in_hours(1))] {
-        let refused = append(id, due_at).await;
-        refused.refused(409, "id_in_use", "only one of the two requests");
-    }
+    expect_warning("without", in_hours(1)).await;
 
-    // The timer has fired, and its reaction sets the next one.
+    // The timer has fired, and the reaction that has set it is retried.
     tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
-    let next = append("a", in_hours(1)).await;
-    next.refused(409, "id_in_use", "each timer of a series its own id");
+    expect_warning("a", in_hours(1)).await;
     assert_eq!(append("a", first).await.is(200).json(), retry);
     assert_eq!(page(&client, "").await["events"], stored);
 }

@@ -155,7 +155,7 @@ class Command:
         answers = await self._routes.first_pages(reads, self._waited, max_age_ms)
         searched = answers.pop(0) if self._id else None
         plans = [plan._replace(answer=answer) for plan, answer in zip(plans, answers, strict=True)]
-        if self._id and (searched or self._id.input):
+        if self._id and (searched or self._id.input_hash):
             search = await self._id.search(waited=self._waited, max_age_ms=max_age_ms, answer=searched)
             states = [] if search.earlier else [await self._states.run(plan) for plan in plans]
             return states, search
@@ -236,7 +236,7 @@ class Command:
         """Handles a command whose id is already stored.
 
         It returns the stored positions for a duplicate, and fails with `id_in_use` otherwise. If the input does not
-        settle that, the decision runs on the states from before the stored command, and the events are compared.
+        settle that, the decision runs on the states from before the stored command.
         """
         assert self._id, "only a command with an id searches"
         earlier = EarlierCommand(self._routes, self._id, search, self._query)
@@ -246,11 +246,9 @@ class Command:
         states = [await self._states.read(identity, bounds) for identity in self._identities]
         self._check_one_history(states, [search.cursor])
         try:
-            decided: Sequence[Event] = await self._call_decision(states)
-            if earlier.may_have_random_tags(decided):
-                decided = earlier.with_stored_random_tags(decided, await self._call_decision(states))
+            decided = await self._call_decision(states)
         except Exception as refusal:
-            raise earlier.other_events() from refusal
+            raise earlier.other_command() from refusal
         return earlier.confirm(decided)
 
     async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Appended:

@@ -2,13 +2,12 @@
 
 import hashlib
 import hmac
-import json
 import math
 from base64 import urlsafe_b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from enum import Enum
 from types import EllipsisType
-from typing import Any, NamedTuple
+from typing import Any
 
 from ..events.conversion import changed_path, conversion_for_class
 from ..http.api import compact
@@ -19,15 +18,7 @@ INTEGER_MAX = 2**53 - 1
 PLAIN_EXPONENTS = range(-6, 21)
 
 
-class Input(NamedTuple):
-    """What a command keeps of its input."""
-
-    hash: str
-    tags: frozenset[str]
-    """The tags that its fields name, such as `order:7` for `{"order": 7}`."""
-
-
-def input_of_call(command_id: str | None, name: str | None, given: object, key: str | EllipsisType) -> Input | None:
+def hash_input(command_id: str | None, name: str | None, given: object, key: str | EllipsisType) -> str | None:
     """Returns `None` for a command without an input. No error quotes the input, which can have personal data."""
     if given is None:
         if name is None and key is ...:
@@ -51,19 +42,7 @@ def input_of_call(command_id: str | None, name: str | None, given: object, key: 
     except ValueError as error:
         raise TypeError(f"{fact}: {error}") from None
     digest = hmac.digest(key.encode(), text, "sha256") if isinstance(key, str) else hashlib.sha256(text).digest()
-    return Input(urlsafe_b64encode(digest).decode().rstrip("="), frozenset(tags_in(json.loads(text))))
-
-
-def tags_in(value: object, field: str | None = None) -> Iterator[str]:
-    """Yields `field:value` for each string and integer in a field, at any depth."""
-    if isinstance(value, list):
-        for item in value:
-            yield from tags_in(item, field)
-    elif isinstance(value, dict):
-        for name, inner in value.items():
-            yield from tags_in(inner, name)
-    elif field is not None and type(value) in (str, int):
-        yield f"{field}:{value}"
+    return urlsafe_b64encode(digest).decode().rstrip("=")
 
 
 def canonical(value: object) -> str:

@@ -5,10 +5,10 @@ or it would be dropped silently. The events of a command carry its id as a tag, 
 tag is also in the append condition, so of two concurrent attempts only one commits, and the other finds its events
 after the conflict.
 
-The general test is to decide on the states from before the stored command, and to compare the events. An equal hash of
-the input spares that fold. But two callers can send the same id and input, each for an entity that comes from their
-login. So the hash suffices only if the call also names exactly the tags of the stored events. See "Repeats" in
-docs/design/clients.md.
+A call with the same hash of its input is a retry. But two callers can send the same id and input, each for an entity
+that comes from their login. So if the call reads another entity than the stored events have, its decision must yield
+the stored one. Without an equal hash, the decision must yield the stored events. In both cases, it runs on the states
+from before the stored command. See "Repeats" in docs/design/clients.md.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,11 +19,10 @@ from ..common.types import START, Appended, Cursor, Event, Query, QueryItem, Sto
 from ..errors import LeatError
 from ..events.command_tag import COMMAND_PREFIX, INPUT_HASH, with_command_tag
 from ..events.declared_type import StoredName
-from ..events.due_time import compare_due_times, describe_due_time, due_ms_in, has_other_due_time
+from ..events.due_time import describe_due_time, due_ms_in, due_time_warning, has_other_due_time
 from ..events.event_json import decode_event, is_same_event
 from ..events.routes import FirstRead, Routes, cursor_of
 from ..http.api import Json
-from .input_hash import Input
 
 InputMatch = Literal["same", "other", "unknown"]
 
@@ -42,17 +41,17 @@ class CommandId:
     The id of an event would not do: Leat looks for it only after the cursor, and a later call has a later cursor.
     """
 
-    def __init__(self, routes: Routes, command_id: str, given: Input | None) -> None:
+    def __init__(self, routes: Routes, command_id: str, input_hash: str | None) -> None:
         self._routes = routes
         self.id = command_id
         self.tag = COMMAND_PREFIX + command_id
         self.item: QueryItem = {"tags": [self.tag]}
         self.first_read = FirstRead([self.item], START)
-        self.input = given
+        self.input_hash = input_hash
 
     def tagged(self, event: Event) -> Event:
-        if self.input:
-            event = replace(event, metadata={**event.metadata, INPUT_HASH: self.input.hash})
+        if self.input_hash:
+            event = replace(event, metadata={**event.metadata, INPUT_HASH: self.input_hash})
         return with_command_tag(event, self.tag)
 
     async def search(
@@ -76,9 +75,9 @@ class CommandId:
     def _compare_input(self, earlier: Sequence[Json]) -> InputMatch:
         # An erasure removes the hash with the other metadata.
         hashes = {found.get("metadata", {}).get(INPUT_HASH) for found in earlier if not found.get("erased")}
-        if not self.input or not any(hashes):
+        if not self.input_hash or not any(hashes):
             return "unknown"
-        return "same" if hashes == {self.input.hash} else "other"
+        return "same" if hashes == {self.input_hash} else "other"
 
 
 class EarlierCommand:
@@ -91,61 +90,39 @@ class EarlierCommand:
         self._input = search.input
         self._positions = Appended(self._stored[0].position, self._stored[-1].position, is_repeat=True)
         # An erasure keeps the tags.
-        stored_tags = {tag for event in self._stored for tag in event.tags} - {command_id.tag}
-        query_tags = {tag for item in query for tag in item.get("tags", ())}
-        input_tags = command_id.input.tags if command_id.input else frozenset()
-        named = query_tags | input_tags
-        # The call names a tag of the stored events, and reads no entity that those lack.
-        has_same_entities = not stored_tags.isdisjoint(named) and query_tags <= stored_tags | input_tags
-        self._is_same_request = self._input == "same" and has_same_entities
-        self._names_all_tags = stored_tags <= named
-        self._may_be_other_participant = may_be_other_participant(stored_tags, query_tags, input_tags)
+        stored = self._entities_in(event.tags for event in self._stored)
+        read = self._entities_in(item.get("tags", ()) for item in query)
+        # This has `account:` if the call reads `account:bob`, and the stored events have only other accounts.
+        self._compared_prefixes = set(map(prefix_of, read - stored)) & set(map(prefix_of, stored))
 
     def recognise(self) -> Appended | None:
-        """Returns the stored positions if the input and the tags prove a duplicate, without running the decision."""
-        if not (self._is_same_request and self._names_all_tags) or self._may_be_other_participant:
+        """Returns the stored positions if the call is a retry that needs no decision."""
+        if self._input != "same" or self._compared_prefixes:
             return None
         self._warn_about_fired_timer()
         return self._positions
 
-    def may_have_random_tags(self, decided: Sequence[Event]) -> bool:
-        """Whether a second run of the decision could show that this call is a retry, although its tags differ."""
-        return self._is_same_request and len(decided) == len(self._stored) and not self._differ_only_in_data(decided)
-
-    def with_stored_random_tags(self, decided: Sequence[Event], again: Sequence[Event]) -> Sequence[Event]:
-        """Gives the decided events the stored tags, where they differ only in tags that change in a second run.
-
-        The decision makes up such a tag, as with a random id. The stored tag must be of the same kind.
-        """
-        if len(again) != len(decided):
-            return decided
-        events = []
-        for event, second, stored in zip(decided, again, self._stored, strict=True):
-            tags, stored_tags = set(event.tags), set(stored.tags)
-            has_same_kinds = len(tags) == len(stored_tags) and sorted(kinds_of(tags)) == sorted(kinds_of(stored_tags))
-            fits = has_same_kinds and tags & set(second.tags) <= stored_tags
-            events.append(replace(event, tags=stored.tags) if fits else event)
-        if self._differ_only_in_data(events):
-            advice = "The stored tags stay, so derive new ids from the command"
-            self._warn(f"This call counts as a retry, although its decision makes up other tags in each run. {advice}")
-        return events
-
     def confirm(self, decided: Sequence[Event]) -> Appended:
-        """Returns the stored positions if the decision has the same events, and fails with `id_in_use` otherwise."""
-        if not self._are_same(decided, self._stored):
-            if not (self._is_same_request and self._differ_only_in_data(decided)):
-                raise self.other_events()
-            advice = "If it is another command, give it another id, or put all that tells it apart into the input"
-            self._warn(f"This call has the same input and tags, but other data, which is not stored. {advice}")
+        """Returns the stored positions if the decision shows a retry, and fails with `id_in_use` otherwise."""
+        is_retry = self._input == "same" and self._compared_tags(decided) == self._compared_tags(self._stored)
+        # Equal events count with any input, because another release may declare other tags for them.
+        if not is_retry and not self._has_stored_events(decided):
+            raise self.other_command()
         if self._input == "same":
             self._warn_about_fired_timer()
         else:
             self._check_due_times(decided)
         return self._positions
 
-    def other_events(self) -> LeatError:
-        lacks_hash = self._id.input and self._input != "same"
-        hint = " Those events have no hash of this command_name, input and input_key." if lacks_hash else ""
+    def other_command(self) -> LeatError:
+        if self._input == "same":
+            prefixes = " and ".join(map(repr, sorted(self._compared_prefixes)))
+            return self._in_use(
+                f"This call has the same input, but reads another {prefixes} tag, and does not decide the stored ones. "
+                "Another caller needs another id. If this is a retry, its events are stored. Keep the id, and derive "
+                "such tags from the request"
+            )
+        hint = " Those events have no hash of this command_name, input and input_key." if self._id.input_hash else ""
         return self._in_use(
             f"This call does not decide the same.{hint} Another command needs another id. If this is a repeat, its "
             "events are stored. Keep the id, and keep the time and random values out of the tags and data of its events"
@@ -154,11 +131,8 @@ class EarlierCommand:
     def _check_due_times(self, decided: Sequence[Event]) -> None:
         if self._input == "other" and has_other_due_time(decided, self._stored):
             raise self._in_use("This call has another input and another due time. Another command needs another id")
-        difference = compare_due_times(decided, self._stored, self._routes.api.store_time_ms)
-        if difference and difference.kind == "conflict":
-            raise self._in_use(f"This call cannot count as a retry, because {difference.message}")
-        if difference:
-            self._warn(f"This call counts as a retry, although {difference.message}")
+        if warning := due_time_warning(decided, self._stored, self._routes.api.store_time_ms):
+            self._warn(f"This call counts as a retry, although {warning}")
 
     def _warn_about_fired_timer(self) -> None:
         """Warns if the stored command's timer has already fired.
@@ -182,13 +156,16 @@ class EarlierCommand:
         place = f"position {self._positions.first} of {self._routes.name!r}"
         return f"The command_id {self._id.id!r} has stored events at {place}."
 
-    def _are_same(self, decided: Sequence[Event], stored: Sequence[StoredEvent]) -> bool:
-        return len(decided) == len(stored) and all(map(self._is_stored_as, decided, stored))
+    def _entities_in(self, tag_lists: Iterable[Iterable[str]]) -> set[str]:
+        """The tags that have a prefix, without that of the command."""
+        return {tag for tags in tag_lists for tag in tags if ":" in tag and tag != self._id.tag}
 
-    def _differ_only_in_data(self, decided: Sequence[Event]) -> bool:
-        without_data = [replace(event, erased=True) for event in self._stored]
-        has_same_tags = [set(event.tags) for event in decided] == [set(event.tags) for event in self._stored]
-        return has_same_tags and self._are_same(decided, without_data)
+    def _compared_tags(self, events: Sequence[Event]) -> set[str]:
+        entities = self._entities_in(event.tags for event in events)
+        return {tag for tag in entities if prefix_of(tag) in self._compared_prefixes}
+
+    def _has_stored_events(self, decided: Sequence[Event]) -> bool:
+        return len(decided) == len(self._stored) and all(map(self._is_stored_as, decided, self._stored))
 
     def _is_stored_as(self, event: Event, stored: StoredEvent) -> bool:
         if isinstance(event.type, StoredName):
@@ -200,27 +177,9 @@ class EarlierCommand:
         return is_same_event(event, stored)
 
 
-def may_be_other_participant(stored_tags: set[str], query_tags: set[str], input_tags: frozenset[str]) -> bool:
-    """Whether a call may come from another entity of the same kind, although it names all stored tags.
-
-    Two members of a group can send one list of its members, and two accounts can send each other the same amount.
-    """
-    if set(kinds_of(stored_tags - query_tags)) & set(kinds_of(query_tags - stored_tags)):
-        return True
-    # Only the input can tell which of two entities has which role.
-    values = set(map(value_of, input_tags))
-    kinds_without_role = kinds_of(tag for tag in stored_tags if value_of(tag) not in values)
-    return len(set(kinds_without_role)) < len(kinds_without_role)
-
-
-def kinds_of(tags: Iterable[str]) -> list[str]:
-    """Returns `account` for `account:7`, and nothing for a tag without a colon."""
-    return [tag.partition(":")[0] for tag in tags if ":" in tag]
-
-
-def value_of(tag: str) -> str:
-    """Returns `7` for `account:7`."""
-    return tag.partition(":")[2]
+def prefix_of(tag: str) -> str:
+    """Returns `account:` for `account:7`."""
+    return tag[: tag.index(":") + 1]
 
 
 def first_append(tagged: Sequence[Json]) -> list[Json]:

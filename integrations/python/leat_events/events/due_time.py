@@ -3,7 +3,6 @@
 import math
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Literal, NamedTuple
 
 from ..common.types import Event, StoredEvent
 
@@ -14,12 +13,6 @@ LATEST = datetime(2200, 1, 1, tzinfo=UTC)
 EXAMPLE = "a datetime with a time zone, such as datetime.now(UTC) + timedelta(days=1)"
 # Allows for the clock of the caller, and for the time that its first request took.
 RETRY_SLACK_MS = 60_000
-
-
-class DueTimeDifference(NamedTuple):
-    kind: Literal["conflict", "warning"]
-    """A conflict fails with `id_in_use`. With a warning, the request is a duplicate that keeps the stored time."""
-    message: str
 
 
 def due_ms_of(moment: datetime, event_type: str) -> int:
@@ -55,30 +48,27 @@ def has_other_due_time(sent: Sequence[Event], stored: Sequence[StoredEvent]) -> 
     return list(map(due_ms_in, sent)) != list(map(due_ms_in, stored))
 
 
-def compare_due_times(sent: Sequence[Event], stored: Sequence[StoredEvent], now_ms: int) -> DueTimeDifference | None:
-    """Compares the due times of a request with those of the stored events that it otherwise repeats, as Leat does."""
-    rounded_ms = rounded_up(now_ms)
-    compared = [compare_due_time(event, earlier, rounded_ms) for event, earlier in zip(sent, stored, strict=True)]
-    differences = [difference for difference in compared if difference]
-    conflicts = [difference for difference in differences if difference.kind == "conflict"]
-    return next(iter(conflicts or differences), None)
+def due_time_warning(sent: Sequence[Event], stored: Sequence[StoredEvent], now_ms: int) -> str | None:
+    """A duplicate keeps the stored due times. This describes the first difference about which Leat would warn."""
+    for event, earlier in zip(sent, stored, strict=True):
+        if not is_same_timer(event, earlier, rounded_up(now_ms)):
+            stored_time = describe_due_time(due_ms_in(earlier))
+            new_time = describe_due_time(due_ms_in(event))
+            return (
+                f"the stored due time is {stored_time}, and the new one is {new_time}. "
+                "The stored time stays. Another timer, such as the next one of a series, needs an id of its own"
+            )
+    return None
 
 
-def compare_due_time(sent: Event, stored: StoredEvent, now_ms: int) -> DueTimeDifference | None:
+def is_same_timer(sent: Event, stored: StoredEvent, now_ms: int) -> bool:
     new_ms = due_ms_in(sent)
     stored_ms = due_ms_in(stored)
     if new_ms == stored_ms:
-        return None
-    fact = f"the stored due time is {describe_due_time(stored_ms)}, and the new one is {describe_due_time(new_ms)}"
+        return True
     if new_ms is None or stored_ms is None:
-        return DueTimeDifference("conflict", fact)
+        return False
     has_fired = stored_ms <= now_ms
-    if has_fired and now_ms < new_ms:
-        effect = "The stored time has passed, and the new timer would never fire"
-        remedy = "The next timer of a series needs an id of its own, and a retry should send the same time"
-        return DueTimeDifference("conflict", f"{fact}. {effect}. {remedy}")
     # A retry that computes `now + 1 h` again is later by at most the age of the stored event.
     age_ms = max(0, rounded_up(now_ms - stored.timestamp))
-    if not has_fired and -RETRY_SLACK_MS <= new_ms - stored_ms <= age_ms + RETRY_SLACK_MS:
-        return None
-    return DueTimeDifference("warning", f"{fact}. The stored time stays")
+    return not has_fired and -RETRY_SLACK_MS <= new_ms - stored_ms <= age_ms + RETRY_SLACK_MS

@@ -10,7 +10,6 @@ stores it at most once. If no attempt settles the outcome, the caller gets an `U
 have begun fails with `erasure_incomplete`.
 """
 
-import json
 import logging
 import math
 import threading
@@ -280,7 +279,7 @@ class Routes:
         """
         place = f"position {error.position} of {self.name!r}"
         fact = f"The event at {place} has the id of the first event, but its append has another stored form"
-        # Only the message of Leat tells whether a due time is the difference.
+        # Leat 0.1.8 also refuses some due times, which only its message tells.
         opening = str(error) if any(event.due_at for event in events) else fact
         message = (
             f"{opening}. If another deployment has written it with another version, name or tag, this call is a "
@@ -311,8 +310,8 @@ class Routes:
         is_repeat = headers.get("leat-repeat") == "true"
         if warning := receipt.get("warning"):
             message = f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}"
-            # Each warning about a duplicate names another due time that was dropped.
-            if is_repeat and any("due_at" in event for event in json.loads(pending.body)["events"]):
+            # Each warning about a due time concerns another request, whose timer may be lost.
+            if is_repeat and "`due_at`" in warning:
                 self.warn(message)
             else:
                 self.warn_once("retention", message)

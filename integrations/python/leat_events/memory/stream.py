@@ -8,7 +8,7 @@ from os import urandom
 from typing import NamedTuple
 
 from ..common.types import Event, Query, StoredEvent
-from ..events.due_time import compare_due_times
+from ..events.due_time import due_time_warning
 from ..events.event_json import encode_event, is_same_event
 from ..events.queries import matches
 from ..events.read import LARGE_PAGE_EVENTS
@@ -201,12 +201,9 @@ class MemoryStream:
         fact = f"the event at position {first.position} has the `id` of the first event"
         if not has_same_ids or not all(map(is_same_event, events, stored)):
             raise RefusalError(409, "id_in_use", f"{fact}, but its append had other events", position=first.position)
-        difference = compare_due_times(events, stored, now_ms)
-        if difference and difference.kind == "conflict":
-            raise RefusalError(409, "id_in_use", f"{fact}, but {difference.message}", position=first.position)
         receipt: Json = {"first": first.position, "last": first.position + len(events) - 1}
-        if difference:
-            receipt["warning"] = f"{fact}, but {difference.message}"
+        if difference := due_time_warning(events, stored, now_ms):
+            receipt["warning"] = f"{fact}, but another `due_at`: {difference}"
         return receipt
 
 

@@ -192,7 +192,7 @@ export class Command {
   /**
    * Handles a command whose id is already stored. It returns the stored positions for a duplicate, and fails with
    * `id_in_use` otherwise. If the input does not settle that, the decision runs on the states from before the stored
-   * command, and the events are compared.
+   * command.
    */
   async #repeat(turn: Turn, earlier: EarlierCommand, cursor: Cursor): Promise<Appended> {
     turn.end();

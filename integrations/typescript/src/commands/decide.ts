@@ -13,7 +13,7 @@ import type { Found } from "../events/found.js";
 import { isModel } from "../models/model.js";
 import { Command } from "./command.js";
 import type { Call, CommandClient } from "./command.js";
-import { inputOfCall } from "./input.js";
+import { hashInput } from "./input.js";
 import { CommandId } from "./repeats.js";
 
 /** `subject` is a query, a model, or an object of models. */
@@ -26,7 +26,7 @@ export async function decide(
   const { writer } = client;
   const { commandId, signal } = options;
   const metadata = writer.metadataOfCall();
-  const hashing = inputOfCall(options);
+  const hashing = hashInput(options);
   const id = commandId === undefined ? undefined : new CommandId(client, commandId, hashing && (await hashing));
   const decideOn = async (input: unknown, query: Query) => {
     const decided = await untilAborted(decision(input as never), signal);
@@ -59,7 +59,7 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
     const answer = reader.page(boundary, known.cursor, options);
     const firstPage = await answer.catch(adviseModel);
     // A repeat with an input does not need the rest of a long read.
-    const search = id?.input && firstPage.has_more ? await id.search({ signal }) : undefined;
+    const search = id?.inputHash && firstPage.has_more ? await id.search({ signal }) : undefined;
     const searched = search?.earlier?.recognise(query);
     if (searched) return searched;
     const { events, cursor } = await readAll(reader, boundary, known.cursor, { ...options, answer }).catch(adviseModel);

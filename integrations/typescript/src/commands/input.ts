@@ -5,15 +5,8 @@ import { describe, isObject } from "../common/json-values.js";
 import type { DecideOptions } from "../common/types.js";
 import { checkInput } from "../events/data.js";
 
-/** What a command keeps of its input. */
-export type Input = {
-  hash: string;
-  /** The tags that its fields name, such as `order:7` for `{ order: 7 }`. */
-  tags: readonly string[];
-};
-
 /** Returns nothing for a command without an input. It reads the input at once, so the caller may then change that. */
-export function inputOfCall({ commandId, commandName, input, ...others }: DecideOptions): Promise<Input> | undefined {
+export function hashInput({ commandId, commandName, input, ...others }: DecideOptions): Promise<string> | undefined {
   const { inputKey } = others;
   if (input === undefined) {
     if (commandName === undefined && inputKey === undefined) return undefined;
@@ -31,15 +24,7 @@ export function inputOfCall({ commandId, commandName, input, ...others }: Decide
   if (!crypto.subtle) throw new TypeError("input needs crypto.subtle, which browsers have only on secure pages.");
   checkInput(input);
   const call: unknown = JSON.parse(JSON.stringify([commandName, commandId, input], checkClass));
-  return digest(canonical(call), inputKey).then((hash) => ({ hash, tags: tagsIn(call) }));
-}
-
-/** Returns `field:value` for each string and integer in a field, at any depth. */
-function tagsIn(value: unknown, field?: string): string[] {
-  if (Array.isArray(value)) return value.flatMap((item) => tagsIn(item, field));
-  if (isObject(value)) return Object.entries(value).flatMap(([name, inner]) => tagsIn(inner, name));
-  const isName = typeof value === "string" || Number.isSafeInteger(value);
-  return isName && field !== undefined ? [`${field}:${value}`] : [];
+  return digest(canonical(call), inputKey);
 }
 
 /** Through a getter or a method, a decision could see something that the hash lacks. */

@@ -5,10 +5,10 @@
 // finds them. The tag is also in the append condition, so of two concurrent attempts only one commits, and the other
 // finds its events after the conflict.
 //
-// The general test is to decide on the states from before the stored command, and to compare the events. An equal hash
-// of the input spares that fold. But two callers can send the same id and input, each for an entity that comes from
-// their login. So the hash suffices only if the call also names exactly the tags of the stored events. See "Repeats" in
-// docs/design/clients.md.
+// A call with the same hash of its input is a retry. But two callers can send the same id and input, each for an entity
+// that comes from their login. So if the call reads another entity than the stored events have, its decision must yield
+// the stored one. Without an equal hash, the decision must yield the stored events. In both cases, it runs on the
+// states from before the stored command. See "Repeats" in docs/design/clients.md.
 
 import type { AnyEvent, Appended, Cursor, NewEvent, Query, QueryItem, StoredEvent } from "../common/types.js";
 import { LeatError } from "../errors.js";
@@ -16,13 +16,12 @@ import { appended } from "../events/append.js";
 import type { Client } from "../events/client.js";
 import { COMMAND_PREFIX, INPUT_HASH, withCommandTag } from "../events/command-tag.js";
 import { canonicalData } from "../events/data.js";
-import { compareDueTimes, describeDueTime, hasOtherDueTime } from "../events/due-time.js";
+import { describeDueTime, dueTimeWarning, hasOtherDueTime } from "../events/due-time.js";
 import type { StoredDueTime } from "../events/due-time.js";
 import { readAll } from "../events/long-read.js";
 import { START } from "../events/pages.js";
 import type { FirstRead, PageOptions } from "../events/pages.js";
 import { isAbort } from "../http/connection.js";
-import type { Input } from "./input.js";
 
 type Stored = StoredEvent & StoredDueTime & { erased?: true };
 
@@ -36,15 +35,15 @@ type Search = { earlier: EarlierCommand | undefined; cursor: Cursor };
 export class CommandId {
   /** Matches the events of the command. */
   readonly item: QueryItem;
-  readonly input: Input | undefined;
+  readonly inputHash: string | undefined;
   readonly tag: string;
   readonly #client: Client;
 
-  constructor(client: Client, id: string, input: Input | undefined) {
+  constructor(client: Client, id: string, inputHash: string | undefined) {
     if (typeof id !== "string" || id === "") {
       throw new TypeError(`commandId must be a string that is not empty, but is ${JSON.stringify(id)}.`);
     }
-    this.input = input;
+    this.inputHash = inputHash;
     this.tag = COMMAND_PREFIX + id;
     this.item = { tags: [this.tag] };
     this.#client = client;
@@ -66,7 +65,7 @@ export class CommandId {
   }
 
   tagged<E extends AnyEvent>(events: readonly NewEvent<E>[]): NewEvent<E>[] {
-    const hash = this.input && { [INPUT_HASH]: this.input.hash };
+    const hash = this.inputHash === undefined ? undefined : { [INPUT_HASH]: this.inputHash };
     return events.map((event) => withCommandTag({ ...event, metadata: { ...event.metadata, ...hash } }, this.tag));
   }
 
@@ -84,8 +83,6 @@ export class EarlierCommand {
   readonly #client: Client;
   readonly #id: CommandId;
   readonly #stored: readonly Stored[];
-  /** The tags of its events, without that of the command. An erasure keeps them. */
-  readonly #tags: string[];
   readonly #input: "same" | "other" | "unknown";
 
   constructor(client: Client, id: CommandId, stored: readonly Stored[]) {
@@ -93,43 +90,28 @@ export class EarlierCommand {
     this.#client = client;
     this.#id = id;
     this.#stored = stored;
-    this.#tags = stored.flatMap(({ tags }) => tags).filter((tag) => tag !== id.tag);
-    this.#input = compareInputs(id.input, stored);
+    this.#input = compareInputs(id.inputHash, stored);
   }
 
-  /** Returns the stored positions if the input and the tags prove a duplicate, without running the decision. */
+  /** Returns the stored positions if the call is a retry that needs no decision. */
   recognise(query: Query): Appended | undefined {
-    const named = this.#namedTags(query);
-    const isCertain = this.#isSameRequest(query) && this.#tags.every((tag) => named.has(tag));
-    if (!isCertain || this.#mayBeOtherParticipant(query)) return undefined;
+    if (this.#input !== "same" || this.#otherEntities(query).length > 0) return undefined;
     this.#warnAboutFiredTimer();
     return this.#positions;
   }
 
-  /** Returns the stored positions if the decision has the same events, and fails with `id_in_use` otherwise. */
+  /** Returns the stored positions if the decision shows a retry, and fails with `id_in_use` otherwise. */
   async confirm(
     query: Query,
     decide: () => Promise<readonly NewEvent[]>,
     signal: AbortSignal | undefined,
   ): Promise<Appended> {
-    const decideOrRefuse = () =>
-      decide().catch((cause: unknown) => {
-        throw isAbort(cause, signal) ? cause : this.#otherEvents({ cause });
-      });
-    let decided = await decideOrRefuse();
-    if (this.#isSameRequest(query) && !this.#differOnlyInData(decided)) {
-      const again = await decideOrRefuse();
-      decided = decided.map((event, index) => withStoredRandomTags(event, again[index], this.#stored[index]));
-      if (this.#differOnlyInData(decided)) {
-        const advice = "The stored tags stay, so derive new ids from the command.";
-        this.#warn(`This call counts as a retry, although its decision makes up other tags in each run. ${advice}`);
-      }
-    }
-    if (!this.#areSame(decided, this.#stored)) {
-      if (!this.#isSameRequest(query) || !this.#differOnlyInData(decided)) throw this.#otherEvents();
-      const advice = "If it is another command, give it another id, or put all that tells it apart into the input.";
-      this.#warn(`This call has the same input and tags, but other data, which is not stored. ${advice}`);
-    }
+    const decided = await decide().catch((cause: unknown) => {
+      throw isAbort(cause, signal) ? cause : this.#otherCommand(query, { cause });
+    });
+    const isRetry = this.#input === "same" && this.#hasStoredEntities(query, decided);
+    // Equal events count with any input, because another release may declare other tags for them.
+    if (!isRetry && !this.#hasStoredEvents(decided)) throw this.#otherCommand(query);
     if (this.#input === "same") this.#warnAboutFiredTimer();
     else this.#checkDueTimes(decided);
     return this.#positions;
@@ -139,63 +121,46 @@ export class EarlierCommand {
     return appended(this.first, this.first + this.#stored.length - 1, "repeat");
   }
 
-  #namedTags(query: Query): Set<string> {
-    return new Set([...tagsOfQuery(query), ...(this.#id.input?.tags ?? [])]);
+  /** The tags that the call reads and the stored events lack, although those have another tag with the same prefix. */
+  #otherEntities(query: Query): string[] {
+    const stored = this.#entitiesIn(this.#stored);
+    const prefixes = new Set(stored.map(prefixOf));
+    return this.#entitiesIn(query).filter((tag) => !stored.includes(tag) && prefixes.has(prefixOf(tag)));
   }
 
-  /** Whether the call has the same input, names a tag of the stored events, and reads no entity that those lack. */
-  #isSameRequest(query: Query): boolean {
-    const named = this.#namedTags(query);
-    const known = new Set([...this.#tags, ...(this.#id.input?.tags ?? [])]);
-    const hasSameEntities =
-      this.#tags.some((tag) => named.has(tag)) && tagsOfQuery(query).every((tag) => known.has(tag));
-    return this.#input === "same" && hasSameEntities;
+  /** Whether the decided events have exactly the stored tags, for each prefix of `#otherEntities`. */
+  #hasStoredEntities(query: Query, decided: readonly NewEvent[]): boolean {
+    const prefixes = new Set(this.#otherEntities(query).map(prefixOf));
+    const compared = (events: readonly NewEvent[]) =>
+      JSON.stringify(this.#entitiesIn(events).filter((tag) => prefixes.has(prefixOf(tag))));
+    return compared(decided) === compared(this.#stored);
   }
 
-  /**
-   * Whether the call may come from another entity of the same kind, although it names all stored tags. Two members of a
-   * group can send one list of its members, and two accounts can send each other the same amount.
-   */
-  #mayBeOtherParticipant(query: Query): boolean {
-    const stored = new Set(this.#tags);
-    const read = new Set(tagsOfQuery(query));
-    const unreadKinds = new Set([...stored].filter((tag) => !read.has(tag)).flatMap(kindOf));
-    const unstoredKinds = [...read].filter((tag) => !stored.has(tag)).flatMap(kindOf);
-    if (unstoredKinds.some((kind) => unreadKinds.has(kind))) return true;
-    // Only the input can tell which of two entities has which role.
-    const values = new Set(this.#id.input?.tags.map(valueOf));
-    const kindsWithoutRole = [...stored].filter((tag) => !values.has(valueOf(tag))).flatMap(kindOf);
-    return new Set(kindsWithoutRole).size < kindsWithoutRole.length;
+  /** The sorted tags with a prefix in events or in a query, without that of the command. An erasure keeps tags. */
+  #entitiesIn(tagged: readonly { tags?: readonly string[] }[]): string[] {
+    const all = new Set(tagged.flatMap(({ tags }) => tags ?? []));
+    return [...all].filter((tag) => tag.includes(":") && tag !== this.#id.tag).sort();
   }
 
   /**
    * Whether types, tags and data are equal. Ids and metadata can differ between attempts, and an erased event has no
    * data to compare.
    */
-  #areSame(decided: readonly NewEvent[], stored: readonly Stored[]): boolean {
+  #hasStoredEvents(decided: readonly NewEvent[]): boolean {
     const { declarations } = this.#client;
     const isStored = (event: NewEvent, index: number) => {
-      const earlier = withoutCopies(stored[index]!, event);
+      const earlier = withoutCopies(this.#stored[index]!, event);
       return declarations.has(event.type) ? declarations.isRepeat(event, earlier) : isSameEvent(event, earlier);
     };
-    return decided.length === stored.length && decided.every(isStored);
-  }
-
-  #differOnlyInData(decided: readonly NewEvent[]): boolean {
-    const withoutData = this.#stored.map((event): Stored => ({ ...event, erased: true }));
-    const hasSameTags = (event: NewEvent, index: number) => tagsOf(event) === tagsOf(withoutData[index]!);
-    return this.#areSame(decided, withoutData) && decided.every(hasSameTags);
+    return decided.length === this.#stored.length && decided.every(isStored);
   }
 
   #checkDueTimes(decided: readonly (NewEvent & StoredDueTime)[]): void {
     if (this.#input === "other" && hasOtherDueTime(decided, this.#stored)) {
       throw this.#inUse("This call has another input and another due time. Another command needs another id.");
     }
-    const difference = compareDueTimes(decided, this.#stored, this.#client.connection.storeTimeMs);
-    if (difference?.kind === "conflict") {
-      throw this.#inUse(`This call cannot count as a retry, because ${difference.message}.`);
-    }
-    if (difference) this.#warn(`This call counts as a retry, although ${difference.message}.`);
+    const warning = dueTimeWarning(decided, this.#stored, this.#client.connection.storeTimeMs);
+    if (warning) this.#warn(`This call counts as a retry, although ${warning}.`);
   }
 
   /**
@@ -211,9 +176,16 @@ export class EarlierCommand {
     this.#warn(`${fact}, and this call with the same input sets no new one. ${advice}`);
   }
 
-  #otherEvents(details: { cause?: unknown } = {}): LeatError {
-    const lacksHash = this.#id.input && this.#input !== "same";
-    const hint = lacksHash ? " Those events have no hash of this commandName, input and inputKey." : "";
+  #otherCommand(query: Query, details: { cause?: unknown } = {}): LeatError {
+    if (this.#input === "same") {
+      const prefixes = [...new Set(this.#otherEntities(query).map(prefixOf))].map((prefix) => JSON.stringify(prefix));
+      const reason =
+        `This call has the same input, but reads another ${prefixes.join(" and ")} tag, and does not decide the ` +
+        "stored ones. Another caller needs another id. If this is a retry, its events are stored. Keep the id, and " +
+        "derive such tags from the request.";
+      return this.#inUse(reason, details);
+    }
+    const hint = this.#id.inputHash ? " Those events have no hash of this commandName, input and inputKey." : "";
     const remedy =
       "Another command needs another id. " +
       "If this is a repeat, its events are stored. Keep the id, and keep the time and random values out of the " +
@@ -238,37 +210,15 @@ export class EarlierCommand {
 }
 
 /** Compares the hash of the call's input with the stored hashes. Erased events have lost theirs, and do not count. */
-function compareInputs(input: Input | undefined, stored: readonly Stored[]): "same" | "other" | "unknown" {
+function compareInputs(inputHash: string | undefined, stored: readonly Stored[]): "same" | "other" | "unknown" {
   const hashes = stored.filter(({ erased }) => !erased).map(({ metadata }) => metadata?.[INPUT_HASH]);
-  if (!input || hashes.every((hash) => hash === undefined)) return "unknown";
-  return hashes.every((hash) => hash === input.hash) ? "same" : "other";
+  if (!inputHash || hashes.every((hash) => hash === undefined)) return "unknown";
+  return hashes.every((hash) => hash === inputHash) ? "same" : "other";
 }
 
-/**
- * Gives a decided event the tags of the stored one, if they differ only in tags that the decision makes up anew in each
- * run, such as a random id. The stored tag must be of the same kind. `again` is the event of a second run.
- */
-function withStoredRandomTags(decided: NewEvent, again: NewEvent | undefined, stored: Stored | undefined): NewEvent {
-  if (!again || !stored) return decided;
-  const tags = new Set(decided.tags);
-  const stable = [...tags].filter((tag) => again.tags?.includes(tag));
-  const kindsOf = (all: Iterable<string>) => JSON.stringify([...new Set(all)].map(kindOf).sort());
-  const fits = kindsOf(tags) === kindsOf(stored.tags) && stable.every((tag) => stored.tags.includes(tag));
-  return fits ? { ...decided, tags: stored.tags } : decided;
-}
-
-function tagsOfQuery(query: Query): string[] {
-  return query.flatMap(({ tags }) => tags ?? []);
-}
-
-/** Returns `["account"]` for `account:7`, and nothing for a tag without a colon. */
-function kindOf(tag: string): string[] {
-  return tag.includes(":") ? tag.split(":", 1) : [];
-}
-
-/** Returns `7` for `account:7`. */
-function valueOf(tag: string): string {
-  return tag.slice(tag.indexOf(":") + 1);
+/** Returns `account:` for `account:7`. */
+function prefixOf(tag: string): string {
+  return tag.slice(0, tag.indexOf(":") + 1);
 }
 
 /**

@@ -196,14 +196,14 @@ export type Metadata = Record<string, string | undefined>;
 /** The options of `decide`. */
 export type DecideOptions = {
   /**
-   * Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. A repeat
-   * must decide the same events.
+   * Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. Without an
+   * equal `input`, a retry must decide the same events.
    */
   commandId?: string;
   /**
-   * What the caller has asked for, as JSON. A repeat with the same `commandId`, `commandName` and `input` needs no fold
-   * and no decision, if the queries and the input name exactly the tags of the stored events. `{ order: 7 }` names
-   * `order:7`. Include the caller if only the data of the events has it.
+   * What the caller has asked for, as JSON. A call with the same `commandId`, `commandName` and `input` is a retry, and
+   * gets the first result. Its decision runs only if it reads a tag such as `account:bob`, and the stored events have
+   * only other `account:` tags, which it must then yield. So include the caller, unless the id is unique to them.
    */
   input?: unknown;
   /** The kind of command, such as "order". `input` needs it. */

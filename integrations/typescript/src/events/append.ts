@@ -94,8 +94,8 @@ export class Writer {
       const isRepeat = headers.get("leat-repeat") === "true";
       if (warning) {
         const message = `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`;
-        // Each warning about a duplicate names another due time that was dropped.
-        if (isRepeat && events.some(isTimer)) console.warn(message);
+        // Each warning about a due time concerns another request, whose timer may be lost.
+        if (isRepeat && warning.includes("`due_at`")) console.warn(message);
         else this.#warnings.once("retention", message);
       }
       return appended(first, last, hasOwnId && isRepeat ? "repeat" : "new");
@@ -142,7 +142,7 @@ export class Writer {
     const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;
     const cause = "If a release with other declarations has made this append, its events are stored already.";
     const remedy = "Keep the id, and read that event to compare it. A commandId recognises such repeats.";
-    // Only the message of Leat tells whether a due time is the difference.
+    // Leat 0.1.8 also refuses some due times, which only its message tells.
     const opening = events.some(isTimer) ? `${message}.` : fact;
     return new LeatError("id_in_use", `${opening} ${cause} ${remedy}`, { status, position });
   }

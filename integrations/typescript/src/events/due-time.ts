@@ -15,9 +15,6 @@ export type StoredDueTime = { due_at?: number };
 /** An event that may be a timer. */
 type StoredTimer = StoredDueTime & { timestamp: number };
 
-/** A `conflict` fails with `id_in_use`. With a `warning`, the request is a duplicate that keeps the stored time. */
-export type DueTimeDifference = { kind: "conflict" | "warning"; message: string };
-
 /** `derive` gives the time of an event that has none of its own. */
 export function withStoredDueTime(event: NewEvent, derive?: () => unknown): NewEvent & StoredDueTime {
   if (!derive && event.dueAt === undefined) return event;
@@ -59,36 +56,32 @@ export function hasOtherDueTime(sent: readonly StoredDueTime[], stored: readonly
   return sent.some(({ due_at }, index) => due_at !== stored[index]?.due_at);
 }
 
-/** Compares the due times of a request with those of the stored events that it otherwise repeats, as Leat does. */
-export function compareDueTimes(
+/** A duplicate keeps the stored due times. This describes the first difference about which Leat would warn. */
+export function dueTimeWarning(
   sent: readonly StoredDueTime[],
   stored: readonly StoredTimer[],
   nowMs: number,
-): DueTimeDifference | undefined {
-  const differences = stored.flatMap(
-    (event, index) => compareDueTime(sent[index]?.due_at, event, roundedUp(nowMs)) ?? [],
-  );
-  return differences.find(({ kind }) => kind === "conflict") ?? differences[0];
+): string | undefined {
+  for (const [index, event] of stored.entries()) {
+    const newMs = sent[index]?.due_at;
+    if (isSameTimer(newMs, event, roundedUp(nowMs))) continue;
+    return (
+      `the stored due time is ${describeDueTime(event.due_at)}, and the new one is ${describeDueTime(newMs)}. ` +
+      "The stored time stays. Another timer, such as the next one of a series, needs an id of its own"
+    );
+  }
+  return undefined;
 }
 
-function compareDueTime(newMs: number | undefined, stored: StoredTimer, nowMs: number): DueTimeDifference | undefined {
+function isSameTimer(newMs: number | undefined, stored: StoredTimer, nowMs: number): boolean {
   const storedMs = stored.due_at;
-  if (newMs === storedMs) return undefined;
-  const fact = `the stored due time is ${describeDueTime(storedMs)}, and the new one is ${describeDueTime(newMs)}`;
-  if (newMs === undefined || storedMs === undefined) return { kind: "conflict", message: fact };
+  if (newMs === storedMs) return true;
+  if (newMs === undefined || storedMs === undefined) return false;
   const hasFired = storedMs <= nowMs;
-  if (hasFired && nowMs < newMs) {
-    const remedy = "The next timer of a series needs an id of its own, and a retry should send the same time";
-    return {
-      kind: "conflict",
-      message: `${fact}. The stored time has passed, and the new timer would never fire. ${remedy}`,
-    };
-  }
   // A retry that computes `now + 1 h` again is later by at most the age of the stored event.
   const ageMs = Math.max(0, roundedUp(nowMs - stored.timestamp));
   const shiftMs = newMs - storedMs;
-  if (!hasFired && -RETRY_SLACK_MS <= shiftMs && shiftMs <= ageMs + RETRY_SLACK_MS) return undefined;
-  return { kind: "warning", message: `${fact}. The stored time stays` };
+  return !hasFired && -RETRY_SLACK_MS <= shiftMs && shiftMs <= ageMs + RETRY_SLACK_MS;
 }
 
 export function describeDueTime(timeMs: number | undefined): string {

@@ -3,7 +3,7 @@
 import { isSameEvent } from "../commands/repeats.js";
 import { utf8 } from "../common/bytes.js";
 import type { Query } from "../common/types.js";
-import { compareDueTimes } from "../events/due-time.js";
+import { dueTimeWarning } from "../events/due-time.js";
 import type { Page } from "../events/pages.js";
 import { matchesEverything, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
@@ -234,9 +234,8 @@ export class Log {
     if (!events.every(isStored)) {
       throw new Refusal(409, "id_in_use", explain("its append had other events"), { position });
     }
-    const difference = compareDueTimes(events, stored, nowMs);
-    if (difference?.kind === "conflict") throw new Refusal(409, "id_in_use", explain(difference.message), { position });
-    const warning = difference && explain(difference.message);
+    const difference = dueTimeWarning(events, stored, nowMs);
+    const warning = difference && explain(`another \`due_at\`: ${difference}`);
     return { first: position, last: position + events.length - 1, isRepeat: true, warning };
   }
 
