@@ -3207,8 +3207,8 @@ components:
                   The time of a timer, before the year 2200: milliseconds since 1970, or RFC 3339 with a zone. A number that looks like
                   seconds is refused. It counts as two tags. Releases before 0.1.7 refuse the field.
 
-                  A retry with the same `id` keeps the stored time. It gets `id_in_use` if that time has passed and the new one has not, or
-                  if only one of the two requests has a time. It gets a `warning` if a later "now" does not explain the difference.
+                  A retry with the same `id` keeps the stored time. Another time gets a `warning`, unless the stored timer still waits
+                  and a later "now" explains the difference.
         condition:
           type: [object, 'null']
           description: Fails if an event after `after` matches, or any event without `after`
