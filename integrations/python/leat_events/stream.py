@@ -319,8 +319,9 @@ class EventStream(Handlers):
         If a conflicting event came meanwhile, it calls `decision` again, which therefore must have no other effect.
         It returns `None` if there are no new events.
 
-        Of all commands with one `command_id`, only one appends. For the others, `decision` gets the states from before
-        that command. It must then return the same types, tags and data, or the call fails with `id_in_use`.
+        Of all commands with one `command_id`, only one appends. Unless a later call has the same `input`, `decision`
+        gets the states from before that command. It must then return the same types, tags and data, or the call fails
+        with `id_in_use`.
 
         `input` is what the caller has asked for, as JSON, a dataclass or a Pydantic model. A call with the same
         `command_id`, `command_name` and `input` is a retry, and gets the first result. Its decision runs only if it

@@ -332,12 +332,13 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * Appends the events that `decision` returns for the state of a model, unless a conflicting event has come meanwhile.
    *
    * In that case it calls `decision` again, which therefore must have no side effects. It returns nothing if there are
-   * no new events. If the `commandId` was used before, `decision` gets the state from before that command.
+   * no new events. If the `commandId` was used before, and the `input` does not show a retry, `decision` gets the state
+   * from before that command.
    *
    * @example
    * await bank.decide(wallet("ann"), (cents) => (cents >= 900 ? [{ type: "paid", tags, data: { cents: 900 } }] : []));
    * @throws {UnknownOutcomeError} if the events may be stored. Retry the command with its `commandId`.
-   * @throws {LeatError} `id_in_use` if a retry decides other events, `condition_failed` or `timed_out` if conflicts
+   * @throws {LeatError} `id_in_use` if another command has the id, `condition_failed` or `timed_out` if conflicts
    * outlast `timeoutMs`, and the codes of {@link state}. An error of `decision` passes through.
    * @throws {TypeError} if an event does not fit its declaration or JSON, or a model cannot apply it.
    */
