@@ -32,7 +32,7 @@ test("setting up, an append and a read outlast each error of the platform, and a
   await store.setUp();
   assert.equal(faults.length, 0);
 
-  faults.push(page(409), page(429), cutAt(10));
+  faults.push(page(409), page(429), page(521), cutAt(10));
   await store.appendToStream("a", added(1), { expectedStreamVersion: 0n });
   assert.equal(faults.length, 0);
 

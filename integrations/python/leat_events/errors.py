@@ -72,7 +72,9 @@ class LeatError(Exception):
         is_passing = self.code in ("no_answer", "transaction_conflict", "marks_unsupported", "timed_out")
         # Each conflict of Leat has a code. Lambda Web Functions send a 409 without one until their endpoint is active.
         is_inactive = self.status == 409 and self.code == "gateway"
-        return is_passing or is_inactive or self.status in (408, 429, 500, 502, 503, 504)
+        # Gateways have statuses of their own, such as 499 or 521. Only 501 says that the request is never supported.
+        is_server_error = self.status is not None and self.status >= 499 and self.status != 501
+        return is_passing or is_inactive or is_server_error or self.status in (408, 429)
 
 
 class NotSentError(LeatError):
@@ -174,4 +176,5 @@ def is_indefinite(error: BaseException) -> bool:
         return True
     if error.status is None:
         return error.code == "no_answer"
-    return error.status >= 500 and error.code != "server_draining"
+    # A gateway can report with 499 that it has stopped waiting for Leat.
+    return error.status >= 499 and error.code != "server_draining"

@@ -15,12 +15,12 @@ def page(status, cause=None):
 
 
 def platform(responses):
-    """Gives each request the next of these responses, while there is one. Leat executes those without a 4xx."""
+    """Gives each request the next of these responses, while there is one. Leat executes those not refused."""
     send, left = Connections.send, iter(responses)
 
     async def send_through_platform(connections, message):
         response = next(left, None)
-        if response and 400 <= response.status < 500:
+        if response and 400 <= response.status < 499:
             return response
         original = await send(connections, message)
         return response or original
@@ -38,13 +38,21 @@ class Gateways(ClientCase):
             with platform(responses):
                 self.assertEqual(positions(self.stream.read()), [0])
 
-    def test_an_append_has_failed_after_409_and_429_and_is_indefinite_after_502_503_and_504(self):
+    def test_an_append_has_failed_after_409_and_429_and_is_indefinite_after_499_or_a_5xx(self):
         for status in (409, 429):
             with attempts(2), platform(repeat(page(status))):
                 self.assertEqual(self.assert_fails("gateway", self.stream.append, [Event("t")]).status, status)
-        for status in (502, 503, 504):
+        for status in (499, 502, 503, 504, 524):
             with attempts(2), platform(chain([page(status)], repeat(page(409)))):
                 self.assertRaises(UnknownOutcomeError, self.stream.append, [Event("t")])
+
+    def test_the_statuses_of_other_gateways_are_retried_but_501_is_not(self):
+        statuses = [499, 507, 520, 521, 522, 524, 530, 599]
+        with attempts(len(statuses) + 1), platform(map(page, statuses)):
+            self.stream.append([Event("t")])
+        self.assertEqual(positions(self.stream.read()), [0])
+        with platform([page(501)]):
+            self.assert_fails("gateway", self.stream.read)
 
     def test_a_conflict_of_leat_is_not_retried(self):
         with platform([Response(409, '{"code":"other_history"}', {})]):

@@ -34,14 +34,22 @@ test("an append and a read outlast each error of the platform, and a cut respons
   assert.deepEqual(numbers(await faulty([...faults(), cutAt(0), cutAt(11)]).read(MINE)), [1]);
 });
 
-test("an append has failed after 409 and 429 of the platform, and is indefinite after 502, 503 and 504", async () => {
+test("an append has failed after 409 and 429 of the platform, and is indefinite after 499 or a 5xx", async () => {
   const { faulty } = await setUp();
-  for (const status of [409, 429, 502, 503, 504]) {
-    const expected = status < 500 ? { name: "LeatError", code: "gateway", status } : { name: "UnknownOutcomeError" };
+  for (const status of [409, 429, 499, 502, 503, 504, 524]) {
+    const expected = status < 499 ? { name: "LeatError", code: "gateway", status } : { name: "UnknownOutcomeError" };
     await assert.rejects(faulty(always(page(status)), SHORT_TIMEOUT_MS).append(added(1)), expected);
   }
   const inactiveAfterCrash = faulty([page(503), ...always(page(409))], SHORT_TIMEOUT_MS);
   await assert.rejects(inactiveAfterCrash.append(added(1)), { name: "UnknownOutcomeError" });
+});
+
+test("the statuses of other gateways are retried, but 501 is not", async () => {
+  const { faulty } = await setUp();
+  const statuses = [499, 507, 520, 521, 522, 524, 530, 599];
+  for (const status of statuses) await faulty([afterRunning(page(status))]).append(added(status));
+  assert.deepEqual(numbers(await faulty([page(521)]).read(MINE)), statuses);
+  await assert.rejects(faulty([page(501)]).read(MINE), { status: 501 });
 });
 
 test("a conflict of Leat is not retried", async () => {

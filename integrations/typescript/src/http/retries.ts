@@ -8,7 +8,6 @@ const FIRST_PAUSE_MS = 20;
 const PAUSE_MS_MAX = 1_000;
 /** Time for which a request is repeated without a warning. */
 const SILENT_MS = 2_000;
-const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
 const QUOTED_CHARS_MAX = 200;
 
 /** A failed request. It has no `status` if it got no answer. */
@@ -58,7 +57,9 @@ export function isFrameworkSignal(error: unknown): boolean {
 export function isTemporaryFailure({ status, code = "gateway" }: Failure): boolean {
   // Each conflict of Leat has a code. Lambda Web Functions send a 409 without one until their endpoint is active.
   if (status === 409 && code === "gateway") return true;
-  return status === undefined || TEMPORARY_STATUSES.includes(status) || code === "transaction_conflict";
+  if (status === undefined || status === 408 || status === 429 || code === "transaction_conflict") return true;
+  // Gateways have statuses of their own, such as 499 or 521. Only 501 says that the request will never be supported.
+  return status >= 499 && status !== 501;
 }
 
 /** Describes a body that is not from Leat, for the message of an error. The markup of a page would hide the cause. */
@@ -70,7 +71,8 @@ export function describeBody(text: string, headers: Headers): string {
 
 /** Whether the request may have an effect, although it has failed. */
 export function isIndefiniteFailure({ status, code }: Failure): boolean {
-  const isRefused = status !== undefined && status >= 300 && status < 500;
+  // A gateway can report with 499 that it has stopped waiting for Leat.
+  const isRefused = status !== undefined && status >= 300 && status < 499;
   return !isRefused && code !== "server_draining";
 }
 
