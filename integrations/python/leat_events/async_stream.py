@@ -328,6 +328,15 @@ class AsyncEventStream(Handlers):
         states = Watch[A](self._routes, self._states, self._states.identify(model), pace, listeners)
         return AsyncIteration(self._routes.api, states)
 
+    def refresh(self) -> None:
+        """Makes each `watch` and `follow` of this client poll now, and not at the end of its interval or backoff.
+
+        They then yield all that was stored before this call. It does not wait for that, and any thread may call it.
+
+        Raises nothing: the error of a poll reaches its follower.
+        """
+        self._routes.api.refresh()
+
     async def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
 

@@ -249,6 +249,15 @@ class EventStream(Handlers):
         """
         return Iteration(self._core.watch(model, interval=interval, on_offline=on_offline, on_online=on_online))
 
+    def refresh(self) -> None:
+        """Makes each `watch` and `follow` of this client poll now, and not at the end of its interval or backoff.
+
+        They then yield all that was stored before this call. It does not wait for that, and any thread may call it.
+
+        Raises nothing: the error of a poll reaches its follower.
+        """
+        self._core.refresh()
+
     def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
 

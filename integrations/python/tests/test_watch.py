@@ -212,7 +212,8 @@ class InSimulatedTime(TestCase):
             await watching
             self.assertEqual(world.seen, [1, "offline", "online", 3])
 
-        for fault in (lose, hang, answer(429, '{"Message":"Rate Exceeded."}'), answer(200, "<html>")):
+        throttle = answer(429, '{"Message":"Rate Exceeded."}')
+        for fault in (lose, hang, throttle, answer(200, "<html>"), answer(521, "<html>")):
             for kind, interval in [(EventStream, 5), (AsyncEventStream, 5), (AsyncEventStream, None)]:
                 with self.subTest(kind=kind, interval=interval, fault=fault), self.assertNoLogs("leat_events"):
                     simulated(story, kind, interval, fault)
@@ -265,6 +266,34 @@ class InSimulatedTime(TestCase):
         for kind in (EventStream, AsyncEventStream):
             simulated(story, kind, "watch", SUM)
             simulated(story, kind, "follow", LIST)
+
+    def test_refresh_ends_the_pause_with_one_request(self):
+        async def story(world, method, subject):
+            following = world.collect(getattr(world.client, method)(subject, interval=60))
+            await asyncio.sleep(1)
+            await world.backend.append(added(2))
+            world.client.refresh()
+            world.client.refresh()
+            await asyncio.sleep(0.1)
+            self.assertEqual(len(world.seen), 2)
+            await asyncio.sleep(59)
+            await world.call(world.client.close)
+            await following
+            self.assertEqual(len(world.targets), 2)
+
+        for kind in (EventStream, AsyncEventStream):
+            simulated(story, kind, "watch", SUM)
+            simulated(story, kind, "follow", LIST)
+
+    def test_a_refresh_outside_a_pause_ends_the_next_one(self):
+        async def story(world):
+            states = world.client.watch(SUM, interval=60)
+            await anext(states)
+            await world.backend.append(added(2))
+            world.client.refresh()
+            self.assertEqual(await asyncio.wait_for(anext(states), 0.1), 3)
+
+        simulated(story, AsyncEventStream)
 
     def test_calls_that_are_cancelled_within_the_interval_add_up(self):
         async def story(world):

@@ -199,6 +199,18 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
+   * Makes each `watch`, `useWatch` and `follow` of this client poll now, and not at the end of its interval or backoff.
+   * They then show all that was stored before this call. It does not wait for that.
+   *
+   * @example
+   * await fetch("/deposits", { method: "POST", body });
+   * bank.refresh();
+   */
+  refresh(): void {
+    this.#client.connection.refreshes.request();
+  }
+
+  /**
    * Drops all saved states of the stream. Each client then folds its models again, beginning with its next read.
    *
    * @throws {LeatError} `not_supported` before Leat 0.1.5.

@@ -5,23 +5,12 @@ import { getEventListeners, once } from "node:events";
 import { readFileSync } from "node:fs";
 import { Readable } from "node:stream";
 import { test } from "node:test";
-import type { TestContext } from "node:test";
 import { EventStream } from "leat-events";
-import type { LeatError, Model, Options, WatchOptions } from "leat-events";
-import { MemoryStore } from "leat-events/memory";
-import { Simulation } from "./simulation.js";
+import type { LeatError, Options } from "leat-events";
 import { added, gate, lose, MINE, refuse } from "./support.js";
 import type { Added, Fault } from "./support.js";
+import { MINUTE_MS, simulated, sum } from "./world.js";
 
-const MINUTE_MS = 60_000;
-const BUILD = { codeVersion: "1" };
-const sum: Model<number, Added> = {
-  name: "sum",
-  query: MINE,
-  initial: 0,
-  erased: "skip",
-  apply: (total, { data }) => total + data,
-};
 const hang: Fault = (_, signal) =>
   new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
 const OUTAGES: Record<string, Fault> = {
@@ -29,85 +18,9 @@ const OUTAGES: Record<string, Fault> = {
   "of half-open connections": hang,
   "of throttling": async () => Response.json({ Message: "Rate Exceeded." }, { status: 429 }),
   "of a failing store": refuse(503, "unavailable"),
+  "of a status that only a gateway has": async () => new Response("<html>", { status: 521 }),
   "behind a captive portal": async () => new Response("<html>"),
 };
-
-/** A backend, and a page whose network can fail. */
-class World extends Simulation {
-  readonly store = new MemoryStore();
-  readonly backend = this.store.open<Added>(BUILD);
-  readonly stop = new AbortController();
-  readonly seen: unknown[] = [];
-  readonly warnings: string[] = [];
-  readonly requests: URLSearchParams[] = [];
-  fault: Fault | undefined;
-
-  constructor(context: TestContext) {
-    super(context, 1);
-    context.mock.method(console, "warn", (message: string) => this.warnings.push(message));
-  }
-
-  async page(options: Partial<Options> = {}): Promise<EventStream<Added>> {
-    const fetch = (url: string, init: RequestInit) => {
-      this.requests.push(new URL(url).searchParams);
-      const forward = () => this.store.fetch(url, init);
-      return this.fault?.(forward, init.signal!) ?? forward();
-    };
-    return new EventStream<Added>({ ...(await this.backend.link(sum)), fetch, ...BUILD, ...options });
-  }
-
-  /** Lets a gateway end each request that takes this long. Returns a list that gets the times at which it does. */
-  limitRequests(limitMs: number, failure: () => Promise<Response>): number[] {
-    const cuts: number[] = [];
-    this.fault = (forward) =>
-      new Promise((resolve, reject) => {
-        const timer = setTimeout(() => {
-          cuts.push(this.nowMs);
-          resolve(failure());
-        }, limitMs);
-        void forward()
-          .then(resolve, reject)
-          .finally(() => clearTimeout(timer));
-      });
-    return cuts;
-  }
-
-  /** Notes the sum of the events after each batch, and the error that ends them. */
-  async follow(page: EventStream<Added>): Promise<void> {
-    let total = 0;
-    try {
-      for await (const { events } of page.follow(MINE, { signal: this.stop.signal })) {
-        for (const { data } of events) total += data;
-        this.seen.push(total);
-      }
-    } catch (error) {
-      this.seen.push(error);
-    }
-  }
-
-  /** Notes the states, and the error that ends them. */
-  async watch(page: EventStream<Added>, options: WatchOptions = {}): Promise<void> {
-    try {
-      for await (const state of page.watch(sum, { ...options, signal: this.stop.signal })) this.seen.push(state);
-    } catch (error) {
-      this.seen.push(error);
-    }
-  }
-}
-
-function simulated(name: string, story: (world: World) => Promise<void>): void {
-  test(name, async (context) => {
-    const world = new World(context);
-    await world.backend.append(added(1));
-    const outcome = story(world).finally(() => {
-      world.stop.abort();
-      // An iterator that ignores the signal would keep the simulation running.
-      world.fault = refuse(403, "permission_denied");
-    });
-    await Promise.allSettled([outcome, world.run()]);
-    await outcome;
-  });
-}
 
 for (const [name, fault] of Object.entries(OUTAGES)) {
   for (const intervalMs of [undefined, 5_000]) {
@@ -162,6 +75,36 @@ simulated("a watch and a follower each send one request in an interval, which do
   assert.ok((await last).done);
   assert.deepEqual([world.nowMs, world.seen, world.requests.length], [60_100, [1, 3], 2 * 13]);
   assert.ok(world.requests.every((parameters) => !parameters.has("wait")));
+});
+
+for (const method of ["watch", "follow"] as const) {
+  simulated(`refresh makes ${method} poll at once, also during a request that has missed the write`, async (world) => {
+    const page = await world.page();
+    world.fault = (forward) => forward().finally(() => world.sleep(100));
+    void world[method](page, { intervalMs: MINUTE_MS });
+    await world.sleep(1_000);
+    await world.backend.append(added(2));
+    page.refresh();
+    await world.sleep(50);
+    await world.backend.append(added(4));
+    page.refresh();
+    page.refresh();
+    await world.sleep(200);
+    assert.deepEqual(world.seen, [1, 3, 7]);
+    await world.sleep(MINUTE_MS - 1_000);
+    assert.equal(world.requests.length, 3);
+  });
+}
+
+simulated("refresh ends the backoff of a watch", async (world) => {
+  const page = await world.page();
+  world.fault = lose;
+  void world.watch(page, { intervalMs: MINUTE_MS });
+  await world.sleep(10_000);
+  world.fault = undefined;
+  page.refresh();
+  await world.sleep(10);
+  assert.deepEqual(world.seen, [1]);
 });
 
 simulated("a link that has expired offline is renewed, also if that fails at first", async (world) => {

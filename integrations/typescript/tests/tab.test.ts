@@ -46,6 +46,7 @@ class Page extends Simulation {
   readonly #document = Object.assign(new EventTarget(), { visibilityState: "visible" });
   readonly #followers: Promise<void>[] = [];
   readonly #queued: (() => void)[] = [];
+  readonly clients: EventStream[] = [];
   readonly counts: number[] = [];
   connections = 6;
   requests = 0;
@@ -55,7 +56,7 @@ class Page extends Simulation {
 
   constructor(context: TestContext, runtime: "browser" | "node" = "browser") {
     super(context, 1);
-    setMaxListeners(ITEMS.length, this.#document, this.#stop.signal);
+    setMaxListeners(2 * ITEMS.length, this.#document, this.#stop.signal);
     replace(context, globalThis, "document", this.#document);
     replace(context, globalThis, "navigator", {});
     replace(context, globalThis, "PerformanceObserver", Observer);
@@ -101,6 +102,7 @@ class Page extends Simulation {
 
   async #follow(client: EventStream, item: number, pace: WatchOptions): Promise<void> {
     const options = { signal: this.#stop.signal, ...pace };
+    this.clients.push(client);
     if (item % 4 === 3) {
       for await (const { events } of client.follow(countOf(item).query, options)) {
         this.counts[item] = (this.counts[item] ?? 0) + events.length;
@@ -152,6 +154,22 @@ test("followers that poll take the slots of those that have ended", (context) =>
     first.abort();
     await page.sleep(3_000);
     assert.equal(await page.requestsIn(MINUTE_MS), 3 * 3);
+  });
+});
+
+test("refresh reaches the followers that have no slot, but not those of a hidden tab", (context) => {
+  const page = new Page(context);
+  return page.play(async () => {
+    await page.start(range(6));
+    for (const count of [1, 2]) {
+      await page.add(range(6));
+      for (const client of page.clients) client.refresh();
+      await page.sleep(3 * ROUND_TRIP_MS);
+      assert.deepEqual(page.counts, Array(6).fill(count));
+    }
+    page.become("hidden");
+    for (const client of page.clients) client.refresh();
+    assert.equal(await page.requestsIn(MINUTE_MS), 0);
   });
 });
 

@@ -2,7 +2,7 @@
 
 import { capacity } from "leat-events"
 import { useWatch } from "leat-events/react"
-import { createElement, StrictMode } from "react"
+import { createElement, StrictMode, useMemo } from "react"
 
 export { EventStream } from "leat-events"
 
@@ -16,4 +16,27 @@ function Row({ clientOf, show, seats = 10, intervalMs }) {
   return createElement("p", null, text)
 }
 
-export const listOf = (rows) => createElement(StrictMode, null, ...rows.map((row) => createElement(Row, row)))
+/** Neither the name nor the query shows the user. */
+const tasksOf = (team, user, isRandom) => ({
+  name: "tasks",
+  query: [{ tags: ["board", team] }],
+  initial: { titles: [] },
+  apply: ({ titles }, { data }) => ({
+    titles: data.user === user ? [...titles, data.title] : titles,
+    id: isRandom ? Math.random() : 0,
+  }),
+})
+
+function Tasks({ boardOf, session, team, user, isMemoized, isRandom, intervalMs }) {
+  const board = useMemo(() => (session === null ? null : boardOf()), [boardOf, session])
+  const memoized = useMemo(() => tasksOf(team, user), [team, user])
+  const model = isMemoized ? memoized : tasksOf(team, user, isRandom)
+  const { status, state, error } = useWatch(board, model, { intervalMs })
+  const text = [`${user}:`, status, ...(state?.titles ?? []), error?.code].filter(Boolean).join(" ")
+  renders.push(text)
+  return createElement("p", { onClick: () => board.refresh() }, text)
+}
+
+const elementOf = (row) => (row.team ? createElement(Tasks, { ...row, key: row.team }) : createElement(Row, row))
+
+export const listOf = (rows) => createElement(StrictMode, null, ...rows.map(elementOf))

@@ -54,7 +54,9 @@ const files = {
   "/page.js": ["text/javascript", await bundle('import "./lists-page.mjs"')],
   "/links": ["application/json", JSON.stringify(links)],
 }
+let boardLink = await streams[0].link([{ tags: ["board"] }])
 const site = createServer(({ url }, response) => {
+  if (url === "/board/link") return void response.writeHead(boardLink ? 200 : 401).end(JSON.stringify(boardLink))
   const [type, body] = files[url] ?? ["text/plain", ""]
   response.setHeader("content-type", type).end(body)
 })
@@ -79,6 +81,7 @@ async function openWindow() {
   return {
     traffic,
     become: (visibility) => page.evaluate((value) => window.app.become(value), visibility),
+    refresh: () => page.locator("p").dispatchEvent("click"),
     read: () => page.evaluate(() => window.app.clients[1].read()),
     render: (rows) => page.evaluate((rows) => window.app.render(rows), rows),
     renders: () => page.evaluate(() => [...new Set(window.app.renders)]),
@@ -130,6 +133,68 @@ await step("unmounting ends the request", async () => {
   await first.waits(1)
   await first.render([])
   await first.waits(0)
+})
+
+const addTasks = (team, ...users) =>
+  streams[0].append(
+    users.map((user) => ({ type: "added", tags: ["board", team], data: { user, title: `of-${user}` } })),
+  )
+
+async function showTasks(row, text) {
+  await first.render([row])
+  await first.shows(`${row.user}: ${text}`)
+}
+
+await step("a model that captures another user never shows the former state, with and without useMemo", async () => {
+  for (const isMemoized of [true, false]) {
+    const team = `memoized-${isMemoized}`
+    await addTasks(team, "ann", "bob")
+    await showTasks({ team, isMemoized, user: "ann" }, "live of-ann")
+    await showTasks({ team, isMemoized, user: "bob" }, "live of-bob")
+    assert.deepEqual(await first.renders(), ["bob: loading", "bob: live of-bob"])
+    assert.match(problems.splice(0).join(), /Put the values that apply captures into the name/)
+  }
+})
+
+await step("later events go to the newest model, and a change that the sample cannot judge is logged", async () => {
+  const cases = [
+    { team: "short", others: 1, isMemoized: true, warning: /^$/ },
+    { team: "long", others: 50, isMemoized: false, warning: /^$/ },
+    { team: "long-memoized", others: 50, isMemoized: true, warning: /keeps the state of the former one/ },
+  ]
+  for (const { others, warning, ...row } of cases) {
+    await addTasks(row.team, ...Array(others).fill("carl"))
+    await showTasks({ ...row, user: "ann" }, "live")
+    await showTasks({ ...row, user: "bob" }, "live")
+    await addTasks(row.team, "ann", "bob")
+    await first.shows("bob: live of-bob")
+    assert.deepEqual(await first.renders(), ["bob: live", "bob: live of-bob"])
+    assert.match(problems.splice(0).join(), warning)
+  }
+})
+
+await step("refresh shows a write before the next poll, also if the model makes up ids", async () => {
+  await addTasks("polling", "ann")
+  await showTasks({ team: "polling", user: "ann", isRandom: true, intervalMs: 3_600_000 }, "live of-ann")
+  await addTasks("polling", "ann")
+  await first.refresh()
+  await first.shows("ann: live of-ann of-ann")
+  assert.deepEqual(problems, [])
+})
+
+await step("a logout and a 401 of the backend each remove the state, and a login brings it back", async () => {
+  const row = { team: "short", user: "ann", intervalMs: 50 }
+  const link = boardLink
+  await showTasks({ ...row, session: 1 }, "live of-ann")
+  await showTasks({ ...row, session: null }, "loading")
+  await showTasks({ ...row, session: 2 }, "live of-ann")
+  boardLink = null
+  // Leat refuses a damaged link as it does an expired one.
+  await context.route(/link=/, (route) => route.continue({ url: route.request().url().replace("link=", "link=x") }))
+  await first.shows("ann: failed authn")
+  await context.unrouteAll({ behavior: "wait" })
+  boardLink = link
+  await showTasks({ ...row, session: 3 }, "live of-ann")
 })
 
 let second

@@ -21,10 +21,16 @@ class Pace:
         self.wait_seconds = api.wait_seconds if interval is None else None
         self._api = api
         self._due_at = -math.inf
+        self._handled_refreshes = api.refreshes
 
     def begin_pause(self, seconds: float) -> None:
         self._due_at = time.monotonic() + seconds
 
     async def finish_pause(self) -> None:
-        """A call that was cancelled leaves only the rest of the pause to the next one."""
-        await self._api.pause(self._due_at - time.monotonic())
+        """A call that was cancelled leaves only the rest of the pause to the next one.
+
+        A refresh since the previous pause ends this one, because the request between them may have missed the write.
+        """
+        await self._api.pause_follower(self._due_at - time.monotonic(), self._handled_refreshes)
+        self._handled_refreshes = self._api.refreshes
+        self._due_at = -math.inf

@@ -135,6 +135,9 @@ class Api:
         self._closed_in: Hashable = None
         # The calls that wait, each with the event that stops it.
         self._waiting: dict[Signal, threading.Event | None] = {}
+        self.refreshes = 0
+        """How often `refresh` was called."""
+        self._paused_followers: set[Signal] = set()
         self._started = WeakKeyDictionary[Background[Response], threading.Event | None]()
 
     @property
@@ -260,6 +263,24 @@ class Api:
         if seconds > 0:
             with self._wakeable() as signal:
                 await signal.wait(seconds)
+
+    async def pause_follower(self, seconds: float, handled_refreshes: int) -> None:
+        """Like `pause`, but also ends at a refresh that the follower has not handled."""
+        if seconds <= 0:
+            return
+        with self._wakeable() as signal:
+            self._paused_followers.add(signal)
+            try:
+                if self.refreshes == handled_refreshes:
+                    await signal.wait(seconds)
+            finally:
+                self._paused_followers.remove(signal)
+
+    def refresh(self) -> None:
+        with GUARD:
+            self.refreshes += 1
+        for signal in self._paused_followers.copy():
+            signal.set()
 
     async def _send_until_ended(self, message: Message) -> Response:
         with self._wakeable() as signal:

@@ -230,9 +230,10 @@ export type Options<OnErased extends "deliver" = never> = {
   /** The state that comes with the link for a model. */
   start?: string | null;
   /**
-   * Gets the link again from your backend. It is called when Leat refuses the link, as after its expiry, and when the
-   * state in `start` is of no use any more, as after an erasure. If it throws, that counts as an outage. If it
-   * returns `null`, as for a user who has signed out, the refusal of Leat is final.
+   * Gets a link from your backend. It is called before the first request unless `link` is set, when Leat refuses the
+   * link, as after its expiry, and when the state in `start` is of no use any more, as after an erasure. All watches of
+   * the client share a call. If it throws, that counts as an outage. If it returns `null`, as for a user who has signed
+   * out, the calls that lack a valid link fail with `authn`.
    */
   renewLink?: () => Promise<{ link: string; start?: string | null } | null>;
   /** What `watch` and `follow` do while their tab of a browser is hidden. Default: `pause`. */

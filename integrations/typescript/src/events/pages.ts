@@ -13,7 +13,7 @@ import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
-import { pause } from "../http/retries.js";
+import type { Pause } from "../http/refreshes.js";
 import { withWholeCharacters } from "./data.js";
 import type { Found } from "./found.js";
 import { queryOfLink } from "./queries.js";
@@ -95,11 +95,6 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
-  /**
-   * The link's query, which replaces an empty one. A server without a root token ignores links, and would send all
-   * events.
-   */
-  readonly #queryOfLink: Query;
   #aloneUntilMs = -Infinity;
 
   constructor(connection: Connection, options: Options<"deliver">, path: string, declarations: Declarations) {
@@ -110,7 +105,6 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     this.#options = options;
     this.#path = path;
     this.#name = JSON.stringify(options.stream);
-    this.#queryOfLink = queryOfLink(options.link ?? "") ?? [];
   }
 
   /** Begins several reads, in one request if Leat can. Returns the `answer` for each, once all have settled. */
@@ -118,7 +112,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const answers: Promise<Page<E>>[] = [];
     while (answers.length < reads.length) {
       const group = reads.slice(answers.length, answers.length + READS_PER_REQUEST_MAX);
-      const together = this.#fetchTogether(group, options);
+      const together = this.#connection.withFirstLink(options, () => this.#fetchTogether(group, options));
       const pageOf = async ({ query, cursor, ...own }: FirstRead, index: number) => {
         const pages = await together;
         return pages[index] ?? this.#fetchPage(query, cursor, { ...options, ...own });
@@ -133,6 +127,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   async *batches(query: Query, after: Cursor | undefined, options: Limits & Pace): AsyncGenerator<FoundBatch<E>, void> {
     const { waitSecs, intervalMs, signal } = options;
     const ahead = new ReadAhead(LARGE_PAGE_EVENTS);
+    const pause = this.#connection.pauseOfFollower();
     let cursor = checkCursor(after);
     // The first request does not wait, so that a wrong cursor is noticed at once.
     let next = () => this.page(query, cursor, { signal, ahead });
@@ -144,13 +139,11 @@ export class Reader<E extends AnyEvent = AnyEvent> {
           yield batch;
         }
         if (!page.has_more && !waitSecs && !intervalMs) return;
-        if (!page.has_more && intervalMs) {
-          await (this.#connection.tab?.pause(intervalMs, signal) ?? pause(intervalMs, signal));
-        }
+        if (!page.has_more && intervalMs) await pause(intervalMs, signal);
         cursor = { position: page.head, history: page.history };
         next = page.has_more
           ? () => this.page(query, cursor, { limit: LARGE_PAGE_EVENTS, signal, ahead })
-          : () => this.pageAtEnd(query, cursor, { waitSecs, signal, ahead });
+          : () => this.pageAtEnd(query, cursor, { waitSecs, signal, ahead }, pause);
       }
     } finally {
       ahead.cancel();
@@ -165,11 +158,13 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Returns the next page of a follower that has reached the end of the stream. In a browser, `Tab` schedules it. */
-  pageAtEnd(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+  pageAtEnd(query: Query, cursor: Cursor, options: PageOptions, pause: Pause): Promise<Page<E>> {
     const { tab } = this.#connection;
     if (!tab) return this.page(query, cursor, options);
     // A prefetch would outlive the signal that the tab makes for this request.
-    return tab.follow(options, (timing) => this.page(query, cursor, { ...options, ...timing, ahead: undefined }));
+    return tab.follow(options, pause, (timing) =>
+      this.page(query, cursor, { ...options, ...timing, ahead: undefined }),
+    );
   }
 
   /** Returns the event at a position, also if it is erased or lost. */
@@ -214,7 +209,11 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return this.accepted(events).map((event) => this.#declarations.decode(event) as Found<E>);
   }
 
-  async #fetchPage(given: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+  #fetchPage(query: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
+    return this.#connection.withFirstLink(options, () => this.#fetchAlone(query, cursor, options));
+  }
+
+  async #fetchAlone(given: Query, cursor: Cursor, options: PageOptions): Promise<Page<E>> {
     const query = this.#storedForm(given);
     const request = this.#request(query, cursor, options);
     const answer = await this.#connection.call<Page<E>>(request).catch((error: unknown) => {
@@ -253,8 +252,10 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     }
   }
 
+  /** The link's query replaces an empty one. A server without a root token ignores links, and would send all events. */
   #storedForm(query: Query): Query {
-    return this.#declarations.expand(query?.length === 0 ? this.#queryOfLink : query);
+    const { link } = this.#connection.link.first;
+    return this.#declarations.expand(link && query?.length === 0 ? (queryOfLink(link) ?? []) : query);
   }
 
   /** Takes a page out of a response, repairs lone surrogates in its events, and adds its namespace and size. */
@@ -279,7 +280,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const parameters = { basin: this.#options.basin, ...range, max_age_ms: maxAgeMs, state, since };
     const request = { expects: "events", waitSecs, signal, waitedMs, ahead, isSingleAttempt };
     const json = JSON.stringify(query);
-    if (encodeURIComponent(json + (state ?? "") + (this.#options.link ?? "")).length <= URL_QUERY_BYTES_MAX) {
+    if (encodeURIComponent(json + (state ?? "") + (this.#connection.link.text ?? "")).length <= URL_QUERY_BYTES_MAX) {
       return { ...request, path: `${this.#path}/events`, parameters: { ...parameters, query: json } };
     }
     return { ...request, path: `${this.#path}/events/query`, parameters, body: JSON.stringify({ query }) };

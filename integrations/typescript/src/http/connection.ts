@@ -11,10 +11,13 @@
 import { isBuiltIn } from "../common/built-ins.js";
 import type { Options } from "../common/types.js";
 import { LeatError, messageOf, withAdvice } from "../errors.js";
-import { CurrentLink } from "./link.js";
+import { CurrentLink, hasExpiredOnItsWay } from "./link.js";
+import type { Renewal } from "./link.js";
 import { LongPoll, WaitLimit } from "./long-poll.js";
+import { Refreshes } from "./refreshes.js";
+import type { Pause } from "./refreshes.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
-import { describeBody, isRedirect, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
+import { describeBody, isRedirect, isTemporaryFailure, OutageWarning, pause, retry, withoutCache } from "./retries.js";
 import { Tab } from "./tab.js";
 import { noteThrottling } from "./throttling.js";
 
@@ -62,6 +65,7 @@ const LOOPBACK_HOST = /^(localhost|127(\.\d+){3}|\[::1\])$/;
 export class Connection {
   readonly timeoutMs: number;
   readonly link: CurrentLink;
+  readonly refreshes = new Refreshes();
   /** The tab in which the client runs, if it is in a browser. */
   readonly tab: Tab | undefined;
   readonly #url: string;
@@ -100,8 +104,32 @@ export class Connection {
     return Date.parse(this.#lastDate ?? "") || Date.now();
   }
 
+  /** Returns the function with which one follower waits for its next poll or retry. */
+  pauseOfFollower(): Pause {
+    return this.refreshes.interrupting(this.tab?.pause.bind(this.tab) ?? pause);
+  }
+
+  /** Runs work that depends on the link. If `renewLink` has yet to bring the first one, it waits for that. */
+  withFirstLink<Result>(
+    { signal, waitedMs = 0, isSingleAttempt }: Limits & Pick<Request, "isSingleAttempt">,
+    work: () => Promise<Result>,
+  ): Promise<Result> {
+    if (!this.link.isMissing) return work();
+    const attempt = async () => {
+      if (this.link.isMissing) await this.link.renew(attemptMs(this.timeoutMs, 0), signal);
+      if (!this.link.isMissing) return;
+      throw new LeatError("authn", "This client has no link, because renewLink has returned null.", { status: 401 });
+    };
+    if (isSingleAttempt) return attempt().then(work);
+    return this.retry(this.#outages.observe(attempt, 0, signal), isTemporary, signal, () => waitedMs).then(work);
+  }
+
   /** Sends a request, and retries it after temporary errors. `onFailure` sees each failed attempt. */
   call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
+    return this.withFirstLink(request, () => this.#call<Body>(request, onFailure));
+  }
+
+  #call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
     const { signal, waitSecs, waitedMs = 0 } = request;
     const exchange: Exchange = (sent) => this.#exchange(sent, attemptMs(this.timeoutMs, 1_000 * (sent.waitSecs ?? 0)));
     const send = async (fittingSecs: number | undefined) => {
@@ -117,7 +145,7 @@ export class Connection {
     const poll = new LongPoll(this.#waitLimit, { waitSecs, send, failureOf, signal });
     // A short link would also expire during a second wait, and then look like one that Leat refuses.
     const sendWithoutWait = () => send(undefined);
-    const attempt = () => poll.attempt().catch((error: unknown) => this.#withNewLink(error, sendWithoutWait, signal));
+    const attempt = () => this.#withRenewals(() => poll.attempt(), sendWithoutWait, signal);
     if (request.isSingleAttempt) return attempt();
     const observed = this.#outages.observe(attempt, 1_000 * (waitSecs ?? 0), signal);
     return this.retry(observed, isTemporary, signal, () => waitedMs + poll.failingMs);
@@ -152,18 +180,25 @@ export class Connection {
     });
   }
 
-  /** After a 401 for a renewable link, gets a new link and sends the request again. Rethrows any other failure. */
-  async #withNewLink<Result>(failure: unknown, send: () => Promise<Result>, signal?: AbortSignal): Promise<Result> {
-    if (!this.link.isRenewable || !isUnauthenticated(failure)) throw failure;
-    for (let renewals = 1; ; renewals++) {
-      const askedAtMs = Date.now();
-      if (!(await this.link.renew(attemptMs(this.timeoutMs, 0), signal))) throw failure;
+  /** Sends a request. After a 401 for a renewable link, it gets a new link, and calls `sendAgain`. */
+  async #withRenewals<Result>(
+    send: () => Promise<Result>,
+    sendAgain: () => Promise<Result>,
+    signal?: AbortSignal,
+  ): Promise<Result> {
+    const { link } = this;
+    let awaited: Renewal | undefined;
+    for (let renewals = 0; ; renewals++) {
+      const known = link.lastRenewal;
       try {
-        return await send();
+        return await (renewals === 0 ? send() : sendAgain());
       } catch (error) {
-        if (!isUnauthenticated(error)) throw error;
-        const mayRenew = renewals < RENEWALS_MAX && this.link.hasExpiredSince(askedAtMs);
-        if (!mayRenew) throw withAdvice(error, "renewLink has just returned this link.");
+        if (!link.isRenewable || !isUnauthenticated(error)) throw error;
+        const isFinal = renewals === RENEWALS_MAX || (awaited && !hasExpiredOnItsWay(awaited));
+        if (isFinal) throw withAdvice(error, "renewLink has just returned this link.");
+        // Another request may have renewed the link meanwhile. That can be long ago, so its refusal is not final.
+        awaited = link.lastRenewal === known ? await link.renew(attemptMs(this.timeoutMs, 0), signal) : undefined;
+        if (link.lastRenewal?.link === null) throw error;
       }
     }
   }

@@ -8,6 +8,7 @@
 // it is shown. They are reads after a cursor, so no event is lost.
 
 import type { Options } from "../common/types.js";
+import type { Pause } from "./refreshes.js";
 import { pause } from "./retries.js";
 import { takeWaitSlot } from "./wait-slots.js";
 
@@ -38,7 +39,7 @@ export class Tab {
   }
 
   /** Sends a follower's request for new events, as soon as the tab is shown and with the wait that it can afford. */
-  async follow<Result>({ waitSecs, signal }: Timing, send: Send<Result>): Promise<Result> {
+  async follow<Result>({ waitSecs, signal }: Timing, pauseOfFollower: Pause, send: Send<Result>): Promise<Result> {
     for (;;) {
       // A tab that has been hidden catches up at once.
       const pollMs = this.#isPaused ? 0 : POLL_MS;
@@ -49,7 +50,8 @@ export class Tab {
         if (this.#isPaused || signal?.aborted) attempt.abort(signal?.reason);
       });
       try {
-        return await this.#waitOrPoll({ waitSecs, signal: attempt.signal }, pollMs, send);
+        const untilPoll = () => pauseOfFollower(pollMs, attempt.signal);
+        return await this.#waitOrPoll({ waitSecs, signal: attempt.signal }, untilPoll, send);
       } catch (error) {
         if (!attempt.signal.aborted) throw error;
       } finally {
@@ -87,11 +89,15 @@ export class Tab {
     return this.#pausesWhileHidden && document.visibilityState === "hidden";
   }
 
-  async #waitOrPoll<Result>({ waitSecs, signal }: Timing, pollMs: number, send: Send<Result>): Promise<Result> {
+  async #waitOrPoll<Result>(
+    { waitSecs, signal }: Timing,
+    untilPoll: () => Promise<void>,
+    send: Send<Result>,
+  ): Promise<Result> {
     if (!waitSecs) return send({ waitSecs, signal });
     const release = await takeWaitSlot(this.#origin);
     if (release) return send({ waitSecs, signal }).finally(release);
-    await pause(pollMs, signal);
+    await untilPoll();
     return send({ waitSecs: undefined, signal });
   }
 }

@@ -50,16 +50,26 @@ export function handedState(client: Client, identity: Identity): Snapshot | unde
   return { json: JSON.stringify(state), sample, timestamp: 0, cursor, edition, unsaved: 0 };
 }
 
-/** Asks the backend for a current state of the model, if the link is one that brings such a state. */
+/**
+ * Asks the backend for a current state of the model, if the link is one that brings such a state. `edition` is that of
+ * the stream, if the caller knows it.
+ */
 export async function renewedState(
   client: Client,
   identity: Identity,
+  edition: string | undefined,
   signal?: AbortSignal,
 ): Promise<Snapshot | undefined> {
   const { link } = client.connection;
   if (!link.isRenewable || !startFor(client, identity)) return undefined;
+  const known = link.lastRenewal;
+  const handed = handedState(client, identity);
+  // Another watch of the model has already fetched the state.
+  if (handed && handed.edition === edition) return handed;
   const endMs = performance.now() + RENEWAL_MS_MAX;
-  const renew = () => link.renew(Math.max(endMs - performance.now(), 1), signal);
+  const renew = async () => {
+    if (link.lastRenewal === known) await link.renew(Math.max(endMs - performance.now(), 1), signal);
+  };
   try {
     await client.connection.retry(renew, () => performance.now() < endMs, signal);
   } catch (error) {
@@ -77,7 +87,7 @@ function startFor({ connection, options, warnings }: Client, identity: Identity)
   const start = parseStart(connection.link.start);
   if (start.name !== name) return undefined;
   // After a deployment, an open page still has the code that belongs to its first link.
-  if (start.savedName !== parseStart(options.start ?? "{}").savedName) {
+  if (start.savedName !== parseStart(connection.link.first.start ?? "{}").savedName) {
     const fact = `The backend has other code for the model ${JSON.stringify(name)} than when it made the first link`;
     warnings.once("other code of link", `${fact}, so this page reads all its events until it is loaded again.`);
     return undefined;

@@ -79,6 +79,16 @@ export function reproduces(identity: Identity, { first, later, result }: Sample)
   return result === NO_SAMPLE.result || resultOf(identity, first, later) === result;
 }
 
+/** Whether a model with the same code gets other states from the sample, because it captures other values. */
+export function foldsDifferently(
+  model: AnyModel,
+  { identity, sample }: { identity: Identity; sample: Sample },
+): boolean {
+  if (model === identity.model || reproduces({ ...identity, model }, sample)) return false;
+  // The sample says nothing about a model that uses the clock or random numbers.
+  return reproduces(identity, sample);
+}
+
 export function charactersOf(texts: readonly string[]): number {
   return texts.reduce((sum, text) => sum + text.length, 0);
 }

@@ -64,8 +64,13 @@ export type FoldOptions = Limits & {
 /** A fold that has not sent its first request, so that a command can send it with others. */
 export type Planned = { first: FirstRead; run(answer?: Promise<Page>): Promise<Folded> };
 
-/** One attempt to fold. `onChange` says what another edition causes. */
-type Attempt = { identity: Identity; onChange: "restart" | "go on"; options: FoldOptions };
+/** One attempt to fold. `onChange` says what another edition causes, and `noteEdition` gets that edition. */
+type Attempt = {
+  identity: Identity;
+  onChange: "restart" | "go on";
+  options: FoldOptions;
+  noteEdition?: (edition: string | undefined) => void;
+};
 type Running = Attempt & { read: LongRead };
 /** A fold, and the page that it gets next. */
 type Step = { fold: Fold; page: Page };
@@ -86,7 +91,8 @@ export class States {
 
   /** Folds the events that follow a cached state, a saved state, or the start of the stream. */
   read(model: AnyModel, options: FoldOptions): Promise<Folded> {
-    return this.plan(model, options).run();
+    // The first link can bring a state.
+    return this.#client.connection.withFirstLink(options, () => this.plan(model, options).run());
   }
 
   /** Chooses where `read` begins. */
@@ -143,7 +149,7 @@ export class States {
     if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return undefined;
     this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
     // A link can only read.
-    return this.#client.options.link ? undefined : data;
+    return this.#client.connection.link.text ? undefined : data;
   }
 
   async #save({ identity, cursor, edition }: Folded, data: Saved, signal: AbortSignal | undefined): Promise<void> {
@@ -161,9 +167,10 @@ export class States {
     answer?: Promise<Page>,
   ): Promise<Folded> {
     let start = first;
+    let edition: string | undefined;
     for (let attempts = 0; attempts < STRICT_ATTEMPTS; attempts++) {
-      if (attempts > 0 && start === "saved state") start = await this.#startAgain(identity, options);
-      const attempt: Attempt = { identity, onChange: "restart", options };
+      if (attempts > 0 && start === "saved state") start = await this.#startAgain(identity, edition, options);
+      const attempt: Attempt = { identity, onChange: "restart", options, noteEdition: (found) => (edition = found) };
       const outcome = await this.#attempt(attempt, start, attempts === 0 ? answer : undefined);
       if (outcome instanceof Fold) return outcome.result();
       start = options.isPast ? "first event" : outcome;
@@ -172,8 +179,12 @@ export class States {
   }
 
   /** Chooses where a restarted fold begins. A link gets no saved states from Leat, so its backend is asked. */
-  async #startAgain(identity: Identity, { signal }: FoldOptions): Promise<Snapshot | Origin> {
-    const renewed = await renewedState(this.#client, identity, signal);
+  async #startAgain(
+    identity: Identity,
+    edition: string | undefined,
+    { signal }: FoldOptions,
+  ): Promise<Snapshot | Origin> {
+    const renewed = await renewedState(this.#client, identity, edition, signal);
     return renewed && this.#reproduces(identity, renewed.sample) ? renewed : "saved state";
   }
 
@@ -218,6 +229,7 @@ export class States {
     for (let pages = 1; ; pages += running.read.weightOfPage) {
       const { fold, page } = step;
       if (!fold.hasEditionOf(page)) {
+        running.noteEdition?.(page.edition);
         this.#cache.delete(identity.key);
         if (onChange === "restart") return "saved state";
       }

@@ -16,8 +16,9 @@ import { checkInterval } from "../events/options.js";
 import { WAIT_SECS } from "../events/pages.js";
 import type { Page } from "../events/pages.js";
 import { isTemporary } from "../http/connection.js";
-import { pause } from "../http/retries.js";
+import type { Pause } from "../http/refreshes.js";
 import type { Folded } from "./fold.js";
+import { foldsDifferently } from "./identity.js";
 import type { AnyModel } from "./model.js";
 import { CURSOR_CODES } from "./states.js";
 import type { States } from "./states.js";
@@ -30,12 +31,26 @@ const QUICK_REPEATS = 3;
 /** All watchers of a model get the same events, so each saves its state more rarely than a command. */
 const SAVE_AFTER_EVENTS = 1_000;
 
+/** The key of the option for `useWatch`, which may come from another copy of the client. */
+export const FOLD_HOOKS = Symbol.for("leat-events.fold-hooks");
+
+/** The options of `watch`, with one that is not public. */
+export type HookedOptions = WatchOptions & {
+  [FOLD_HOOKS]?: {
+    /** Returns the model of the latest render. It differs at most in the values that its functions capture. */
+    newestModel(): AnyModel;
+    /** Gets the result of each fold before the watch yields it, also if the state has not changed. */
+    onFold(folded: Folded): void;
+  };
+};
+
 type StateClient = Client & { states: States };
 
 export class Watch {
   readonly #client: StateClient;
   readonly #model: AnyModel;
-  readonly #options: WatchOptions;
+  readonly #options: HookedOptions;
+  readonly #pause: Pause;
   /** The state after which the next request reads. */
   #current: Folded | undefined;
 
@@ -44,6 +59,7 @@ export class Watch {
     this.#client = client;
     this.#model = client.states.check(model);
     this.#options = options;
+    this.#pause = client.connection.pauseOfFollower();
   }
 
   /**
@@ -111,7 +127,7 @@ export class Watch {
   ): Promise<Page | undefined> {
     const options = { since: mark, waitSecs, signal, mayBeginLate: true, isSingleAttempt: true };
     try {
-      return await this.#client.reader.pageAtEnd(this.#model.query, cursor, options);
+      return await this.#client.reader.pageAtEnd(this.#model.query, cursor, options, this.#pause);
     } catch (error) {
       if ([...CURSOR_CODES, "unknown_mark"].some((code) => hasCode(error, code))) return undefined;
       throw error;
@@ -121,14 +137,14 @@ export class Watch {
   async #fold(earlier: Folded | undefined, page: Page | undefined, signal: AbortSignal): Promise<Folded> {
     const { states } = this.#client;
     const options = { signal, isSingleAttempt: true };
-    const folded = await (earlier ? states.advance(earlier, options, page) : states.read(this.#model, options));
+    const hooks = this.#options[FOLD_HOOKS];
+    const model = hooks ? states.check(hooks.newestModel()) : this.#model;
+    const start = earlier && continuedBy(model, earlier);
+    const folded = await (start ? states.advance(start, options, page) : states.read(model, options));
+    hooks?.onFold(folded);
     if (folded.edition === earlier?.edition && folded.unsaved < SAVE_AFTER_EVENTS) return folded;
     await states.keep(folded, signal);
     return { ...folded, unsaved: 0 };
-  }
-
-  #pause(durationMs: number, signal: AbortSignal): Promise<void> {
-    return this.#client.connection.tab?.pause(durationMs, signal) ?? pause(durationMs, signal);
   }
 
   #warn({ message }: Error): void {
@@ -149,6 +165,11 @@ function checkWatchOptions(options: WatchOptions): void {
   for (const name of ["onOffline", "onOnline"] as const) {
     if (!["undefined", "function"].includes(typeof options[name])) throw new TypeError(`${name} must be a function.`);
   }
+}
+
+/** Returns the state as one of this model, unless the model would have folded another. */
+function continuedBy(model: AnyModel, folded: Folded): Folded | undefined {
+  return foldsDifferently(model, folded) ? undefined : { ...folded, identity: { ...folded.identity, model } };
 }
 
 /** Whether the page leaves the state as it is. */

@@ -3,18 +3,24 @@
 // An effect runs `watch`, so a server renders the loading status and sends no request. Components usually build their
 // model in each render, so the hook compares models by their content. Each result is stored with the client and model
 // that it belongs to. A render with another model thus never gets the former state, even before the effect has run.
+//
+// The content does not show the values that `apply` captures. So a render also tries its model on the sample of the
+// state, as the method `state` does, and starts a new watch if the result differs.
 
 "use client";
 
 import { useEffect, useMemo, useRef, useState } from "react";
-import { isObject } from "../common/json-values.js";
 import type { ModelFor } from "../common/narrowing.js";
 import type { AnyEvent, WatchOptions } from "../common/types.js";
 import { checkOptions } from "../errors.js";
 import { pause } from "../http/retries.js";
-import { checkModel } from "../models/model.js";
-import { encodeState } from "../models/state-json.js";
+import type { Folded } from "../models/fold.js";
+import { foldsDifferently } from "../models/identity.js";
+import type { AnyModel } from "../models/model.js";
+import { FOLD_HOOKS } from "../models/watch.js";
+import type { HookedOptions } from "../models/watch.js";
 import type { EventStream } from "../stream.js";
+import { keyOf, useReplacementWarning } from "./models.js";
 
 /**
  * The result of `useWatch`. While it is `offline`, the watch retries, and `state` is the last one, if there was any.
@@ -32,6 +38,9 @@ export type UseWatchOptions = Pick<WatchOptions, "intervalMs">;
 /** Keeps the compiler from inferring a type from the model. `NoInfer` would also keep it from narrowing a union. */
 type FromClient<Type> = [Type][Type extends unknown ? 0 : never];
 
+/** What a watch has reported. `sampled` is the fold that has last changed the sample. */
+type Result<State> = { watch: unknown; watched: Watched<State>; sampled?: Folded };
+
 const LOADING = { status: "loading" } as const;
 /** If this many results in a row belong to a former watch, the render for each result is what replaces the watch. */
 const DISCARDED_RESULTS_MAX = 10;
@@ -41,9 +50,9 @@ const RESTART_PAUSE_MS = 5_000;
 /**
  * Returns the current state of a model, and renders the component again when it changes. On Lambda, set `intervalMs`.
  *
- * Another client starts a new watch, so do not create one in each render. Without a client, as while its link is being
- * fetched, the status is `loading`. The model may be a new object in each render, but its name or query must have the
- * values that its functions capture.
+ * Another client starts a new watch, so do not create one in each render. Without a client, as before a login, the
+ * status is `loading`. The model may be a new object in each render, but its name or query must have the values that
+ * its functions capture. To show the user's own write at once, call `refresh` of the client.
  *
  * @example
  * const { status, state, error } = useWatch(bank, wallet(owner), { intervalMs: 5_000 });
@@ -56,29 +65,52 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
 ): Watched<State> {
   checkOptions("useWatch", options, ["intervalMs"]);
   const { intervalMs } = options;
+  const rendered = model as AnyModel;
+  const [restarts, setRestarts] = useState(0);
   const watch = useMemo(
-    () => stream && ((all: WatchOptions) => stream.watch<State, Given>(model, all)),
-    [stream, keyOf(model)],
+    () => stream && { stream, firstModel: rendered, newestModel: rendered },
+    [stream, keyOf(model), restarts],
   );
-  const [latest, setLatest] = useState<{ watch: unknown; watched: Watched<State> }>();
+  const [latest, setLatest] = useState<Result<State>>();
   const discardedResults = useRef(0);
+
+  useEffect(() => {
+    if (watch) watch.newestModel = rendered;
+  });
 
   useEffect(() => {
     if (!watch) return undefined;
     const ending = new AbortController();
     const { signal } = ending;
-    const show = (change: Change<State>) => {
+    const update = (change: (earlier: Result<State>) => Result<State>) => {
       if (signal.aborted) return;
-      setLatest((earlier) => ({ watch, watched: change(earlier?.watch === watch ? earlier.watched : LOADING) }));
+      setLatest((earlier) => change(earlier?.watch === watch ? earlier : { watch, watched: LOADING }));
+    };
+    const show = (change: Change<State>) => update((earlier) => ({ ...earlier, watched: change(earlier.watched) }));
+    const onFold = (folded: Folded) => update((earlier) => withSampleOf(folded, earlier));
+    const hooked: HookedOptions = {
+      intervalMs,
+      signal,
+      [FOLD_HOOKS]: { newestModel: () => watch.newestModel, onFold },
     };
     const isRestarting = discardedResults.current >= DISCARDED_RESULTS_MAX;
     // Strict mode ends the first effect at once, which then has sent no request.
     const ready = isRestarting ? pause(RESTART_PAUSE_MS, signal) : Promise.resolve();
-    void ready.then(() => report((listeners) => watch({ ...listeners, intervalMs, signal }), show));
+    void ready.then(() =>
+      report((listeners) => watch.stream.watch<State, Given>(model, { ...listeners, ...hooked }), show),
+    );
     return () => ending.abort();
   }, [watch, intervalMs]);
 
-  const isCurrent = latest !== undefined && latest.watch === watch;
+  const isOfWatch = latest !== undefined && latest.watch === watch;
+  const sampled = isOfWatch ? latest.sampled : undefined;
+  const isOfOtherModel = useMemo(() => sampled && foldsDifferently(rendered, sampled), [rendered, sampled]);
+  useEffect(() => {
+    if (isOfOtherModel) setRestarts((count) => count + 1);
+  }, [isOfOtherModel]);
+
+  const isCurrent = isOfWatch && !isOfOtherModel;
+  useReplacementWarning(rendered, watch?.firstModel, isCurrent ? sampled : undefined);
   useEffect(() => {
     discardedResults.current = isCurrent ? 0 : discardedResults.current + 1;
     if (discardedResults.current === DISCARDED_RESULTS_MAX) warnAboutRestarts(model.name);
@@ -88,6 +120,12 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
 }
 
 type Change<State> = (earlier: Watched<State>) => Watched<State>;
+
+/** Returns the same result if the fold has the same sample, which spares a render. */
+function withSampleOf<State>(folded: Folded, result: Result<State>): Result<State> {
+  const isSame = JSON.stringify(folded.sample) === JSON.stringify(result.sampled?.sample);
+  return isSame ? result : { ...result, sampled: folded };
+}
 
 /** Runs a watch to its end, and reports its states, its outages and its failure. */
 async function report<State>(
@@ -110,15 +148,5 @@ async function report<State>(
 
 function warnAboutRestarts(name: string): void {
   const fact = `useWatch keeps loading the model ${JSON.stringify(name)}, because each render starts a new watch.`;
-  console.warn(`${fact} Create the client in useMemo or outside the component, and keep query and initial constant.`);
-}
-
-/** A text that is equal for models with the same content. */
-function keyOf(given: unknown): string {
-  const model = checkModel(given);
-  const { name, query, initial, apply, codec, erased, from } = model;
-  // A capacity encodes its used units, so only `initial` itself shows how many it has.
-  const start = [encodeState(model, initial, "copy"), isObject(initial) ? null : String(initial)];
-  const code = [apply, codec?.encode, codec?.decode].map(String);
-  return JSON.stringify([name, query, start, code, erased, from]);
+  console.warn(`${fact} Create the client in useMemo or outside the component, and keep the model's values constant.`);
 }
