@@ -12,7 +12,7 @@ const FOLDER: &str = "tests/conformance/examples";
 const ORDERS_STEPS: usize = 18;
 const CHAT_STEPS: usize = 6;
 const LIVE_STEPS: usize = 7;
-const LISTS_STEPS: usize = 12;
+const LISTS_STEPS: usize = 13;
 
 /// A script that runs this example.
 fn script(name: &str, example: &str) -> Command {

@@ -17,20 +17,21 @@ function Row({ clientOf, show, seats = 10, intervalMs }) {
 }
 
 /** Neither the name nor the query shows the user. */
-const tasksOf = (team, user, isRandom) => ({
+const tasksOf = (team, user, isRandom, now = 0) => ({
   name: "tasks",
   query: [{ tags: ["board", team] }],
   initial: { titles: [] },
   apply: ({ titles }, { data }) => ({
     titles: data.user === user ? [...titles, data.title] : titles,
     id: isRandom ? Math.random() : 0,
+    now,
   }),
 })
 
-function Tasks({ boardOf, session, team, user, isMemoized, isRandom, intervalMs }) {
+function Tasks({ boardOf, session, team, user, isMemoized, isRandom, hasClock, intervalMs }) {
   const board = useMemo(() => (session === null ? null : boardOf()), [boardOf, session])
   const memoized = useMemo(() => tasksOf(team, user), [team, user])
-  const model = isMemoized ? memoized : tasksOf(team, user, isRandom)
+  const model = isMemoized ? memoized : tasksOf(team, user, isRandom, hasClock ? renders.length : 0)
   const { status, state, error } = useWatch(board, model, { intervalMs })
   const text = [`${user}:`, status, ...(state?.titles ?? []), error?.code].filter(Boolean).join(" ")
   renders.push(text)

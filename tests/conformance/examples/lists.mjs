@@ -150,8 +150,10 @@ await step("a model that captures another user never shows the former state, wit
     const team = `memoized-${isMemoized}`
     await addTasks(team, "ann", "bob")
     await showTasks({ team, isMemoized, user: "ann" }, "live of-ann")
-    await showTasks({ team, isMemoized, user: "bob" }, "live of-bob")
-    assert.deepEqual(await first.renders(), ["bob: loading", "bob: live of-bob"])
+    for (const user of ["bob", "ann", "bob", "ann"]) {
+      await showTasks({ team, isMemoized, user }, `live of-${user}`)
+      assert.deepEqual(await first.renders(), [`${user}: loading`, `${user}: live of-${user}`])
+    }
     assert.match(problems.splice(0).join(), /Put the values that apply captures into the name/)
   }
 })
@@ -171,6 +173,16 @@ await step("later events go to the newest model, and a change that the sample ca
     assert.deepEqual(await first.renders(), ["bob: live", "bob: live of-bob"])
     assert.match(problems.splice(0).join(), warning)
   }
+})
+
+await step("a model that captures the time of each render becomes live, stays so, and is logged", async () => {
+  await addTasks("clock", "ann")
+  await showTasks({ team: "clock", user: "ann", hasClock: true }, "live of-ann")
+  await showTasks({ team: "clock", user: "ann", hasClock: true }, "live of-ann")
+  await addTasks("clock", "ann")
+  await first.shows("ann: live of-ann of-ann")
+  assert.ok(!(await first.renders()).includes("ann: loading"))
+  assert.match(problems.splice(0).join(), /captures a value that keeps changing/)
 })
 
 await step("refresh shows a write before the next poll, also if the model makes up ids", async () => {

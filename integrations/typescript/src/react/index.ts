@@ -5,7 +5,8 @@
 // that it belongs to. A render with another model thus never gets the former state, even before the effect has run.
 //
 // The content does not show the values that `apply` captures. So a render also tries its model on the sample of the
-// state, as the method `state` does, and starts a new watch if the result differs.
+// state, as the method `state` does, and starts a new watch if the result differs. No watch can catch up with a value
+// that is new in each render, such as the time, so the hook gives that check up after a few restarts in a row.
 
 "use client";
 
@@ -46,6 +47,8 @@ const LOADING = { status: "loading" } as const;
 const DISCARDED_RESULTS_MAX = 10;
 /** The delay of each new watch once renders keep replacing it. Otherwise the page would send requests nonstop. */
 const RESTART_PAUSE_MS = 5_000;
+/** After this many restarts in a row for other captured values, the hook keeps the model that it has. */
+const MISMATCHES_MAX = 3;
 
 /**
  * Returns the current state of a model, and renders the component again when it changes. On Lambda, set `intervalMs`.
@@ -67,9 +70,11 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
   const { intervalMs } = options;
   const rendered = model as AnyModel;
   const [restarts, setRestarts] = useState(0);
+  const key = keyOf(model);
+  const mismatches = useMemo(() => ({ inARow: 0 }), [stream, key]);
   const watch = useMemo(
     () => stream && { stream, firstModel: rendered, newestModel: rendered },
-    [stream, keyOf(model), restarts],
+    [stream, key, restarts],
   );
   const [latest, setLatest] = useState<Result<State>>();
   const discardedResults = useRef(0);
@@ -88,11 +93,8 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
     };
     const show = (change: Change<State>) => update((earlier) => ({ ...earlier, watched: change(earlier.watched) }));
     const onFold = (folded: Folded) => update((earlier) => withSampleOf(folded, earlier));
-    const hooked: HookedOptions = {
-      intervalMs,
-      signal,
-      [FOLD_HOOKS]: { newestModel: () => watch.newestModel, onFold },
-    };
+    const hooked: HookedOptions = { intervalMs, signal };
+    if (mismatches.inARow < MISMATCHES_MAX) hooked[FOLD_HOOKS] = { newestModel: () => watch.newestModel, onFold };
     const isRestarting = discardedResults.current >= DISCARDED_RESULTS_MAX;
     // Strict mode ends the first effect at once, which then has sent no request.
     const ready = isRestarting ? pause(RESTART_PAUSE_MS, signal) : Promise.resolve();
@@ -106,8 +108,11 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
   const sampled = isOfWatch ? latest.sampled : undefined;
   const isOfOtherModel = useMemo(() => sampled && foldsDifferently(rendered, sampled), [rendered, sampled]);
   useEffect(() => {
+    if (!sampled) return;
+    mismatches.inARow = isOfOtherModel ? mismatches.inARow + 1 : 0;
+    if (mismatches.inARow === MISMATCHES_MAX) warnAboutChangingValue(model.name);
     if (isOfOtherModel) setRestarts((count) => count + 1);
-  }, [isOfOtherModel]);
+  }, [sampled, isOfOtherModel]);
 
   const isCurrent = isOfWatch && !isOfOtherModel;
   useReplacementWarning(rendered, watch?.firstModel, isCurrent ? sampled : undefined);
@@ -148,5 +153,11 @@ async function report<State>(
 
 function warnAboutRestarts(name: string): void {
   const fact = `useWatch keeps loading the model ${JSON.stringify(name)}, because each render starts a new watch.`;
-  console.warn(`${fact} Create the client in useMemo or outside the component, and keep the model's values constant.`);
+  console.warn(`${fact} Create the client in useMemo or outside the component, and keep query and initial constant.`);
+}
+
+function warnAboutChangingValue(name: string): void {
+  const fact = `The model ${JSON.stringify(name)} captures a value that keeps changing, such as the time`;
+  const remedy = "Use that value outside apply, or put it into the name.";
+  console.warn(`${fact}, so useWatch now ignores changes of all values that apply captures. ${remedy}`);
 }
