@@ -130,16 +130,18 @@ export function store() {
     const ok = isReady === "OK"
     const tiles = [["Store", ok ? "available" : isReady, ok ? "good" : isReady === "…" ? "" : "bad", "It can be read and written."]]
     tiles.push(["Subscriptions", ...deliveries, "Those whose receiver fails, or whose events cannot be read."])
-    if (now) {
+    if (now?.metrics.some(({ name }) => name === "leat_sweep_lag_seconds")) {
       const lag = sum(now, "leat_sweep_lag_seconds")
       const failures = sum(now, "leat_sweep_failures_total")
       tiles.push(
         ["Sweeper", lag < LATE_SECS ? "on time" : `${duration(Math.round(lag / 60) * 60)} late`, lag > 21_600 ? "bad" : lag < LATE_SECS ? "good" : "warn", "How long work was overdue at the last sweep of this server."],
         ["Sweep failures", count(failures), failures > 0 ? "bad" : "good", "Streams that a sweep could not process. The log names them."],
         ["Objects removed", count(sum(now, "leat_sweep_objects_removed_total")), "", "By the sweeps of this server since its start."],
-        ["Memory for clients", bytes(sum(now, "leat_memory_held_bytes")), "", "Request bodies, queued appends and responses."],
       )
+    } else if (now) {
+      tiles.push(["Sweeper", "unknown", "", "This server has completed no sweep. `leat sweep --dry-run` shows what is due."])
     }
+    if (now) tiles.push(["Memory for clients", bytes(sum(now, "leat_memory_held_bytes")), "", "Request bodies, queued appends and responses."])
     health.replaceChildren(...tiles.map(([name, value, kind, title]) => h("div", { class: "tile", title }, h("span", {}, name), h("strong", { class: kind }, value))))
     if (samples.length > 1) live.replaceChildren(...figures())
   }
