@@ -45,6 +45,7 @@ mod lifecycle;
 mod listing;
 mod long_lists;
 mod metrics;
+mod mistaken_settings;
 mod names;
 mod observability;
 mod openapi;

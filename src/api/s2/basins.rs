@@ -19,7 +19,7 @@ use crate::api::s2::{locations, respond};
 use crate::api::state::Api;
 use crate::api::v1::config::{BasinConfig, BasinReconfiguration};
 use crate::api::v1::error::Result;
-use crate::api::v1::extract::{InPath, Json, OptionalJson, Query, Token, list_request};
+use crate::api::v1::extract::{ConfigJson, InPath, OptionalConfigJson, Query, Token, list_request};
 use crate::api::v1::object::Strict;
 use crate::types::access::Operation;
 use crate::types::name::{BasinName, BasinNamePart};
@@ -54,7 +54,7 @@ pub(crate) async fn create(
     State(api): State<Api>,
     access: Access,
     Token(token): Token,
-    Json(body): Json<CreateBasin>,
+    ConfigJson(body): ConfigJson<CreateBasin>,
 ) -> Result<Response> {
     body.location
         .as_deref()
@@ -86,7 +86,7 @@ pub(crate) async fn ensure(
     State(api): State<Api>,
     access: Access,
     InPath(name): InPath<BasinName>,
-    OptionalJson(Strict(body)): OptionalJson<Strict<EnsureBasin>>,
+    OptionalConfigJson(Strict(body)): OptionalConfigJson<Strict<EnsureBasin>>,
 ) -> Result<Response> {
     body.location
         .as_deref()
@@ -112,7 +112,7 @@ pub(crate) async fn ensure(
 pub(crate) async fn reconfigure(
     access: Access,
     InPath(name): InPath<BasinName>,
-    Json(body): Json<BasinReconfiguration>,
+    ConfigJson(body): ConfigJson<BasinReconfiguration>,
 ) -> Result<Response> {
     let service = access.basin(Operation::ReconfigureBasin, &name)?;
     let audit = Audit::container(&access, Operation::ReconfigureBasin.as_str(), &name);

@@ -19,7 +19,7 @@ use crate::api::s2::respond;
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
 use crate::api::v1::config::{StreamConfig, StreamReconfiguration};
 use crate::api::v1::extract::{
-    BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request,
+    BasinHeader, ConfigJson, InPath, OptionalConfigJson, Query, Token, list_request,
 };
 use crate::api::v1::headers::check_foreign;
 use crate::api::v1::{erasure, error::Result};
@@ -61,7 +61,7 @@ pub(crate) async fn create(
     access: Access,
     BasinHeader(basin): BasinHeader,
     Token(token): Token,
-    Json(body): Json<CreateStream>,
+    ConfigJson(body): ConfigJson<CreateStream>,
 ) -> Result<Response> {
     let (name, config) = body.try_into()?;
     let (service, stored) = access.stream(&[Operation::CreateStream], &basin, &name)?;
@@ -92,7 +92,7 @@ pub(crate) async fn ensure(
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
     uri: Uri,
-    OptionalJson(body): OptionalJson<StreamConfig>,
+    OptionalConfigJson(body): OptionalConfigJson<StreamConfig>,
 ) -> Result<Response> {
     let operations = [Operation::CreateStream, Operation::ReconfigureStream];
     let (service, stored) = access.stream(&operations, &basin, &name)?;
@@ -117,7 +117,7 @@ pub(crate) async fn reconfigure(
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
     uri: Uri,
-    Json(body): Json<StreamReconfiguration>,
+    ConfigJson(body): ConfigJson<StreamReconfiguration>,
 ) -> Result<Response> {
     let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
     check_query_in(&basin, &uri, &[])?;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::api::http::uri::echo;
 use crate::api::v1::error::{Error, Result};
+use crate::api::v1::mistaken_settings::Configuration;
 use crate::api::v1::object::Object;
 use crate::types::config::{self, Patch, TimestampingMode};
 use crate::types::encryption::Cipher;
@@ -90,6 +91,18 @@ pub(crate) struct BasinReconfiguration {
     create_stream_on_append: Option<bool>,
     #[serde(deserialize_with = "not_null")]
     create_stream_on_read: Option<bool>,
+}
+
+impl Configuration for StreamConfig {
+    const PATH: &'static str = "";
+}
+
+impl Configuration for StreamReconfiguration {
+    const PATH: &'static str = "";
+}
+
+impl Configuration for BasinReconfiguration {
+    const PATH: &'static str = "default_stream_config.";
 }
 
 /// Null clears a field, and a value sets it. An absent field has the default, [`Patch::Keep`].

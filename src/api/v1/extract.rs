@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::api::http::{body, foreign_names::Write, uri};
 use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::mistaken_settings::{Configuration, parse_configuration};
 use crate::api::v1::object::parse;
 use crate::api::{state::Api, v1::headers};
 use crate::service::s2::StreamRef;
@@ -40,6 +41,12 @@ pub(crate) struct Json<T>(pub(crate) T);
 
 /// An optional JSON body.
 pub(crate) struct OptionalJson<T>(pub(crate) T);
+
+/// A JSON body with a [`Configuration`].
+pub(crate) struct ConfigJson<T>(pub(crate) T);
+
+/// An optional JSON body with a [`Configuration`].
+pub(crate) struct OptionalConfigJson<T>(pub(crate) T);
 
 impl FromRequestParts<Api> for BasinHeader {
     type Rejection = Error;
@@ -113,10 +120,7 @@ impl<T: DeserializeOwned> FromRequest<Api> for Json<T> {
     type Rejection = Error;
 
     async fn from_request(request: Request, api: &Api) -> Result<Self> {
-        let (parts, body) = request.into_parts();
-        headers::check_foreign(&parts.headers, Write::Other)?;
-        headers::check_json_content_type(&parts.headers)?;
-        parse(&body_bytes(api, &parts.headers, body, Code::BadJson).await?).map(Self)
+        json_body(request, api, |json| parse(json)).await.map(Self)
     }
 }
 
@@ -124,18 +128,53 @@ impl<T: DeserializeOwned + Default> FromRequest<Api> for OptionalJson<T> {
     type Rejection = Error;
 
     async fn from_request(request: Request, api: &Api) -> Result<Self> {
-        let (parts, body) = request.into_parts();
-        headers::check_foreign(&parts.headers, Write::Other)?;
-        let json = body_bytes(api, &parts.headers, body, Code::BadJson).await?;
-        if json.is_empty() {
-            return Ok(Self(T::default()));
-        }
-        // `curl -T` sends a file without a content type.
-        if parts.headers.contains_key(header::CONTENT_TYPE) {
-            headers::check_json_content_type(&parts.headers)?;
-        }
-        parse(&json).map(Self)
+        optional_json_body(request, api, |json| parse(json))
+            .await
+            .map(Self)
     }
+}
+
+impl<T: Configuration> FromRequest<Api> for ConfigJson<T> {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, api: &Api) -> Result<Self> {
+        json_body(request, api, parse_configuration).await.map(Self)
+    }
+}
+
+impl<T: Configuration + Default> FromRequest<Api> for OptionalConfigJson<T> {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, api: &Api) -> Result<Self> {
+        optional_json_body(request, api, parse_configuration)
+            .await
+            .map(Self)
+    }
+}
+
+async fn json_body<T>(request: Request, api: &Api, parse: fn(&[u8]) -> Result<T>) -> Result<T> {
+    let (parts, body) = request.into_parts();
+    headers::check_foreign(&parts.headers, Write::Other)?;
+    headers::check_json_content_type(&parts.headers)?;
+    parse(&body_bytes(api, &parts.headers, body, Code::BadJson).await?)
+}
+
+async fn optional_json_body<T: Default>(
+    request: Request,
+    api: &Api,
+    parse: fn(&[u8]) -> Result<T>,
+) -> Result<T> {
+    let (parts, body) = request.into_parts();
+    headers::check_foreign(&parts.headers, Write::Other)?;
+    let json = body_bytes(api, &parts.headers, body, Code::BadJson).await?;
+    if json.is_empty() {
+        return Ok(T::default());
+    }
+    // `curl -T` sends a file without a content type.
+    if parts.headers.contains_key(header::CONTENT_TYPE) {
+        headers::check_json_content_type(&parts.headers)?;
+    }
+    parse(&json)
 }
 
 /// The name in `/v1/basins/{basin}/streams/{stream}`, or below a bucket.

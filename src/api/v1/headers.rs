@@ -13,7 +13,7 @@ use crate::api::http::{
     uri::echo,
 };
 use crate::api::v1::error::{Code, Error, HttpError, Result};
-use crate::api::v1::{config::StreamConfig, object::parse};
+use crate::api::v1::{config::StreamConfig, mistaken_settings::parse_configuration};
 use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
 use crate::types::name::{BasinName, RequestToken};
@@ -126,7 +126,7 @@ pub(crate) fn stream_config(headers: &HeaderMap) -> Result<StreamConfigLayer> {
     let Some(value) = single(headers, &STREAM_CONFIG)? else {
         return Ok(StreamConfigLayer::default());
     };
-    parse::<StreamConfig>(value.as_bytes())
+    parse_configuration::<StreamConfig>(value.as_bytes())
         .and_then(TryInto::try_into)
         .map_err(|error| match error {
             Error::Coded(HttpError { message, .. }) => {

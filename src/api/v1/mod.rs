@@ -13,6 +13,7 @@ pub(crate) mod error;
 pub(crate) mod extract;
 pub(crate) mod headers;
 pub(crate) mod max_age;
+pub(crate) mod mistaken_settings;
 pub(crate) mod object;
 pub(crate) mod room;
 pub(crate) mod sse_end;

@@ -23,6 +23,8 @@ use crate::types::capped::is_too_many;
 use crate::types::spelling::{correction, is_one_of};
 use crate::types::text::{explain_json, without_bom};
 
+/// The values of `retention_policy`, for error messages.
+pub(super) const RETENTION_FORMS: &str = r#"`{"age":SECONDS}` or `{"infinite":{}}`"#;
 /// Name of the field that wraps a configuration in some requests.
 const CONFIG: &str = "config";
 /// Fields that contain a configuration.
@@ -109,8 +111,8 @@ fn bad_json(json: &[u8], error: &serde_path_to_error::Error<serde_json::Error>) 
         Some("headers") if has_wrong_value => {
             r#"; headers are pairs, such as `[["type","placed"]]`"#
         }
-        Some("retention_policy") if has_wrong_value => {
-            r#"; a retention is `{"age":SECONDS}` or `{"infinite":{}}`"#
+        Some("retention_policy" | "infinite") if has_wrong_value => {
+            &format!("; a retention is {RETENTION_FORMS}")
         }
         _ => "",
     };
@@ -166,6 +168,9 @@ impl<'de> Deserializer<'de> for FieldNames {
         fields: &'static [&'static str],
         _: V,
     ) -> std::result::Result<V::Value, value::Error> {
+        if fields.is_empty() {
+            return Err(value::Error::custom("no fields"));
+        }
         Err(value::Error::custom(format!("`{}`", fields.join("`, `"))))
     }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::v1::config::{BasinConfig, StreamConfig};
 use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::mistaken_settings::Configuration;
 use crate::api::v1::object::Object;
 use crate::types::encryption::Cipher;
 use crate::types::name::{BasinName, StreamName};
@@ -32,6 +33,18 @@ pub(crate) struct EnsureBasin {
 pub(crate) struct CreateStream {
     stream: String,
     config: Option<Object<StreamConfig>>,
+}
+
+impl Configuration for CreateBasin {
+    const PATH: &'static str = "config.default_stream_config.";
+}
+
+impl Configuration for EnsureBasin {
+    const PATH: &'static str = "config.default_stream_config.";
+}
+
+impl Configuration for CreateStream {
+    const PATH: &'static str = "config.";
 }
 
 fn bad_name(field: &str, Invalid(why): &Invalid) -> Error {

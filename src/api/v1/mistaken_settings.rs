@@ -1,0 +1,153 @@
+//! Refuses a retention or a `delete_on_empty` that has the wrong name or place (*pure*).
+//!
+//! Unknown fields are ignored, because newer clients may send them. But ignoring `retention_days` gives a stream the
+//! default retention, which deletes its records. So such a name is refused, unless the request also sets the proper
+//! field. The two can be on different levels, so this check reads the whole request once more after `object.rs`.
+
+use std::fmt;
+
+use serde::de::{DeserializeOwned, Deserializer as _, Error as _, MapAccess, Visitor};
+use serde_json::{Deserializer, value::RawValue};
+
+use crate::api::http::uri::echo;
+use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::object::{RETENTION_FORMS, Strict, parse};
+use crate::types::{spelling::is_one_of, text::without_bom};
+
+/// Fields whose objects are searched, too.
+const SECTIONS: [&str; 4] = [
+    "config",
+    "default_stream_config",
+    "delete_on_empty",
+    "timestamping",
+];
+/// Levels of sections in the deepest request, which creates a basin.
+const DEPTH_MAX: usize = 3;
+
+/// A request that contains the configuration of streams.
+pub(crate) trait Configuration: DeserializeOwned {
+    /// The fields that lead to that configuration, each followed by a dot.
+    const PATH: &'static str;
+}
+
+impl<T: Configuration> Configuration for Strict<T> {
+    const PATH: &'static str = T::PATH;
+}
+
+/// Like [`parse`], but also refuses the mistaken names of settings that delete data.
+pub(crate) fn parse_configuration<T: Configuration>(json: &[u8]) -> Result<T> {
+    let parsed = parse(json)?;
+    let mut settings = Settings {
+        retention: Setting::at(T::PATH, "retention_policy"),
+        min_age: Setting::at(T::PATH, "delete_on_empty.min_age_secs"),
+    };
+    let request = Section {
+        path: "",
+        settings: &mut settings,
+    };
+    Deserializer::from_slice(without_bom(json).unwrap_or(json))
+        .deserialize_map(request)
+        .map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
+    settings.retention.check(RETENTION_FORMS)?;
+    settings.min_age.check("a number of seconds")?;
+    Ok(parsed)
+}
+
+struct Settings {
+    retention: Setting,
+    min_age: Setting,
+}
+
+impl Settings {
+    /// The setting that a field in this section is named like.
+    fn named_like(&mut self, section: &str, name: &str) -> Option<&mut Setting> {
+        let is_age = is_one_of(name, &["age", "max_age", "ttl", "infinite"]);
+        let is_min_age = is_one_of(name, &["min_age_secs", "min_age_seconds"]);
+        if is_min_age || (is_age && section.ends_with("delete_on_empty.")) {
+            Some(&mut self.min_age)
+        } else if is_age || name.to_ascii_lowercase().starts_with("retention") {
+            Some(&mut self.retention)
+        } else {
+            None
+        }
+    }
+}
+
+/// What a request says about one setting.
+struct Setting {
+    proper_path: String,
+    is_set: bool,
+    /// Path of another field that is named like the setting.
+    mistaken_path: Option<String>,
+}
+
+impl Setting {
+    fn at(configuration: &str, field: &str) -> Self {
+        Self {
+            proper_path: format!("{configuration}{field}"),
+            is_set: false,
+            mistaken_path: None,
+        }
+    }
+
+    fn add_field(&mut self, path: String) {
+        if path == self.proper_path {
+            self.is_set = true;
+        } else {
+            self.mistaken_path.get_or_insert(path);
+        }
+    }
+
+    fn check(&self, form: &str) -> Result<()> {
+        match &self.mistaken_path {
+            Some(mistaken) if !self.is_set => {
+                let proper = &self.proper_path;
+                let why = format!(
+                    "unknown field `{}`: set `{proper}` to {form}",
+                    echo(mistaken)
+                );
+                Err(Error::new(Code::BadJson, why))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Searches one object of a request, without keeping its fields in memory.
+struct Section<'a> {
+    /// The fields that lead to the object, each followed by a dot.
+    path: &'a str,
+    settings: &'a mut Settings,
+}
+
+impl<'de> Visitor<'de> for Section<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<(), A::Error> {
+        let Self { path, settings } = self;
+        let may_descend = path.matches('.').count() < DEPTH_MAX;
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            let value = value.get();
+            // SDKs send `null` for each field that their caller has not set.
+            if value == "null" {
+                continue;
+            }
+            if let Some(setting) = settings.named_like(path, &name) {
+                setting.add_field(format!("{path}{name}"));
+            } else if may_descend && SECTIONS.contains(&name.as_str()) && value.starts_with('{') {
+                let section = Section {
+                    path: &format!("{path}{name}."),
+                    settings,
+                };
+                Deserializer::from_str(value)
+                    .deserialize_map(section)
+                    .map_err(A::Error::custom)?;
+            }
+        }
+        Ok(())
+    }
+}
