@@ -106,6 +106,12 @@ EXPRESS_GB = 17 * 1024 / 1e9
 JOURNAL = [(500, 2000, 0.13), (10_000, 170, 0.55)]
 # Dollars per million appends, at 200 a second to 500 streams: `just bench-peer`.
 BUSY_SERVER = 0.46
+# Dollars per million streams with 5 and with 200 appends, until their last visit: tests/engine/short_streams.rs.
+LIVES = {
+    "S2 stream, created by its first append": (53.2, 1028.2),
+    "S2 stream, created empty": (69.0, 1044.0),
+    "Durable Stream, created with its first message": (53.2, 1028.2),
+}
 # Dollars per million orders of five events, until the last event and in the first year: `just measure-loads`.
 ORDERS = {
     "server, infinite retention": (13.18, 19.87),
@@ -389,6 +395,11 @@ def tables():
     yield "orders", table(
         ["$ per million orders", "Until the last event", "First year"],
         [[name, *map(money, dollars)] for name, dollars in ORDERS.items()],
+    )
+
+    yield "lives", table(
+        ["$ per million streams, for S3", "5 appends", "A chat of 200 appends"],
+        [[name, *map(money, dollars)] for name, dollars in LIVES.items()],
     )
 
     yield "journal", table(

@@ -41,7 +41,7 @@ use crate::service::{Options, Service};
 use crate::storage::placement::Placement;
 use crate::storage::startup::{self, OpenMode};
 use crate::sweeper::{self, Sweeper};
-use crate::tools::inspect::Inspector;
+use crate::tools::inspect::{Inspector, Listing};
 use crate::tools::progress::Progress;
 use crate::tools::recover;
 use crate::tools::setup::Setup;
@@ -131,7 +131,7 @@ async fn run_role(
         Role::Setup(setup) => run_setup(setup, stores).await,
         Role::Sweep(sweep) => run_sweep(sweep, stores).await,
         Role::Recover(recover) => run_recover(recover, stores).await,
-        Role::Inspect(inspect) => run_inspect(&inspect, stores).await,
+        Role::Inspect(inspect) => run_inspect(&inspect, Listing::All, stores).await,
         Role::SweepFunction(sweep) => run_sweep_function(sweep, stores, subscriptions.queue).await,
     }
 }
@@ -140,6 +140,9 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
     match tool {
         Tool::Backup(config) => return Box::pin(backup::run(config, stores)).await,
         Tool::Export(config) => return Box::pin(transfer::export(config, stores)).await,
+        Tool::LargestStreams(config, count) => {
+            return Box::pin(run_inspect(&config, Listing::Largest(count), stores)).await;
+        }
         Tool::Completions(script) => Stdout.write_all(&script)?,
         Tool::Events(config) => Box::pin(events::run(&config)).await?,
         Tool::Import(config) => Box::pin(transfer::import(config, stores)).await?,
@@ -406,11 +409,16 @@ async fn run_recover(config: RecoverConfig, stores: &Stores) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+async fn run_inspect(
+    config: &InspectConfig,
+    listing: Listing,
+    stores: &Stores,
+) -> Result<ExitCode, BoxError> {
     let container = config.container.as_ref();
     let stream = config.stream.as_ref();
-    let (store, opened) = open(stores, OpenMode::ReadOnly, &Clock::system()).await?;
-    let inspector = Inspector::new(Arc::new(Placement::new(store)), opened.record);
+    let clock = Clock::system();
+    let (store, opened) = open(stores, OpenMode::ReadOnly, &clock).await?;
+    let inspector = Inspector::with_clock(Arc::new(Placement::new(store)), opened.record, clock);
     if config.verify {
         let progress = Progress::show("Verifying", "streams");
         let verification = inspector
@@ -419,7 +427,14 @@ async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode
         report(config.format, &verification)?;
         return Ok(exit_code(verification.problems.is_empty()));
     }
-    report(config.format, &inspector.overview(container, stream).await?)?;
+    let progress = match (container, stream) {
+        (Some(_), None) => Progress::show("Loading", "streams"),
+        _ => Progress::default(),
+    };
+    let overview = inspector
+        .overview(container, stream, listing, progress)
+        .await?;
+    report(config.format, &overview)?;
     Ok(ExitCode::SUCCESS)
 }
 

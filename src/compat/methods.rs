@@ -4,7 +4,7 @@
 
 use crate::config::{Config, Invocation, UsageError};
 use crate::storage::format::{journal::Portion, manifest::Manifest};
-use crate::tools::inspect::{Inspector, Report, Result, Verification};
+use crate::tools::inspect::{Inspector, Listing, Report, Result, Verification};
 use crate::tools::progress::Progress;
 use crate::types::name::{ContainerName, StreamName};
 
@@ -39,7 +39,8 @@ impl Inspector {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> Result<Report> {
-        Ok(self.overview(container, stream).await?.report)
+        let overview = self.overview(container, stream, Listing::All, Progress::default());
+        Ok(overview.await?.report)
     }
 
     /// Reads all records of a stream, of a container if `stream` is `None`, or of the store if both are `None`.

@@ -266,6 +266,10 @@ pub(crate) struct InspectArgs {
     #[arg(long)]
     pub(crate) bucket: bool,
 
+    /// List only this many of the largest streams
+    #[arg(long, value_name = "COUNT", requires = "container", conflicts_with_all = ["stream", "verify"])]
+    pub(crate) largest: Option<std::num::NonZeroUsize>,
+
     /// Read all data and report errors
     #[arg(long)]
     pub(crate) verify: bool,

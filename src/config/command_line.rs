@@ -53,6 +53,7 @@ const INSPECT_EXAMPLES: &str = "\
 Examples:
   leat inspect                            the store, its basins and buckets
   leat inspect demo-basin                 a basin and its streams
+  leat inspect demo-basin --largest 10    its ten largest streams
   leat inspect demo-basin my-stream       a stream
   leat inspect --bucket chats room/42     a stream in a bucket of Durable Streams
   leat inspect --verify                   read all data and report errors

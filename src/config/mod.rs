@@ -338,7 +338,7 @@ impl Invocation {
             RoleArgs::Sweep(args) => sweep(checker, args, Role::Sweep),
             RoleArgs::SweepFunction(args) => sweep(checker, args, Role::SweepFunction),
             RoleArgs::Recover(args) => recover(checker, args),
-            RoleArgs::Inspect(args) => inspect(checker, args),
+            RoleArgs::Inspect(args) => return Ok(inspect(checker, args)),
         };
         Ok(Self {
             command: Command::Role(Box::new(role)),
@@ -481,15 +481,24 @@ fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Config {
     Config { role, stores, log }
 }
 
-fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Config {
+fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Invocation {
     let (stores, log) = checker.common(args.common);
-    let role = Role::Inspect(InspectConfig {
+    let config = InspectConfig {
         container: checker.container(args.container.as_deref(), args.bucket),
         stream: checker.stream(args.stream.as_deref()),
         verify: args.verify,
         format: checker.report_format(&args.report),
-    });
-    Config { role, stores, log }
+    };
+    let command = match args.largest {
+        Some(count) => Command::Tool(Box::new(Tool::LargestStreams(config, count.get()))),
+        None => Command::Role(Box::new(Role::Inspect(config))),
+    };
+    Invocation {
+        command,
+        stores,
+        log,
+        subscriptions: SubscriptionConfig::default(),
+    }
 }
 
 /// Reads the settings of a role from variables only.

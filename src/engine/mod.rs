@@ -44,6 +44,7 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use append::FirstBatch;
 pub use append::{Session, Submitted};
 pub use error::{Error, Result};
 pub(crate) use journal::JournalChanges;

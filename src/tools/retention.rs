@@ -81,8 +81,8 @@ impl<'a> Plan<'a> {
                 continue;
             };
             if let Some(live) = version.filter(|version| version.doc.header.is_live()) {
-                plan.shorter += u64::from(is_shorter(wanted, live.doc.config.retention_policy));
-                plan.longer += u64::from(is_shorter(live.doc.config.retention_policy, wanted));
+                plan.shorter += u64::from(wanted.is_shorter_than(live.doc.config.retention_policy));
+                plan.longer += u64::from(live.doc.config.retention_policy.is_shorter_than(wanted));
             }
         }
         Ok(plan)
@@ -91,7 +91,7 @@ impl<'a> Plan<'a> {
     /// Whether any record may be deleted sooner.
     pub(crate) fn shortens(&self) -> bool {
         self.shorter > 0
-            || is_shorter(self.wanted, self.default)
+            || self.wanted.is_shorter_than(self.default)
             || self.unreadable > 0 && self.wanted != RetentionPolicy::Infinite
     }
 
@@ -264,10 +264,4 @@ fn expiry_warning(subscription: &Subscription, retention_secs: u64) -> Option<St
         let delay = duration(delay_secs);
         format!("subscription `{name}` will lose all its events, because they wait for {delay}")
     })
-}
-
-fn is_shorter(policy: RetentionPolicy, than: RetentionPolicy) -> bool {
-    policy
-        .age_secs()
-        .is_some_and(|secs| than.age_secs().is_none_or(|other| secs < other))
 }

@@ -56,6 +56,12 @@ pub enum RetentionPolicy {
 }
 
 impl RetentionPolicy {
+    /// Whether records expire sooner than under the other policy.
+    pub(crate) fn is_shorter_than(self, other: Self) -> bool {
+        self.age_secs()
+            .is_some_and(|secs| other.age_secs().is_none_or(|other| secs < other))
+    }
+
     /// Age at which records are deleted; `None` if they are kept until trimmed.
     #[must_use]
     pub fn age_secs(self) -> Option<u64> {

@@ -56,6 +56,24 @@ pub(crate) async fn filled(server: &Server) -> Client {
 }
 
 #[tokio::test]
+async fn inspect_lists_the_largest_streams_of_a_basin() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let server = ServerOptions::on_folder(folder.path()).start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    for (stream, bytes) in [("a", 20), ("b", 10), ("c", 40), ("d", 20), ("e", 30)] {
+        client.stream(stream).await;
+        client.append_bodies(stream, &[&"x".repeat(bytes)]).await;
+    }
+    let args = ["inspect", "demo-basin", "--largest=3", "--format=json"];
+    let basin = report(folder.path(), &args);
+    let streams = basin["streams"].as_array().expect("a list");
+    let names: Vec<_> = streams.iter().map(|stream| &stream["name"]).collect();
+    assert_eq!(names, ["c", "e", "a"]);
+    let without_basin = leat(folder.path(), &["inspect", "--largest=3"]);
+    assert_eq!(without_basin.status.code(), Some(2));
+}
+
+#[tokio::test]
 async fn inspect_shows_the_store_a_basin_and_a_stream() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let server = ServerOptions::on_folder(folder.path()).start();

@@ -521,7 +521,11 @@ async fn the_last_use_is_stored_at_most_four_times_per_lifetime() {
             .await
             .expect("a status request is not a use");
     }
-    assert_eq!(commits() - before, 4);
+    assert_eq!(
+        commits() - before,
+        3,
+        "the creation has stored the first use"
+    );
     // The stream expires at least one lifetime after its last use, and at most a quarter later.
     cluster.clock.advance_ms(100_000);
     process

@@ -99,7 +99,8 @@ async fn an_append_during_the_expiry_check_keeps_the_stream() {
         .create_durable(&at("s"), &lasting(100, 1))
         .await
         .expect("created");
-    cluster.clock.advance_ms(99 * SECOND);
+    // The creation has renewed the lifetime by a quarter.
+    cluster.clock.advance_ms(124 * SECOND);
     let creation = async {
         cluster.clock.advance_ms(SECOND);
         other
@@ -128,7 +129,8 @@ async fn a_deletion_deletes_a_stream_that_was_used_during_its_expiry_check() {
         .create_durable(&at("s"), &lasting(100, 1))
         .await
         .expect("created");
-    cluster.clock.advance_ms(99 * SECOND);
+    // The creation has renewed the lifetime by a quarter.
+    cluster.clock.advance_ms(124 * SECOND);
     let target = at("s");
     let deletion = async {
         cluster.clock.advance_ms(SECOND);
@@ -310,7 +312,7 @@ async fn a_reader_does_not_continue_in_a_recreated_stream() {
         .create_durable(&at("s"), &lasting(60, 1))
         .await
         .expect("created");
-    cluster.clock.advance_ms(SECOND);
+    cluster.clock.advance_ms(16 * SECOND);
     // Storing the last use finds another incarnation.
     reading
         .faults

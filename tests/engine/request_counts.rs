@@ -261,7 +261,7 @@ fn dollars_per_million(counts: Counts) -> f64 {
 
 /// A stream per order: ten events within a day, kept for a week, then deleted by the application or by its own settings.
 #[apply(simulated_test!)]
-async fn all_visits_to_a_short_stream_cost_17_dollars_per_million_streams() {
+async fn all_visits_to_a_short_stream_cost_17_or_28_dollars_per_million_streams() {
     const STREAMS: u32 = 50;
     for delete_on_empty_min_age_secs in [None, Some(86_400)] {
         let cluster = Cluster::timed();
@@ -328,7 +328,9 @@ async fn all_visits_to_a_short_stream_cost_17_dollars_per_million_streams() {
             "creation ${creations}, ten appends ${appends}, visits ${visits}, deletion ${deletions}"
         );
         let is_near = |dollars: f64, expected: f64| (dollars - expected).abs() < 0.05;
-        assert!(visits <= 17.2 && is_near(creations, 16.2) && is_near(appends, 50.0));
+        // A stream that is created empty gets a further visit, in case it is never written.
+        let visits_max = delete_on_empty_min_age_secs.map_or(17.2, |_| 28.0);
+        assert!(visits <= visits_max && is_near(creations, 16.2) && is_near(appends, 50.0));
         assert!(is_near(
             deletions,
             if delete_on_empty_min_age_secs.is_none() {

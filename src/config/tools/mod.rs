@@ -11,7 +11,7 @@ pub(crate) mod transfer;
 
 use clap::{Subcommand, error::ContextKind};
 
-use crate::config::{args::CommonArgs, check::Checker};
+use crate::config::{InspectConfig, args::CommonArgs, check::Checker};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ToolArgs {
@@ -49,6 +49,8 @@ pub(crate) enum Tool {
     Events(events::EventsConfig),
     Export(transfer::ExportConfig),
     Import(transfer::ImportConfig),
+    /// `leat inspect --largest`, with the number of streams.
+    LargestStreams(InspectConfig, usize),
     Repair(repair::RepairConfig),
     Retention(retention::RetentionConfig),
 }

@@ -17,26 +17,42 @@ use crate::storage::{self, format::draft::Draft, format::manifest::Manifest};
 use crate::types::record::{AppendAck, AppendInput};
 use crate::types::time::Deadline;
 
-/// Adds a batch to the first manifest of a stream, unless it is rejected or needs a chunk (I-5). Returns its acknowledgement,
-/// which is valid once that manifest is committed.
+/// What has become of the batch of an append that creates its stream.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FirstBatch {
+    /// The first manifest has the batch. The acknowledgement is valid once that manifest is committed.
+    Added(AppendAck),
+    /// The stream accepts the batch, but it needs a chunk, and so a second commit (I-5).
+    Follows,
+    /// There is no batch, or the stream rejects it.
+    Absent,
+}
+
+/// Adds a batch to the first manifest of a stream, unless it is rejected or needs a chunk.
 pub(crate) fn add_first_batch(
     shared: &Shared,
     first: &mut Manifest,
     input: Arc<AppendInput>,
-) -> Option<AppendAck> {
+) -> FirstBatch {
     let group = BatchGroup::new(
         vec![QueuedBatch::without_caller(input, None)],
         first.created_at_ms,
         Ticket::take(),
     );
     let admission = admit(shared, first, Facts::of_new_stream(first), &group);
-    let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max)?;
+    let Some(commit) = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max)
+    else {
+        return FirstBatch::Follows;
+    };
     if commit.count == 0 {
-        return None;
+        return FirstBatch::Absent;
     }
     first.tail.0.push(commit);
     first.log = admission.log.clone();
-    outcomes(&admission, Some(first)).pop()?.ok()
+    match outcomes(&admission, Some(first)).pop() {
+        Some(Ok(ack)) => FirstBatch::Added(ack),
+        _ => FirstBatch::Absent,
+    }
 }
 
 /// Commits the first manifest of a stream. With a batch from [`add_first_batch`], that is also an append.

@@ -39,7 +39,7 @@ mod submit;
 mod writer;
 
 pub(crate) use copy_chunks::ChunkCopier;
-pub(crate) use first::{add_first_batch, commit_first};
+pub(crate) use first::{FirstBatch, add_first_batch, commit_first};
 pub(crate) use queue::Queue;
 pub use queue::{Session, Submitted};
 pub(crate) use reorder::append_in_order;

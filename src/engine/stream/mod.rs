@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use crate::engine::Shared;
 use crate::engine::append::{
-    self, ChunkCopier, Queue, ReorderBuffer, Session, Submitted, Writable,
+    self, ChunkCopier, FirstBatch, Queue, ReorderBuffer, Session, Submitted, Writable,
 };
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::engine::read::held::{HeldRange, HeldRecord, first_arrived_after, read_held};
@@ -162,7 +162,7 @@ impl Stream {
         &self,
         first: &mut Manifest,
         input: Arc<AppendInput>,
-    ) -> Option<AppendAck> {
+    ) -> FirstBatch {
         append::add_first_batch(self.shared(), first, input)
     }
 

@@ -66,16 +66,21 @@ impl Creator<'_> {
         let mut backoff = self.context.backoff();
         loop {
             let creates_bucket = matches!(target.missing_bucket, MissingBucket::Create);
-            let bucket = match self.containers.open_container(&target.bucket).await {
-                Err(Error::BucketNotFound(_)) if creates_bucket => {
-                    self.durable.buckets().ensure_bucket(&target.bucket).await?
-                }
-                found => found?,
-            };
-            let stream = self
+            let loaded = self
                 .containers
-                .stream_in::<BucketRecord>(bucket.header.incarnation, &target.name);
-            match self.find_existing(&stream, creation).await? {
+                .load_stream::<BucketRecord>(&target.bucket, &target.name);
+            let (_, stream, found) = match Box::pin(loaded).await {
+                Err(Error::BucketNotFound(_)) if creates_bucket => {
+                    let bucket = self.durable.buckets().ensure_bucket(&target.bucket).await?;
+                    let stream = self
+                        .containers
+                        .stream_in::<BucketRecord>(bucket.header.incarnation, &target.name);
+                    let found = current_version(&stream).await?;
+                    (bucket, stream, found)
+                }
+                loaded => loaded?,
+            };
+            match self.compare_existing(&stream, found, creation).await? {
                 NameState::Same(properties) => return Ok((properties, Provision::Noop)),
                 NameState::None(tombstone) => {
                     let content = self.content(creation).await?;
@@ -96,9 +101,13 @@ impl Creator<'_> {
         }
     }
 
-    async fn find_existing(self, stream: &Arc<Stream>, creation: &Creation) -> Result<NameState> {
+    async fn compare_existing(
+        self,
+        stream: &Arc<Stream>,
+        found: Option<Arc<ManifestVersion>>,
+        creation: &Creation,
+    ) -> Result<NameState> {
         let name = &stream.identity.name;
-        let found = current_version(stream).await?;
         let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) else {
             return match creation.expected {
                 Expected::Anything | Expected::Nothing => Ok(NameState::None(found)),
@@ -250,6 +259,7 @@ impl Creator<'_> {
             durable
                 .record(&content.conditions, now_ms)
                 .map_err(refused)?;
+            durable.renew_at_creation();
         } else {
             durable.stage = Stage::Creating;
         }

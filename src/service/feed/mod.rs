@@ -62,7 +62,7 @@ mod view;
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join, ready};
 use quick_cache::sync::Cache;
 
 pub(crate) use continuation::UncollectedChanges;
@@ -73,7 +73,7 @@ pub(crate) use rebuild::Predecessor;
 pub(crate) use refill::FormerFeed;
 pub(crate) use view::View;
 
-use crate::engine::{self, Attempt, Engine, ManifestVersion, Stream, StreamIndex};
+use crate::engine::{self, Attempt, Engine, FirstBatch, ManifestVersion, Stream, StreamIndex};
 use crate::runtime::memory::Share;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, durable, stream_error};
@@ -548,14 +548,41 @@ impl Feeds {
         new: NewStream<'_>,
         fill: impl FnOnce(&mut Manifest) + Send,
     ) -> std::result::Result<Option<Manifest>, C::Error> {
+        let fill = |first: &mut Manifest| {
+            fill(first);
+            FirstBatch::Absent
+        };
+        self.try_create_if::<C>(container, new, fill, ready(Ok(true)))
+            .await
+    }
+
+    /// Like [`Feeds::try_create`], but also returns `None` unless `is_wanted` yields true. That check runs while the
+    /// marker is written, which no client can see.
+    pub(crate) async fn try_create_if<C: ContainerRecord>(
+        &self,
+        container: &C::Id,
+        new: NewStream<'_>,
+        fill: impl FnOnce(&mut Manifest) -> FirstBatch + Send,
+        is_wanted: impl Future<Output = std::result::Result<bool, C::Error>> + Send,
+    ) -> std::result::Result<Option<Manifest>, C::Error> {
         if new
             .tombstone
             .is_some_and(|earlier| earlier.doc.header.state == State::Deleting)
         {
-            self.settle_in_feed(new.stream).await?;
+            if is_wanted.await? {
+                self.settle_in_feed(new.stream).await?;
+            }
             return Ok(None);
         }
-        let Some(mut pending) = PendingStream::begin(&self.lifecycle, &new, fill).await? else {
+        let begin = PendingStream::begin(&self.lifecycle, &new, fill);
+        let (is_wanted, begun) = Box::pin(join(is_wanted, begin)).await;
+        if !matches!(is_wanted, Ok(true)) {
+            if let Ok(Some(pending)) = &begun {
+                self.context.remove_unused(&pending.manifest.due).await;
+            }
+            return is_wanted.map(|_| None);
+        }
+        let Some(mut pending) = begun? else {
             return Ok(None);
         };
 

@@ -2,7 +2,7 @@
 //!
 //! The key of a manifest depends on the incarnation of its container, which is in the container's *record*: its stored
 //! document, not a record of a stream. Loading that for each request would add a round trip, so [`Containers`] caches
-//! the incarnations.
+//! the records.
 //!
 //! Another process may delete a container and create it again, yet the cache needs no expiry. A container ends only
 //! after all its streams, so a live stream under a cached incarnation is always the right one. Only before reporting a
@@ -18,7 +18,7 @@ use quick_cache::sync::Cache;
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::runtime::telemetry::count_cache;
 use crate::service::context::Context;
-use crate::service::error::{Error as ServiceError, durable};
+use crate::service::error::{Error as ServiceError, durable, stream_error};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::load;
@@ -29,7 +29,7 @@ use crate::types::config::Protection;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 
-/// Basins whose incarnations are cached, and as many buckets.
+/// Basins whose records are cached, and as many buckets.
 pub(crate) const CONTAINERS_CACHED_MAX: usize = 4_096;
 /// Attempts of a call whose container is deleted and created again meanwhile.
 const ATTEMPTS_MAX: usize = 16;
@@ -47,11 +47,11 @@ pub(crate) trait ContainerRecord:
     /// The name of a container, together with its kind.
     fn container_name(name: &Self::Id) -> ContainerName;
 
-    /// Incarnations of containers that were open when this process last looked.
+    /// Records of containers that were open when this process last looked.
     ///
     /// A live manifest found under a cached incarnation is valid, because a container ends only after its streams. That a
-    /// stream does not exist must be checked with the record itself (I-9).
-    fn cache(containers: &Containers) -> &Cache<Self::Id, Incarnation>;
+    /// stream does not exist must be checked with the current record (I-9), and so must the settings.
+    fn cache(containers: &Containers) -> &Cache<Self::Id, Arc<Self>>;
 
     fn with_header(self, header: DocumentHeader) -> Self;
 
@@ -93,10 +93,10 @@ impl<T, C> StreamCallOutcome<T, C> {
 #[derive(Debug)]
 pub(crate) struct Containers {
     pub(super) context: Arc<Context>,
-    /// Incarnations of open basins: see [`ContainerRecord::cache`].
-    pub(super) basins: Cache<BasinName, Incarnation>,
-    /// Incarnations of open buckets.
-    pub(super) buckets: Cache<BucketName, Incarnation>,
+    /// Records of open basins: see [`ContainerRecord::cache`].
+    pub(super) basins: Cache<BasinName, Arc<BasinRecord>>,
+    /// Records of open buckets.
+    pub(super) buckets: Cache<BucketName, Arc<BucketRecord>>,
 }
 
 impl Containers {
@@ -109,6 +109,12 @@ impl Containers {
     }
 
     pub(crate) fn cached<C: ContainerRecord>(&self, name: &C::Id) -> Option<Incarnation> {
+        self.cached_record::<C>(name)
+            .map(|record| record.header().incarnation)
+    }
+
+    /// The record of a container as this process has last loaded it. It may be outdated.
+    pub(crate) fn cached_record<C: ContainerRecord>(&self, name: &C::Id) -> Option<Arc<C>> {
         C::cache(self).get(name)
     }
 
@@ -117,11 +123,11 @@ impl Containers {
         let basins = self
             .basins
             .iter()
-            .map(|(name, id)| (ContainerName::Basin(name), id));
+            .map(|(name, basin)| (ContainerName::Basin(name), basin.header.incarnation));
         basins.chain(
             self.buckets
                 .iter()
-                .map(|(name, id)| (ContainerName::Bucket(name), id)),
+                .map(|(name, bucket)| (ContainerName::Bucket(name), bucket.header.incarnation)),
         )
     }
 
@@ -148,7 +154,7 @@ impl Containers {
         let found = load::<C>(self.context.store(), name).await?;
         let opened = C::check_open(found.map(|found| found.doc), name);
         match &opened {
-            Ok(record) => C::cache(self).insert(name.clone(), record.header().incarnation),
+            Ok(record) => C::cache(self).insert(name.clone(), Arc::new(record.clone())),
             Err(_) => {
                 C::cache(self).remove(name);
             }
@@ -258,6 +264,36 @@ impl Containers {
         Ok((record, stream))
     }
 
+    /// Like [`Containers::open_stream`], but also loads the current version of the stream, which may be a tombstone. If
+    /// the container is cached, both requests are sent at the same time.
+    pub(crate) async fn load_stream<C: ContainerRecord>(
+        &self,
+        container: &C::Id,
+        name: &StreamName,
+    ) -> Result<(C, Arc<Stream>, Option<Arc<ManifestVersion>>), C::Error> {
+        let in_cached_container = async {
+            let stream = self.stream_in::<C>(self.cached::<C>(container)?, name);
+            let found = stream.refresh().await;
+            Some((stream, found))
+        };
+        let (loaded, record) = try_join(
+            in_cached_container.map(Ok),
+            self.open_container::<C>(container),
+        )
+        .await?;
+        let incarnation = record.header().incarnation;
+        let (stream, found) = match loaded {
+            Some((stream, found)) if stream.identity.container == incarnation => (stream, found),
+            _ => {
+                let stream = self.stream_in::<C>(incarnation, name);
+                let found = stream.refresh().await;
+                (stream, found)
+            }
+        };
+        let found = found.map_err(|error| stream_error(name, error))?;
+        Ok((record, stream, found))
+    }
+
     /// The handle of a stream in this incarnation of a container. Sends no request.
     pub(crate) fn stream_in<C: ContainerRecord>(
         &self,
@@ -279,7 +315,7 @@ impl Containers {
         container: &C::Id,
         name: &StreamName,
     ) -> Result<Option<C>, C::Error> {
-        let Some(incarnation) = C::cache(self).get(container) else {
+        let Some(incarnation) = self.cached::<C>(container) else {
             return Ok(None);
         };
         let stream = self.stream_in::<C>(incarnation, name);
@@ -320,7 +356,7 @@ impl Containers {
         C: ContainerRecord,
         F: Future<Output = engine::Result<T>>,
     {
-        let cached = C::cache(self).get(container);
+        let cached = self.cached::<C>(container);
         count_cache("container", cached.is_some());
         let (mut incarnation, mut record) = match cached {
             Some(incarnation) => (incarnation, None),

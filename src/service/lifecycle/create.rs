@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use futures::future::join;
 
-use crate::engine::{Attempt, ManifestVersion, Stream};
+use crate::engine::{Attempt, FirstBatch, ManifestVersion, Stream};
 use crate::runtime::freeze::Stopwatch;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::ContainerRecord;
@@ -87,7 +87,7 @@ impl<'a> PendingStream<'a> {
     pub(crate) async fn begin(
         lifecycle: &'a Lifecycle,
         new: &NewStream<'a>,
-        fill: impl FnOnce(&mut Manifest) + Send,
+        fill: impl FnOnce(&mut Manifest) -> FirstBatch + Send,
     ) -> Result<Option<Self>, storage::Error> {
         let NewStream {
             stream,
@@ -107,12 +107,12 @@ impl<'a> PendingStream<'a> {
         let earlier = tombstone.map(|tombstone| &tombstone.doc);
         let manifest = Manifest::new(identity, earlier, &entry, String::new());
         let mut pending = Self::new(lifecycle, stream, manifest);
-        fill(&mut pending.manifest);
+        let batch = fill(&mut pending.manifest);
         stream.choose_place(&mut pending.manifest);
 
         let step = Stopwatch::start(engine.clock());
         pending.manifest.due = pending
-            .mark_creation()
+            .mark_creation(batch)
             .await
             .map_err(storage::Error::Store)?;
         if step.is_overdue() {
@@ -123,12 +123,17 @@ impl<'a> PendingStream<'a> {
 
     /// Makes sure that a marker leads the sweeper to a new stream (I-13). Returns the value for the field `due` of its
     /// manifest.
-    async fn mark_creation(&self) -> store::Result<String> {
+    async fn mark_creation(&self, batch: FirstBatch) -> store::Result<String> {
         let stream = self.stream;
         let manifest = &self.manifest;
         let now_ms = manifest.created_at_ms;
         if manifest.needs_marker() {
-            let at_ms = match next_visit_ms(manifest, now_ms) {
+            let mut planned = manifest.clone();
+            if matches!(batch, FirstBatch::Follows) {
+                // The stream is empty only for a moment, so a visit for `delete_on_empty` would be in vain.
+                planned.config.delete_on_empty_min_age_secs = 0;
+            }
+            let at_ms = match next_visit_ms(&planned, now_ms) {
                 at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
                 at_ms => at_ms,
             };

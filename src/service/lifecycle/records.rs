@@ -5,6 +5,8 @@
 //! fails. A bucket in the state `Deleting` is only being checked for streams, so the creation wins, and sets the bucket
 //! back to `Live`.
 
+use std::sync::Arc;
+
 use quick_cache::sync::Cache;
 
 use crate::engine;
@@ -27,7 +29,7 @@ impl ContainerRecord for BasinRecord {
         name.into()
     }
 
-    fn cache(containers: &Containers) -> &Cache<BasinName, Incarnation> {
+    fn cache(containers: &Containers) -> &Cache<BasinName, Arc<Self>> {
         &containers.basins
     }
 
@@ -68,7 +70,7 @@ impl ContainerRecord for BucketRecord {
         name.into()
     }
 
-    fn cache(containers: &Containers) -> &Cache<BucketName, Incarnation> {
+    fn cache(containers: &Containers) -> &Cache<BucketName, Arc<Self>> {
         &containers.buckets
     }
 

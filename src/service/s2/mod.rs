@@ -8,6 +8,7 @@ mod basins;
 mod creation_rate;
 mod delete_basin;
 mod encryption;
+mod expired_chunks;
 mod read_session;
 mod records;
 mod settings;

@@ -12,9 +12,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::{self, ManifestVersion, Reader, Session, Stream};
+use futures::future::ready;
+
+use crate::engine::{self, FirstBatch, ManifestVersion, Reader, Session, Stream};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
+use crate::runtime::telemetry::count_cache;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::{FeedReading, Feeds};
@@ -169,7 +172,7 @@ impl Records {
     pub(crate) async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
         // The deadline includes the loads before the commit, because S2's SDKs give up after 5 s. Creating the stream
         // has its own deadline.
-        let deadline = self.context.deadline();
+        let mut deadline = self.context.deadline();
         check_batch(self.context.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
         // A batch for the first position is likely to create its stream.
@@ -178,6 +181,24 @@ impl Records {
             if let Some(basin) = Box::pin(missing).await? {
                 return Box::pin(self.append_to_missing(basin, target, &input)).await;
             }
+        }
+        if let Some(basin) = self.containers.cached_record::<BasinRecord>(&target.basin)
+            && Use::Append.creates_stream(&basin.config)
+        {
+            count_cache("container", true);
+            let stream = self
+                .containers
+                .stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
+            match append(stream, target.key.clone(), input.clone(), deadline).await {
+                Err(engine::Error::NoStream) => {}
+                outcome => return outcome.map_err(|error| stream_error(&target.name, error))?,
+            }
+            // Beginning the creation while the basin is loaded (I-9) saves a round trip.
+            let created = self.create_with_batch(&basin, target, &input, self.is_current(&basin));
+            if let Some(ack) = Box::pin(created).await? {
+                return Ok(ack);
+            }
+            deadline = self.context.deadline();
         }
         let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
         match self
@@ -192,6 +213,13 @@ impl Records {
         }
     }
 
+    /// Whether a basin still has the incarnation and the configuration of a cached record.
+    async fn is_current(&self, cached: &BasinRecord) -> Result<bool> {
+        let current: BasinRecord = self.containers.open_container(&cached.name).await?;
+        Ok(current.header.incarnation == cached.header.incarnation
+            && current.config == cached.config)
+    }
+
     /// Appends to a stream that was just found missing, if its basin creates streams for that.
     async fn append_to_missing(
         &self,
@@ -202,7 +230,8 @@ impl Records {
         if !Use::Append.creates_stream(&basin.config) {
             return Err(Error::StreamNotFound(target.name.to_string()));
         }
-        if let Some(ack) = self.create_with_batch(&basin, target, input).await? {
+        let created = self.create_with_batch(&basin, target, input, ready(Ok(true)));
+        if let Some(ack) = created.await? {
             return Ok(ack);
         }
         let append = |stream| {
@@ -213,12 +242,14 @@ impl Records {
     }
 
     /// Tries once to create a stream that was just found missing, with a batch in its first commit. `None` if the batch is not
-    /// stored: another writer came first, or the stream was created without it, because it is large or is rejected.
+    /// stored: `basin` is outdated, another writer came first, or the stream was created without the batch, because that
+    /// is large or is rejected.
     async fn create_with_batch(
         &self,
         basin: &BasinRecord,
         target: &StreamRef,
         input: &Arc<AppendInput>,
+        is_basin_current: impl Future<Output = Result<bool>> + Send,
     ) -> Result<Option<AppendAck>> {
         self.context.check_class(target.config.storage_class)?;
         let stream = self
@@ -236,18 +267,23 @@ impl Records {
             Ok(cipher) => Some(encrypt(cipher.as_ref(), input).await),
             Err(_) => None,
         };
-        let mut ack = None;
+        let mut outcome = FirstBatch::Absent;
         let fill = |first: &mut Manifest| {
-            ack = batch.and_then(|batch| stream.add_first_batch(first, batch));
+            let settings = self.streams.defaults(basin).create(target.config);
+            settings.write_to(first);
+            if let Some(batch) = batch {
+                outcome = stream.add_first_batch(first, batch);
+            }
+            outcome
         };
         let created = self
-            .streams
-            .try_create_in(basin, new, target.config, fill)
+            .feeds
+            .try_create_if::<BasinRecord>(&basin.name, new, fill, is_basin_current)
             .await?;
-        if created.is_none() {
-            return Ok(None);
-        }
-        Ok(ack)
+        Ok(match outcome {
+            FirstBatch::Added(ack) if created.is_some() => Some(ack),
+            _ => None,
+        })
     }
 
     pub(crate) async fn append_session(&self, target: &StreamRef) -> Result<AppendSession> {

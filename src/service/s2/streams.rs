@@ -11,11 +11,12 @@ use crate::engine::{ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
+use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::{Removal, check_not_feed, check_stream_config};
-use crate::service::lifecycle::{Lifecycle, current_version};
+use crate::service::s2::expired_chunks::ExpiredChunks;
 use crate::service::s2::settings::{Defaults, Settings};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::storage::key::creation_digest;
@@ -153,7 +154,7 @@ impl Streams {
             .map(drop)
     }
 
-    fn defaults(&self, basin: &BasinRecord) -> Defaults {
+    pub(super) fn defaults(&self, basin: &BasinRecord) -> Defaults {
         Defaults {
             of_basin: basin.config.default_stream_config,
             storage_class: self.context.default_storage_class,
@@ -205,14 +206,18 @@ impl Streams {
         self.context.check_class(config.storage_class)?;
         let mut backoff = self.context.backoff();
         loop {
-            let (record, stream) = self.containers.open_stream(basin, name).await?;
-            let found = current_version(&stream).await?;
+            let loaded = self.containers.load_stream::<BasinRecord>(basin, name);
+            let (record, stream, found) = Box::pin(loaded).await?;
             if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
                 return Ok((live.doc.clone(), Provision::Noop));
             }
             let new = NewStream::in_basin(&record, &stream, found.as_deref());
-            let fill = |manifest: &mut Manifest| manifest.creation_digest = digest;
-            if let Some(created) = self.try_create_in(&record, new, config, fill).await? {
+            let fill = |manifest: &mut Manifest| {
+                self.defaults(&record).create(config).write_to(manifest);
+                manifest.creation_digest = digest;
+            };
+            let created = self.feeds.try_create::<BasinRecord>(basin, new, fill);
+            if let Some(created) = created.await? {
                 return Ok((created, Provision::Created));
             }
             // Another process created the stream, or replaced the basin: look again.
@@ -222,21 +227,18 @@ impl Streams {
         }
     }
 
-    /// Tries once to create a stream with this configuration over the default of its basin.
-    pub(super) async fn try_create_in(
+    /// The chunks that must be trimmed if a stream gets this configuration.
+    async fn expired_chunks(
         &self,
-        basin: &BasinRecord,
-        new: NewStream<'_>,
-        config: StreamConfigLayer,
-        fill: impl FnOnce(&mut Manifest) + Send,
-    ) -> Result<Option<Manifest>> {
-        let fill = |manifest: &mut Manifest| {
-            self.defaults(basin).create(config).write_to(manifest);
-            fill(manifest);
-        };
-        self.feeds
-            .try_create::<BasinRecord>(&basin.name, new, fill)
-            .await
+        stream: &Stream,
+        known: &Manifest,
+        config: StreamConfig,
+    ) -> Result<ExpiredChunks> {
+        let retention = known.config.retention_policy;
+        if !retention.is_shorter_than(config.retention_policy) {
+            return Ok(ExpiredChunks::default());
+        }
+        Box::pin(ExpiredChunks::find(&self.context, stream, known)).await
     }
 
     async fn set_config(
@@ -245,7 +247,9 @@ impl Streams {
         name: &StreamName,
         apply: impl Fn(&Manifest) -> Settings,
     ) -> Result<(Manifest, Provision)> {
-        let (stream, _) = self.live_stream(&basin.name, name).await?;
+        let (stream, found) = self.live_stream(&basin.name, name).await?;
+        let wanted = apply(&found.doc).config;
+        let mut expired = self.expired_chunks(&stream, &found.doc, wanted).await?;
         let deadline = self.context.deadline();
         let mut due: Option<(Incarnation, String)> = None;
         loop {
@@ -256,6 +260,9 @@ impl Streams {
             let mut allowed = Ok(());
             let mut provision = Provision::Noop;
             let change = |manifest: &Manifest| {
+                if !expired.is_valid_for(manifest) {
+                    return None;
+                }
                 let settings = apply(manifest);
                 let config = settings.config;
                 allowed = if manifest.is_feed() {
@@ -285,6 +292,7 @@ impl Streams {
                 };
                 let mut next = manifest.reconfigured(config, due, self.context.now_ms());
                 settings.write_to(&mut next);
+                next.log.trim_point = next.log.trim_point.max(expired.end_seq);
                 Some(next)
             };
             let updated = stream
@@ -298,6 +306,13 @@ impl Streams {
                         self.context.remove_unused(&replaced).await;
                     }
                     return Ok((*manifest, provision));
+                }
+                Updated::Unchanged(found) if !expired.is_valid_for(&found.doc) => {
+                    if deadline.has_passed() {
+                        return Err(Error::TransactionConflict(name.to_string()));
+                    }
+                    let wanted = apply(&found.doc).config;
+                    expired = self.expired_chunks(&stream, &found.doc, wanted).await?;
                 }
                 Updated::Unchanged(_) if lacks_due && deadline.has_passed() => {
                     return Err(Error::TransactionConflict(name.to_string()));

@@ -17,6 +17,9 @@ use crate::types::durable::{
 };
 use crate::types::{id::Incarnation, limits::FORK_REFS_BYTES_MAX, name::StreamName};
 
+/// Shortest lifetime that a creation renews. Tests use shorter ones, and wait little longer for their end.
+const RENEWED_AT_CREATION_SECS_MIN: u64 = 60;
+
 /// Stage of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
@@ -132,11 +135,19 @@ impl DurableState {
         let Lifetime::IdleSecs(secs) = self.lifetime else {
             return None;
         };
-        let until_ms = now_ms.saturating_add(secs.saturating_mul(1_000) / 4);
+        let until_ms = renewed_until_ms(now_ms, secs);
         (now_ms > self.last_used_ms).then(|| Self {
             last_used_ms: until_ms,
             ..self.clone()
         })
+    }
+
+    /// Renews the state of a new stream as its first read would. That saves a commit, and a visit of the sweeper that
+    /// would come too early.
+    pub(crate) fn renew_at_creation(&mut self) {
+        if let Lifetime::IdleSecs(secs @ RENEWED_AT_CREATION_SECS_MIN..) = self.lifetime {
+            self.last_used_ms = renewed_until_ms(self.last_used_ms, secs);
+        }
     }
 
     /// Side objects that the state names.
@@ -221,6 +232,11 @@ impl DurableState {
         }
         Ok(())
     }
+}
+
+/// Time up to which a renewal at `now_ms` records uses.
+fn renewed_until_ms(now_ms: u64, lifetime_secs: u64) -> u64 {
+    now_ms.saturating_add(lifetime_secs.saturating_mul(1_000) / 4)
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -204,14 +204,12 @@ fn emptiness_ms(manifest: &Manifest) -> Option<u64> {
         0 => return None,
         secs => secs.saturating_mul(1_000),
     };
-    let is_trimmed =
-        manifest.log.next_seq_num > 0 && manifest.log.last_trim() == manifest.log.next_seq_num;
-    let empty_after_ms = match manifest.config.retention_policy.age_secs() {
-        _ if is_trimmed => 0,
-        // Also for a new stream: appends are likely to follow its creation.
-        Some(secs) => secs.saturating_mul(1_000),
-        None if manifest.log.next_seq_num == 0 => 0,
-        None => return None,
+    let is_empty = manifest.log.last_trim() == manifest.log.next_seq_num;
+    let empty_after_ms = if is_empty {
+        0
+    } else {
+        let age_secs = manifest.config.retention_policy.age_secs()?;
+        age_secs.saturating_mul(1_000)
     };
     Some(last_write_ms(manifest).saturating_add(with_patience(empty_after_ms.max(wait_ms))))
 }

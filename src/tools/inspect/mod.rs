@@ -11,7 +11,7 @@ mod show;
 mod text;
 mod verify;
 
-use std::{fmt, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 
 use futures::TryStreamExt;
 use serde::Serialize;
@@ -27,16 +27,17 @@ pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
 use crate::engine::{self, Engine, JournalSummary};
+use crate::storage;
 use crate::storage::cas::header::State;
 use crate::storage::format::state::StateKeys;
 use crate::storage::format::{identity::Identity, manifest::Manifest, store_record::StoreRecord};
-use crate::storage::{self, key};
 use crate::store::Store;
 use crate::store::list_all;
 use crate::tools::inspect::erasure_list::ErasureListReport;
 use crate::tools::inspect::erasures::ErasuresReport;
 use crate::tools::inspect::show::{IndexReport, Settings};
-use crate::tools::walk::{self, Container};
+use crate::tools::progress::Progress;
+use crate::tools::walk::{self, CatalogItem, Container, Names};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::time::{Clock, rfc3339};
 
@@ -55,17 +56,6 @@ pub enum Error {
     /// A stream or a journal cannot be read.
     #[error(transparent)]
     Engine(#[from] engine::Error),
-}
-
-impl Error {
-    /// Whether an object is damaged or missing, so that only a part of the store cannot be read.
-    fn is_damage(&self) -> bool {
-        match self {
-            Self::Storage(error) => error.is_damaged(),
-            Self::Engine(error) => error.is_damage(),
-            Self::ContainerNotFound(_) | Self::StreamNotFound(..) => false,
-        }
-    }
 }
 
 /// How to inspect a container of the other kind, which may be what the user meant.
@@ -127,6 +117,15 @@ impl fmt::Display for Overview {
     }
 }
 
+/// The streams that the report on a basin or bucket lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listing {
+    /// All streams, in the order of their names.
+    All,
+    /// This many streams with the most metered bytes, largest first. Only these are kept in memory.
+    Largest(usize),
+}
+
 /// Reads a store and reports on its content.
 #[derive(Debug)]
 pub struct Inspector {
@@ -140,7 +139,12 @@ impl Inspector {
     /// Creates an inspector for a store and its store record, as returned by [`storage::startup::open`].
     #[must_use]
     pub fn new(store: Arc<dyn Store>, record: StoreRecord) -> Self {
-        let engine = Engine::new(store.clone(), Clock::system(), engine::Options::default());
+        Self::with_clock(store, record, Clock::system())
+    }
+
+    /// Like [`Inspector::new`], with the clock that decides which records have expired.
+    pub(crate) fn with_clock(store: Arc<dyn Store>, record: StoreRecord, clock: Clock) -> Self {
+        let engine = Engine::new(store.clone(), clock, engine::Options::default());
         Self {
             store,
             record,
@@ -153,10 +157,15 @@ impl Inspector {
         &self,
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
+        listing: Listing,
+        progress: Progress,
     ) -> Result<Overview> {
         let overview = match (container, stream) {
             (None, _) => self.inspect_store().await?,
-            (Some(container), None) => self.inspect_container(container).await?,
+            (Some(container), None) => {
+                self.inspect_container(container, listing, &progress)
+                    .await?
+            }
             (Some(container), Some(stream)) => {
                 let manifest = self.load_live_stream(container, stream).await?;
                 let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
@@ -222,35 +231,47 @@ impl Inspector {
         })
     }
 
-    async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
+    async fn inspect_container(
+        &self,
+        name: &ContainerName,
+        listing: Listing,
+        progress: &Progress,
+    ) -> Result<Overview> {
         let container = self.load_existing_container(name).await?;
-        let id = container.header().incarnation;
-        let catalog: Vec<_> = walk::objects(&*self.store, &key::catalog(id), None)
-            .try_collect()
-            .await?;
-        let mut streams = Vec::new();
+        let mut listed = BTreeMap::new();
         let mut damaged_streams = Vec::new();
-        let mut event_indexes = Vec::new();
-        for entry in catalog
-            .iter()
-            .filter_map(|listed| key::parse_catalog_entry(id, &listed.key))
-        {
-            match self.load_stream(&container.identity(&entry.name)).await {
-                Ok(Some(manifest)) => {
-                    let report = StreamReport::new(&entry.name, &manifest);
-                    streams.push(StreamReport {
-                        objects: Vec::new(),
-                        ..report
-                    });
-                    event_indexes.extend(IndexReport::new(&entry.name, &manifest));
-                }
-                Ok(None) => {}
+        let mut catalog = walk::streams(&self.engine, &container, Names::All);
+        while let Some(item) = catalog.try_next().await? {
+            let CatalogItem::Stream(found) = item else {
+                continue;
+            };
+            progress.add(1);
+            let name = &found.identity.name;
+            let version = match found.version {
+                Ok(Some(version)) => version,
+                Ok(None) => continue,
                 Err(error) if error.is_damage() => {
-                    damaged_streams.push(entry.name.to_string());
+                    damaged_streams.push(name.to_string());
+                    continue;
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
+            };
+            let report = StreamReport {
+                objects: Vec::new(),
+                ..StreamReport::new(name, &version.doc)
+            };
+            let (rank, streams_max) = match listing {
+                Listing::All => (0, usize::MAX),
+                Listing::Largest(count) => (report.metered_bytes, count),
+            };
+            let index = IndexReport::new(name, &version.doc);
+            listed.insert((Reverse(rank), name.to_string()), (report, index));
+            if listed.len() > streams_max {
+                listed.pop_last();
             }
         }
+        let (streams, indexes): (_, Vec<_>) = listed.into_values().unzip();
+        let event_indexes = indexes.into_iter().flatten().collect();
         let summary = summary_of(&container);
         let report = ContainerReport {
             kind: name.kind(),

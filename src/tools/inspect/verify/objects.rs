@@ -2,13 +2,15 @@
 //!
 //! It checks sizes, checksums and the order of timestamps, within a memory budget that all streams share. The sweeper
 //! may just have replaced an object, so a first failure only asks the caller for a newer manifest. An object is damaged
-//! if that manifest still names it and it fails again.
+//! if that manifest still names it and it fails again. A missing chunk is no damage if the sweeper could remove it,
+//! and a lifecycle rule of the bucket may have done so instead.
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
+use crate::storage::format::expiry::Removable;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::{chunk::read_records, manifest::Manifest, record::decode_run};
 use crate::store;
@@ -35,8 +37,27 @@ pub(super) struct ObjectCheck<'a> {
 pub(super) struct VersionReport {
     pub(super) objects: u64,
     pub(super) records: u64,
+    /// Number of missing chunks whose records are all expired or trimmed.
+    pub(super) expired: u64,
     pub(super) damaged: Vec<(ObjectId, String)>,
     pub(super) inconsistent: Vec<String>,
+}
+
+/// Why an object cannot be read.
+enum Flaw {
+    Missing,
+    Damaged(String),
+}
+
+impl VersionReport {
+    fn add_damage(&mut self, manifest: &Manifest, object: &Ref, flaw: Flaw) {
+        let key = manifest.key_of(object);
+        let problem = match flaw {
+            Flaw::Missing => format!("object `{key}` is missing"),
+            Flaw::Damaged(why) => format!("object `{key}`: {why}"),
+        };
+        self.damaged.push((object.id, problem));
+    }
 }
 
 impl<'a> ObjectCheck<'a> {
@@ -75,7 +96,7 @@ impl<'a> ObjectCheck<'a> {
             read.objects += 1;
             match read_object(self.shared, manifest, page).await? {
                 Ok(refs) => open.extend(refs.into_iter().rev()),
-                Err(problem) => read.damaged.push((page.id, problem)),
+                Err(flaw) => read.add_damage(manifest, &page, flaw),
             }
         }
         let side_objects = manifest.side_objects().collect();
@@ -109,15 +130,28 @@ impl<'a> ObjectCheck<'a> {
             .buffered(CHUNKS_AT_ONCE)
             .boxed();
         while let Some((chunk, found)) = checks.try_next().await? {
-            if let Err(problem) = found {
-                read.records -= chunk.count;
-                read.damaged.push((chunk.id, problem));
-            } else {
+            let Err(flaw) = found else {
                 self.intact.insert(chunk.id);
+                continue;
+            };
+            read.records -= chunk.count;
+            let now_ms = shared.engine.clock().now_ms();
+            if matches!(flaw, Flaw::Missing) && may_have_expired(manifest, &chunk, now_ms) {
+                read.objects -= 1;
+                read.expired += 1;
+            } else {
+                read.add_damage(manifest, &chunk, flaw);
             }
         }
         Ok(())
     }
+}
+
+/// Whether a lifecycle rule covers a chunk, and nobody needs its records any more.
+fn may_have_expired(manifest: &Manifest, chunk: &Ref, now_ms: u64) -> bool {
+    let has_rule = matches!(chunk.target, Target::Chunk { class, .. } if class.days().is_some());
+    let has_records = manifest.side_objects().all(|side| side.id != chunk.id);
+    has_rule && has_records && Removable::new(manifest, now_ms).contains_all(chunk)
 }
 
 /// Reads a chunk or an index page. Yields the refs in it, or its problem.
@@ -125,7 +159,7 @@ async fn read_object(
     shared: &CheckContext,
     manifest: &Manifest,
     named_by: Ref,
-) -> store::Result<Result<Vec<Ref>, String>> {
+) -> store::Result<Result<Vec<Ref>, Flaw>> {
     let bytes = u32::try_from(named_by.chunk_bytes())
         .unwrap_or(u32::MAX)
         .clamp(READ_BYTES_MIN, READ_BYTES_MAX);
@@ -133,7 +167,7 @@ async fn read_object(
     let incarnation = manifest.header.incarnation;
     let key = manifest.key_of(&named_by);
     let Some(object) = shared.store().get(&key).await? else {
-        return Ok(Err(format!("object `{key}` is missing")));
+        return Ok(Err(Flaw::Missing));
     };
     shared.progress.add_bytes(object.bytes.len() as u64);
     let refs = match named_by.target {
@@ -144,7 +178,7 @@ async fn read_object(
             .map(|page| page.refs)
             .map_err(|error| error.to_string()),
     };
-    Ok(refs.map_err(|why| format!("object `{key}`: {why}")))
+    Ok(refs.map_err(Flaw::Damaged))
 }
 
 fn check_chunk(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Result<(), String> {

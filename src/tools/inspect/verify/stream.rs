@@ -216,6 +216,12 @@ impl StreamCheck<'_> {
                 let (ids, messages): (_, Vec<_>) = read.damaged.into_iter().unzip();
                 self.report(Damage::Objects(self.identity.clone(), ids), messages);
                 self.report(Damage::Inconsistent, read.inconsistent);
+                if read.expired > 0 && version.doc.header.event_index().is_some() {
+                    let note = "its event index was not checked, because expired chunks are gone: run `leat sweep` first";
+                    let stream = (self.container.as_ref(), Some(&self.identity.name));
+                    self.done.note(stream, note.to_owned());
+                    return Ok(());
+                }
                 // Segments cannot be compared with damaged records, whose repair renews the event index anyway.
                 if !is_intact || self.check_event_index(&version.doc).await?.is_some() {
                     return Ok(());

@@ -1,0 +1,126 @@
+//! Chunks that a lifecycle rule deletes while no sweeper runs.
+
+use std::time::Duration;
+
+use leat::store::Operation;
+use leat::types::config::{RetentionPolicy, StreamConfigLayer};
+
+use crate::cluster::{Cluster, Process, SMALL, basin, name};
+use crate::faulty::Fault;
+use crate::inspection::inspector;
+use crate::sweeps::assert_tidy;
+
+const HOUR: RetentionPolicy = RetentionPolicy::Age(3_600);
+
+async fn set_retention(process: &Process, retention: RetentionPolicy) {
+    let config = StreamConfigLayer {
+        retention_policy: Some(retention),
+        ..StreamConfigLayer::default()
+    };
+    process
+        .service
+        .ensure_stream(&basin(), &name("s"), config)
+        .await
+        .expect("configured");
+}
+
+/// A stream with a retention of an hour, whose chunks soon need index pages.
+async fn stream() -> (Cluster, Process) {
+    let mut cluster = Cluster::timed();
+    cluster.options.manifest_limits = SMALL;
+    let process = cluster.process_with_basin().await;
+    set_retention(&process, HOUR).await;
+    (cluster, process)
+}
+
+/// Appends chunks with one record each, and returns the key of the last.
+async fn append_chunks(process: &Process, count: usize) -> String {
+    for _ in 0..count {
+        process
+            .append("s", &[&"x".repeat(2_000)])
+            .await
+            .expect("appended");
+    }
+    let mut keys = process.faults.log().into_iter().map(|(_, key)| key);
+    keys.rfind(|key| key.starts_with("data/")).expect("a chunk")
+}
+
+/// Advances the clock of the cluster, and that of an inspector.
+async fn wait_days(cluster: &Cluster, days: u64) {
+    let ms = days * 86_400_000;
+    cluster.clock.advance_ms(ms);
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+async fn problems(cluster: &Cluster) -> usize {
+    let verification = inspector(&cluster.process()).verify(None, None).await;
+    verification.expect("verified").problems.len()
+}
+
+#[apply(simulated_test!)]
+async fn a_longer_retention_brings_back_only_the_records_that_are_still_stored() {
+    let (cluster, process) = stream().await;
+    append_chunks(&process, 41).await;
+    wait_days(&cluster, 3).await;
+    append_chunks(&process, 10).await;
+    wait_days(&cluster, 2).await;
+    assert_eq!(problems(&cluster).await, 0);
+
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    assert_eq!(cluster.process().bodies("s").await.len(), 10);
+    assert_eq!(problems(&cluster).await, 0);
+    assert_eq!(process.sweep().await.expect("swept").failures, 0);
+    wait_days(&cluster, 5).await;
+    assert_eq!(cluster.process().bodies("s").await.len(), 10);
+    // The writer has uploaded an index page that it never committed.
+    wait_days(&cluster, 400).await;
+    process.sweep().await.expect("swept");
+    assert_tidy(&cluster).await;
+}
+
+#[apply(simulated_test!)]
+async fn a_longer_retention_leaves_no_gap_if_chunks_were_deleted_out_of_order() {
+    let (cluster, process) = stream().await;
+    let chunk = append_chunks(&process, 40).await;
+    append_chunks(&process, 2).await;
+    wait_days(&cluster, 4).await;
+    cluster.store.delete(&chunk).await.expect("deleted");
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    assert_eq!(cluster.process().bodies("s").await.len(), 2);
+}
+
+#[apply(simulated_test!)]
+async fn a_missing_chunk_that_has_not_expired_remains_damage() {
+    let (cluster, process) = stream().await;
+    append_chunks(&process, 3).await;
+    wait_days(&cluster, 5).await;
+    let chunk = append_chunks(&process, 1).await;
+    cluster.store.delete(&chunk).await.expect("deleted");
+    assert_eq!(problems(&cluster).await, 1);
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    assert_eq!(problems(&cluster).await, 1);
+    assert!(cluster.process().read_all("s", 0).await.is_err());
+}
+
+#[apply(simulated_test!)]
+async fn chunks_that_were_copied_for_another_extension_are_not_taken_for_expired() {
+    let (cluster, process) = stream().await;
+    append_chunks(&process, 3).await;
+    wait_days(&cluster, 1).await;
+    let slow = cluster.process();
+    slow.faults
+        .inject(Operation::GetRange, "data/", 3, Fault::Held);
+    let overtake = async {
+        slow.faults.seen(3, Operation::GetRange, "data/").await;
+        set_retention(&process, RetentionPolicy::default()).await;
+        assert_eq!(process.sweep().await.expect("swept").chunks_copied, 3);
+        slow.faults.release();
+    };
+    tokio::join!(set_retention(&slow, RetentionPolicy::Infinite), overtake);
+    assert_eq!(cluster.process().bodies("s").await.len(), 3);
+    let config = process.service.stream_config(&basin(), &name("s")).await;
+    assert_eq!(
+        config.expect("found").retention_policy,
+        RetentionPolicy::Infinite
+    );
+}
