@@ -57,6 +57,11 @@ async fn problems(cluster: &Cluster) -> usize {
     verification.expect("verified").problems.len()
 }
 
+async fn intact_records(cluster: &Cluster) -> u64 {
+    let verification = inspector(&cluster.process()).verify(None, None).await;
+    verification.expect("verified").records
+}
+
 #[apply(simulated_test!)]
 async fn a_longer_retention_brings_back_only_the_records_that_are_still_stored() {
     let (cluster, process) = stream().await;
@@ -79,14 +84,58 @@ async fn a_longer_retention_brings_back_only_the_records_that_are_still_stored()
 }
 
 #[apply(simulated_test!)]
-async fn a_longer_retention_leaves_no_gap_if_chunks_were_deleted_out_of_order() {
+async fn a_longer_retention_keeps_the_stored_records_before_a_gap() {
     let (cluster, process) = stream().await;
-    let chunk = append_chunks(&process, 40).await;
+    let chunk = append_chunks(&process, 20).await;
     append_chunks(&process, 2).await;
-    wait_days(&cluster, 4).await;
+    wait_days(&cluster, 1).await;
     cluster.store.delete(&chunk).await.expect("deleted");
     set_retention(&process, RetentionPolicy::Infinite).await;
-    assert_eq!(cluster.process().bodies("s").await.len(), 2);
+    assert_eq!(process.sweep().await.expect("swept").failures, 0);
+    assert_eq!(intact_records(&cluster).await, 21);
+    assert_eq!(problems(&cluster).await, 1);
+}
+
+#[apply(simulated_test!)]
+async fn undoing_a_shorter_retention_keeps_the_history_that_no_lifecycle_rule_covers() {
+    let (cluster, process) = stream().await;
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    append_chunks(&process, 10).await;
+    set_retention(&process, HOUR).await;
+    append_chunks(&process, 1).await;
+    wait_days(&cluster, 5).await;
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    assert_eq!(process.sweep().await.expect("swept").failures, 0);
+    assert_eq!(intact_records(&cluster).await, 10);
+    assert_eq!(problems(&cluster).await, 1);
+}
+
+#[apply(simulated_test!)]
+async fn a_missing_chunk_that_no_lifecycle_rule_covers_remains_damage() {
+    let (cluster, process) = stream().await;
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    let chunk = append_chunks(&process, 1).await;
+    set_retention(&process, HOUR).await;
+    wait_days(&cluster, 1).await;
+    cluster.store.delete(&chunk).await.expect("deleted");
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    assert!(cluster.process().read_all("s", 0).await.is_err());
+}
+
+#[apply(simulated_test!)]
+async fn a_longer_retention_checks_few_chunks_of_a_long_log() {
+    for (gone, stored) in [(1, 100), (64, 40), (150, 7), (150, 1)] {
+        let (cluster, process) = stream().await;
+        append_chunks(&process, gone).await;
+        wait_days(&cluster, 2).await;
+        append_chunks(&process, stored).await;
+        wait_days(&cluster, 3).await;
+        let operator = cluster.process();
+        set_retention(&operator, RetentionPolicy::Infinite).await;
+        let checks = operator.faults.count(Operation::GetRange, "data/");
+        assert!(checks <= 28, "{checks} checks for {gone} missing chunks");
+        assert_eq!(cluster.process().bodies("s").await.len(), stored);
+    }
 }
 
 #[apply(simulated_test!)]

@@ -2,31 +2,30 @@
 //!
 //! If no sweeper runs for days, a lifecycle rule of the bucket deletes expired chunks that the manifest still names. A
 //! longer retention would make their records readable again, and reads would fail there. So the commit that extends the
-//! retention also trims the stream up to the last chunk that is both [`Removable`] and missing. The sweeper could have
-//! removed all those records. Any other missing chunk is damage, and stays in the manifest.
+//! retention also trims the leading chunks that are both [`Removable`] and missing. Any other missing chunk becomes
+//! damage, because a trim would also destroy the stored records before it, which the caller wants to keep.
 
-use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::engine::Stream;
 use crate::service::context::Context;
 use crate::service::error::{Result, stream_error};
+use crate::storage;
 use crate::storage::format::expiry::Removable;
-use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::index_page::{IndexWalk, PageError};
-use crate::storage::{self, key::DataClass};
+use crate::storage::index_page::{IndexWalk, PageError, load_page};
 use crate::store::Store;
 
 /// Chunks whose existence is checked at the same time.
 const CHUNKS_AT_ONCE: usize = 32;
 /// Versions that are tried while other processes replace index pages.
 const VERSIONS_MAX: usize = 3;
-const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The records at the start of a stream that a longer retention cannot bring back.
 #[derive(Debug, Default)]
 pub(super) struct ExpiredChunks {
-    /// Sequence number after the last missing chunk, or 0 if none is missing.
+    /// Sequence number after the leading chunks that are gone, or 0 if there are none.
     pub(super) end_seq: u64,
     /// Due marker of the version that was searched.
     due: String,
@@ -68,6 +67,10 @@ impl ExpiredChunks {
         self.end_seq == 0 || self.due == manifest.due
     }
 
+    /// Descends the index along one path, because an extension is urgent, and millions of chunks may be gone.
+    ///
+    /// It checks only the first chunk of each ref. Lifecycle rules delete by age, so an index page counts as gone if
+    /// both it and the next ref begin with a chunk that is gone. The sweeper could remove all records of such a page.
     async fn search(
         &mut self,
         store: &dyn Store,
@@ -75,53 +78,57 @@ impl ExpiredChunks {
         now_ms: u64,
     ) -> std::result::Result<(), PageError> {
         let removable = Removable::new(manifest, now_ms);
-        let mut walk = IndexWalk::new(store, manifest, manifest.refs().copied().collect());
-        let mut has_found_chunk = false;
+        let trimmed_to = manifest.log.trimmed_to(now_ms);
+        let mut refs: Vec<_> = manifest.refs().copied().collect();
         loop {
-            // Lifecycle rules delete in no particular order, so the search goes on after a chunk that exists.
-            let skips = move |object: &Ref| {
-                object.end_seq() <= manifest.log.trim_point
-                    || !may_be_removable(removable, object)
-                    || (has_found_chunk && !is_near_lifecycle_rule(object, now_ms))
-            };
-            let mut chunks = Vec::new();
-            while chunks.len() < CHUNKS_AT_ONCE
-                && let Some(object) = walk.next_skipping(skips).await?
-            {
-                if !object.is_page() {
-                    chunks.push(object);
-                }
+            refs.retain(|object| {
+                object.end_seq() > trimmed_to && may_be_removable(removable, object)
+            });
+            let checks: Vec<_> = refs
+                .iter()
+                .map(|object| first_chunk_if_gone(store, manifest, *object, now_ms))
+                .collect();
+            let mut checks = stream::iter(checks).buffered(CHUNKS_AT_ONCE);
+            let mut last = None;
+            for object in refs {
+                let Some(chunk) = checks.try_next().await?.flatten() else {
+                    break;
+                };
+                self.end_seq = chunk.end_seq();
+                last = Some(object);
             }
-            if chunks.is_empty() {
+            drop(checks);
+            let Some(page) = last.filter(Ref::is_page) else {
                 return Ok(());
-            }
-            let keys: Vec<_> = chunks.iter().map(|chunk| manifest.key_of(chunk)).collect();
-            let requests: Vec<_> = keys.iter().map(|key| store.get_range(key, 0..1)).collect();
-            let responses = try_join_all(requests)
-                .await
-                .map_err(|error| PageError::Failed(storage::Error::Store(error)))?;
-            for (chunk, first_byte) in chunks.iter().zip(responses) {
-                match first_byte {
-                    Some(_) => has_found_chunk = true,
-                    None => self.end_seq = chunk.end_seq(),
-                }
-            }
+            };
+            refs = load_page(store, manifest, &page).await?.refs;
         }
     }
+}
+
+/// The first chunk of a ref that is not trimmed, if it is missing and a lifecycle rule explains that.
+async fn first_chunk_if_gone(
+    store: &dyn Store,
+    manifest: &Manifest,
+    object: Ref,
+    now_ms: u64,
+) -> std::result::Result<Option<Ref>, PageError> {
+    let trimmed_to = manifest.log.trimmed_to(now_ms);
+    let is_trimmed = move |object: &Ref| object.end_seq() <= trimmed_to;
+    let mut walk = IndexWalk::new(store, manifest, vec![object]);
+    let first = walk.next_skipping(is_trimmed).await?;
+    let removable = Removable::new(manifest, now_ms);
+    let Some(chunk) = first.filter(|chunk| removable.may_be_missing(chunk)) else {
+        return Ok(None);
+    };
+    let first_byte = store
+        .get_range(&manifest.key_of(&chunk), 0..1)
+        .await
+        .map_err(|error| PageError::Failed(storage::Error::Store(error)))?;
+    Ok(first_byte.is_none().then_some(chunk))
 }
 
 /// Whether a chunk is removable, or an index page may lead to such a chunk.
 fn may_be_removable(removable: Removable, object: &Ref) -> bool {
     removable.contains_all(object) || (object.is_page() && removable.contains_some(object))
-}
-
-/// Whether a chunk, or one below an index page, may be old enough for a lifecycle rule. The margin is a day, because an
-/// upload can be older than the arrival of its records.
-fn is_near_lifecycle_rule(object: &Ref, now_ms: u64) -> bool {
-    let class = match object.target {
-        Target::Chunk { class, .. } => class,
-        Target::Page { .. } => DataClass::Days4,
-    };
-    let age_days = now_ms.saturating_sub(object.first_arrival_ms) / DAY_MS;
-    class.days().is_some_and(|days| age_days + 1 >= days)
 }

@@ -67,6 +67,13 @@ impl Removable {
         self.contains(object.end_seq(), object.last_arrival_ms)
     }
 
+    /// Whether a chunk is removable, and is in a data class whose lifecycle rule may have deleted it already.
+    pub(crate) fn may_be_missing(&self, chunk: &Ref) -> bool {
+        let has_rule =
+            matches!(chunk.target, Target::Chunk { class, .. } if class.days().is_some());
+        has_rule && self.contains_all(chunk)
+    }
+
     /// Number of the refs at the start of a list whose records are all removable.
     pub(crate) fn count_leading(&self, refs: &[Ref]) -> usize {
         refs.iter()

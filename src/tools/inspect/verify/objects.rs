@@ -149,9 +149,8 @@ impl<'a> ObjectCheck<'a> {
 
 /// Whether a lifecycle rule covers a chunk, and nobody needs its records any more.
 fn may_have_expired(manifest: &Manifest, chunk: &Ref, now_ms: u64) -> bool {
-    let has_rule = matches!(chunk.target, Target::Chunk { class, .. } if class.days().is_some());
     let has_records = manifest.side_objects().all(|side| side.id != chunk.id);
-    has_rule && has_records && Removable::new(manifest, now_ms).contains_all(chunk)
+    has_records && Removable::new(manifest, now_ms).may_be_missing(chunk)
 }
 
 /// Reads a chunk or an index page. Yields the refs in it, or its problem.
