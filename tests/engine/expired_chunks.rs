@@ -124,8 +124,12 @@ async fn a_missing_chunk_that_no_lifecycle_rule_covers_remains_damage() {
 
 #[apply(simulated_test!)]
 async fn a_longer_retention_checks_few_chunks_of_a_long_log() {
-    for (gone, stored) in [(1, 100), (64, 40), (150, 7), (150, 1)] {
-        let (cluster, process) = stream().await;
+    for (gone, stored) in [(1, 200), (64, 140), (101, 100), (200, 1)] {
+        let mut cluster = Cluster::timed();
+        cluster.options.manifest_limits = SMALL;
+        cluster.options.manifest_limits.page_refs_max = 16;
+        let process = cluster.process_with_basin().await;
+        set_retention(&process, HOUR).await;
         append_chunks(&process, gone).await;
         wait_days(&cluster, 2).await;
         append_chunks(&process, stored).await;
@@ -133,7 +137,7 @@ async fn a_longer_retention_checks_few_chunks_of_a_long_log() {
         let operator = cluster.process();
         set_retention(&operator, RetentionPolicy::Infinite).await;
         let checks = operator.faults.count(Operation::GetRange, "data/");
-        assert!(checks <= 28, "{checks} checks for {gone} missing chunks");
+        assert!(checks <= 36, "{checks} checks for {gone} missing chunks");
         assert_eq!(cluster.process().bodies("s").await.len(), stored);
     }
 }

@@ -19,6 +19,8 @@ use crate::store::Store;
 
 /// Chunks whose existence is checked at the same time.
 const CHUNKS_AT_ONCE: usize = 32;
+/// Groups into which each step of the search divides a list of index pages.
+const PAGE_GROUPS: usize = 4;
 /// Versions that are tried while other processes replace index pages.
 const VERSIONS_MAX: usize = 3;
 
@@ -69,8 +71,8 @@ impl ExpiredChunks {
 
     /// Descends the index along one path, because an extension is urgent, and millions of chunks may be gone.
     ///
-    /// It checks only the first chunk of each ref. Lifecycle rules delete by age, so an index page counts as gone if
-    /// both it and the next ref begin with a chunk that is gone. The sweeper could remove all records of such a page.
+    /// Lifecycle rules delete by age, so index pages count as gone if both their first chunk and the chunk after them are
+    /// gone. The sweeper could remove all records of such pages.
     async fn search(
         &mut self,
         store: &dyn Store,
@@ -84,38 +86,44 @@ impl ExpiredChunks {
             refs.retain(|object| {
                 object.end_seq() > trimmed_to && may_be_removable(removable, object)
             });
+            let group_len = if refs.iter().all(Ref::is_page) {
+                refs.len().div_ceil(PAGE_GROUPS).max(1)
+            } else {
+                1
+            };
             let checks: Vec<_> = refs
-                .iter()
-                .map(|object| first_chunk_if_gone(store, manifest, *object, now_ms))
+                .chunks(group_len)
+                .map(|group| first_chunk_if_gone(store, manifest, group.to_vec(), now_ms))
                 .collect();
             let mut checks = stream::iter(checks).buffered(CHUNKS_AT_ONCE);
-            let mut last = None;
-            for object in refs {
+            let mut last_group: &[Ref] = &[];
+            for group in refs.chunks(group_len) {
                 let Some(chunk) = checks.try_next().await?.flatten() else {
                     break;
                 };
                 self.end_seq = chunk.end_seq();
-                last = Some(object);
+                last_group = group;
             }
             drop(checks);
-            let Some(page) = last.filter(Ref::is_page) else {
-                return Ok(());
+            refs = match last_group {
+                [page] if page.is_page() => load_page(store, manifest, page).await?.refs,
+                [] | [_] => return Ok(()),
+                pages => pages.to_vec(),
             };
-            refs = load_page(store, manifest, &page).await?.refs;
         }
     }
 }
 
-/// The first chunk of a ref that is not trimmed, if it is missing and a lifecycle rule explains that.
+/// The first untrimmed chunk of some refs, if it is missing and a lifecycle rule explains that.
 async fn first_chunk_if_gone(
     store: &dyn Store,
     manifest: &Manifest,
-    object: Ref,
+    refs: Vec<Ref>,
     now_ms: u64,
 ) -> std::result::Result<Option<Ref>, PageError> {
     let trimmed_to = manifest.log.trimmed_to(now_ms);
     let is_trimmed = move |object: &Ref| object.end_seq() <= trimmed_to;
-    let mut walk = IndexWalk::new(store, manifest, vec![object]);
+    let mut walk = IndexWalk::new(store, manifest, refs);
     let first = walk.next_skipping(is_trimmed).await?;
     let removable = Removable::new(manifest, now_ms);
     let Some(chunk) = first.filter(|chunk| removable.may_be_missing(chunk)) else {
