@@ -589,9 +589,10 @@ async fn many_requests_that_are_reset_during_a_pause_do_not_close_their_connecti
     let send = async || {
         let request = http::Request::get("http://localhost/ping").body(());
         let mut ready = client.clone().ready().await.unwrap();
-        ready.send_request(request.unwrap(), true).unwrap().0
+        ready.send_request(request.unwrap(), true).unwrap()
     };
-    send().await.await.unwrap();
+    let (first, _) = send().await;
+    first.await.unwrap();
 
     server.signal("STOP");
     for _ in 0..200 {
@@ -599,7 +600,7 @@ async fn many_requests_that_are_reset_during_a_pause_do_not_close_their_connecti
         tokio::time::sleep(Duration::from_millis(1)).await;
         drop(leaving);
     }
-    let staying = send().await;
+    let (staying, _) = send().await;
     server.signal("CONT");
     assert_eq!(staying.await.unwrap().status(), 200);
 }
