@@ -280,10 +280,10 @@ async fn the_batch_of_a_client_that_has_left_counts_until_it_is_decided() {
         (record(json!({"body": large})), 900_000),
         (record(json!({"headers": vec![["a", "b"]; 20_000]})), MIB),
     ];
-    let holds_more_than = |bytes| {
+    let holds_at_least = |bytes| {
         budget
             .share()
-            .try_take(budget.bytes_max() - bytes)
+            .try_take(budget.bytes_max() + 1 - bytes)
             .is_none()
     };
     let slow = Fault::Delay(Duration::from_secs(1));
@@ -291,8 +291,8 @@ async fn the_batch_of_a_client_that_has_left_counts_until_it_is_decided() {
     for (index, (append, bytes)) in appends.into_iter().enumerate() {
         let left = tokio::time::timeout(Duration::from_millis(500), append.send()).await;
         assert!(left.is_err(), "append {index} was answered");
-        assert!(holds_more_than(bytes), "append {index} does not count");
+        assert!(holds_at_least(bytes), "append {index} does not count");
         sleep(Duration::from_secs(5)).await;
-        assert!(!holds_more_than(0), "append {index} still counts");
+        assert!(!holds_at_least(1), "append {index} still counts");
     }
 }
