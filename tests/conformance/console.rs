@@ -49,7 +49,7 @@ fn the_console_searches_and_downloads_records() {
         .env("LEAT_FOLDER", folder.path())
         .env("LEAT_PROGRAM", env!("CARGO_BIN_EXE_leat"));
     ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never)
-        .run(script, 12);
+        .run(script, 13);
 }
 
 #[test]
