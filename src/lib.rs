@@ -98,6 +98,8 @@
 //! `default-features = false`, and loses no item of the library.
 
 #![forbid(unsafe_code)]
+// The futures of a sweep are nested so deeply that proving them `Send` can exceed the default.
+#![recursion_limit = "256"]
 
 // The modules are the layers in ARCHITECTURE.md. Users do not need them, so they are hidden, but not from Clippy, which would
 // no longer demand their documentation.

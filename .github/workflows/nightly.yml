@@ -30,7 +30,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states, producers]
+        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states, producers, retention]
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }

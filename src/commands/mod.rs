@@ -143,6 +143,7 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
         Tool::LargestStreams(config, count) => {
             return Box::pin(run_inspect(&config, Listing::Largest(count), stores)).await;
         }
+        Tool::OrphanSweep(config) => return Box::pin(run_orphan_sweep(config, stores)).await,
         Tool::Completions(script) => Stdout.write_all(&script)?,
         Tool::Events(config) => Box::pin(events::run(&config)).await?,
         Tool::Import(config) => Box::pin(transfer::import(config, stores)).await?,
@@ -381,6 +382,15 @@ async fn run_setup(config: SetupConfig, stores: &Stores) -> Result<ExitCode, Box
 async fn run_sweep(config: SweepConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let sweeper = sweeper(config, stores, open_mode(config.dry_run), None).await?;
     let done = sweeper.sweep_once(None).await?;
+    report(config.format, &done)?;
+    Ok(exit_code(done.is_successful()))
+}
+
+async fn run_orphan_sweep(config: SweepConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let sweeper = sweeper(config, stores, open_mode(config.dry_run), None).await?;
+    let failures = sweeper.request_orphan_searches().await?;
+    let mut done = sweeper.sweep_once(None).await?;
+    done.failures += failures;
     report(config.format, &done)?;
     Ok(exit_code(done.is_successful()))
 }

@@ -240,6 +240,10 @@ pub(crate) struct SweepArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
 
+    /// Also search every stream for objects that it no longer uses
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) orphans: bool,
+
     /// Largest number of streams to process: 1 to 1000000. The next sweep continues
     #[arg(long, env = "LEAT_SWEEP_VISITS_MAX", value_name = "COUNT")]
     #[arg(default_value = "1000000")]

@@ -21,7 +21,9 @@ pub(crate) mod tools;
 pub(crate) mod web_function;
 
 use crate::api::Allowed;
-use crate::config::args::{InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs};
+use crate::config::args::{
+    CommonArgs, InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs,
+};
 use crate::config::check::Checker;
 use crate::config::command_line::{CommandLine, RoleArgs};
 use crate::config::root_token::AuthConfig;
@@ -335,6 +337,10 @@ impl Invocation {
                 let role = Role::Health(checker.address("--listen", args.listen));
                 Config { role, stores, log }
             }
+            RoleArgs::Sweep(args) if args.orphans => {
+                let tool = Tool::OrphanSweep(sweep_config(checker, &args));
+                return Ok(Self::with_store(checker, tool, args.common));
+            }
             RoleArgs::Sweep(args) => sweep(checker, args, Role::Sweep),
             RoleArgs::SweepFunction(args) => sweep(checker, args, Role::SweepFunction),
             RoleArgs::Recover(args) => recover(checker, args),
@@ -371,6 +377,10 @@ impl Invocation {
 
     fn of_tool(checker: &mut Checker<'_>, args: ToolArgs) -> Self {
         let (tool, common) = args.check(checker);
+        Self::with_store(checker, tool, common)
+    }
+
+    fn with_store(checker: &mut Checker<'_>, tool: Tool, common: CommonArgs) -> Self {
         let (stores, log) = checker.common(common);
         Self {
             command: Command::Tool(Box::new(tool)),
@@ -458,13 +468,17 @@ fn setup(checker: &mut Checker<'_>, args: SetupArgs) -> Config {
 }
 
 fn sweep(checker: &mut Checker<'_>, args: SweepArgs, into_role: fn(SweepConfig) -> Role) -> Config {
+    let role = into_role(sweep_config(checker, &args));
     let (stores, log) = checker.common(args.common);
-    let role = into_role(SweepConfig {
+    Config { role, stores, log }
+}
+
+fn sweep_config(checker: &mut Checker<'_>, args: &SweepArgs) -> SweepConfig {
+    SweepConfig {
         dry_run: args.dry_run,
         visits_max: checker.visits_max(&args.visits_max),
         format: checker.report_format(&args.report),
-    });
-    Config { role, stores, log }
+    }
 }
 
 fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Config {

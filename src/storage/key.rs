@@ -28,6 +28,8 @@
 //! | `index/<hh>/<incarnation>/events/<id>/<size>/<start>-<level>-<shard>` | segment of an event index: the positions of types, tags and ids |
 //! | `index/<hh>/<incarnation>/events/<a constant id>/<edition>-<hash>` | saved state: the result of a fold by a client |
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
+//! | `due/<slot>/urgent-<hash>-<incarnation>-<nonce>` | due marker of a stream whose chunks must be copied |
+//! | `due/<slot>/search-<hash>-<incarnation>-<nonce>` | search marker: when the sweeper looks for the orphans of a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |
 //! | `due/<slot>/erasure-<id>` | due marker of an erasure |
@@ -409,6 +411,34 @@ pub fn due_stream(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> St
         at_ms / DUE_SLOT_MS,
         hash.partition()
     )
+}
+
+/// Creates a unique key for the due marker of a stream whose chunks must be copied before a lifecycle rule deletes them.
+pub(crate) fn due_urgent(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {
+    let nonce = HEXLOWER.encode(&random::<6>());
+    format!("{}{hash}-{incarnation}-{nonce}", due_urgents(at_ms))
+}
+
+/// Prefix of the urgent markers of a slot. They sort after all its other markers.
+pub(crate) fn due_urgents(at_ms: u64) -> String {
+    format!("{DUE}{:010}/urgent-", at_ms / DUE_SLOT_MS)
+}
+
+/// Whether a due marker is urgent.
+pub(crate) fn is_due_urgent(key: &str) -> bool {
+    key.contains("/urgent-")
+}
+
+/// Creates a unique key for a marker that asks for a search for the orphans of a stream.
+pub(crate) fn due_search(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {
+    let nonce = HEXLOWER.encode(&random::<6>());
+    let slot = at_ms / DUE_SLOT_MS;
+    format!("{DUE}{slot:010}/search-{hash}-{incarnation}-{nonce}")
+}
+
+/// Whether a due marker asks for a search for orphans.
+pub(crate) fn is_due_search(key: &str) -> bool {
+    key.contains("/search-")
 }
 
 /// Creates a unique key for the due marker of a basin that is being deleted.

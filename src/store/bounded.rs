@@ -19,8 +19,8 @@ use crate::store::{ETag, Fetched, ListQuery, Listed, Object, Result, Store};
 pub(crate) struct BoundedStore {
     inner: Arc<dyn Store>,
     /// Permits for the requests that store an object.
-    writes: Semaphore,
-    others: Semaphore,
+    writes: Arc<Semaphore>,
+    others: Arc<Semaphore>,
 }
 
 impl BoundedStore {
@@ -29,8 +29,17 @@ impl BoundedStore {
         let writes_max = requests_max / 4;
         Self {
             inner,
-            writes: Semaphore::new(writes_max),
-            others: Semaphore::new(requests_max - writes_max),
+            writes: Arc::new(Semaphore::new(writes_max)),
+            others: Arc::new(Semaphore::new(requests_max - writes_max)),
+        }
+    }
+
+    /// Wraps another store, whose requests count against the same limits.
+    pub(crate) fn share_with(&self, inner: Arc<dyn Store>) -> Self {
+        Self {
+            inner,
+            writes: self.writes.clone(),
+            others: self.others.clone(),
         }
     }
 }

@@ -17,8 +17,7 @@ use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::storage::lost_stream::LostStream;
 use crate::store::{ListQuery, Pages};
-use crate::sweeper::compaction::CONCURRENT_REQUESTS;
-use crate::sweeper::{LIST_KEYS, Result};
+use crate::sweeper::{CONCURRENT_REQUESTS, LIST_KEYS, Result};
 use crate::types::id::Incarnation;
 
 /// Pages that one step lists. It ends earlier when it has found a page full of entries to check.

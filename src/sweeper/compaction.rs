@@ -1,461 +1,251 @@
-//! Compaction: drops old records, merges small chunks, changes their data class.
+//! Compaction: drops old chunks, and commits the copies and merges of others.
 //!
-//! Small appends leave many small chunks, which make reads slow. Trims and retention leave chunks that nobody reads.
-//! And after a retention is extended, chunks must move to a *data class* (a key prefix) that the bucket's lifecycle
-//! rules delete later.
+//! Dropping has a commit of its own, which comes first, so that no merge can hold up the retention. Each commit takes
+//! these steps:
 //!
-//! Compaction is copy-on-write. It uploads new chunks and index pages under fresh ids, and returns [`Edit`]s for the
-//! manifest. The visit commits those, and only then removes the replaced objects. So a crash or a lost race leaves only
-//! orphans. The work of one run is bounded, and damaged chunks are left unmerged. See `docs/design/sweeper.md`.
+//! 1. Schedule a search for orphans, which finds whatever an interruption of the later steps leaves.
+//! 2. Upload the new chunks, if any.
+//! 3. Upload the new index pages, and commit. If a writer has changed the same pages, repeat only this step.
+//! 4. Remove the objects that the commit has dropped, and the uploads that are definitely not committed (I-12).
+//! 5. Cancel the search.
+//!
+//! See `docs/design/sweeper.md`.
 
-use std::ops::Range;
+use futures::{StreamExt, TryStreamExt};
 
-use futures::{StreamExt, TryStreamExt, future::BoxFuture};
-
-use crate::storage;
-use crate::storage::format::chunk::{ChunkWriter, read_records};
+use crate::engine;
 use crate::storage::format::expiry::Removable;
-use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::index_page::{IndexWalk, load_page};
-use crate::storage::key::{self, DataClass};
-use crate::store::{Listed, Purpose, Store};
-use crate::sweeper::plan::{Edit, chunks_to_merge, needs_copy};
-use crate::sweeper::{Error, Options, Result};
-use crate::types::error::describe;
-use crate::types::id::ObjectId;
+use crate::sweeper::due_stream::{ATTEMPTS_MAX, DueStream, is_unchanged};
+use crate::sweeper::garbage::{self, UnusedObject};
+use crate::sweeper::index_edit::{IndexChange, IndexEdit, Replacement};
+use crate::sweeper::plan::{Progress, has_late_copies};
+use crate::sweeper::rewrites::Rewrites;
+use crate::sweeper::turns::MemoryPermit;
+use crate::sweeper::{CONCURRENT_REQUESTS, Error, Result, Sweeper, report::Report};
+use crate::types::limits::UPLOAD_AGE_MS_MAX;
 
-/// Number of objects to read or remove at the same time.
-pub(crate) const CONCURRENT_REQUESTS: usize = 16;
-/// Total size of the chunks that one visit merges.
-const REWRITTEN_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// Number of chunks that one visit copies within the store.
-const COPIES_MAX: usize = 2_000;
-/// Number of objects that one visit removes because their records are trimmed or expired.
-const REMOVED_OBJECTS_MAX: usize = 20_000;
-
-/// Compaction of one version of a manifest.
-pub(crate) struct Compaction<'a> {
-    store: &'a dyn Store,
-    manifest: &'a Manifest,
-    /// Data class in which the chunks should be.
-    class: DataClass,
-    removable: Removable,
-    /// Sequence number up to which earlier visits have merged small chunks.
-    compacted_to: u64,
-    /// Sequence numbers of the chunks that may need a copy.
-    to_copy: Range<u64>,
-    /// Whether the compaction only counts, and writes nothing.
-    is_dry_run: bool,
-    /// Whether a merged chunk did not fit on the disk.
-    is_out_of_space: bool,
-    done: CompactionOutcome,
+/// The compaction of a stream during one visit.
+pub(super) struct Compaction<'a> {
+    pub(super) sweeper: &'a Sweeper,
+    pub(super) due: &'a DueStream,
+    /// The version with which the visit began.
+    pub(super) base: &'a Manifest,
+    pub(super) started_ms: u64,
+    pub(super) report: &'a mut Report,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct CompactionOutcome {
-    pub(crate) edits: Vec<Edit>,
-    /// Objects that can be removed when the edits are committed.
-    pub(crate) unused: Vec<UnusedObject>,
-    /// Number of chunks that were merged into larger ones.
-    pub(crate) merged: usize,
-    /// Number of chunks that were copied to another data class.
-    pub(crate) copied: usize,
-    /// Sequence number up to which small chunks are merged after this compaction.
-    pub(crate) compacted_to: Option<u64>,
-    /// Chunks with records below this sequence number are in the right data class.
-    pub(crate) copied_to: Option<u64>,
-    /// Whether a limit was reached and work remains.
-    pub(crate) is_unfinished: bool,
-    rewritten_bytes: u64,
+/// Why a change is not known to be committed.
+enum Uncommitted {
+    /// Other processes have changed the stream, so the visit must start over.
+    Outdated,
+    /// A step has failed, and the change cannot take effect any more.
+    Failed(Error),
+    /// The commit may have happened or may still happen, so both the old and the new objects must stay.
+    Indefinite(Error),
 }
 
-/// Object that no manifest refers to any more.
-#[derive(Clone, Debug)]
-pub(crate) struct UnusedObject {
-    pub(crate) key: String,
-    /// Size, or 0 for an index page that was not listed.
-    pub(crate) bytes: u64,
-}
-
-impl From<Listed> for UnusedObject {
-    fn from(listed: Listed) -> Self {
-        Self {
-            key: listed.key,
-            bytes: listed.size,
-        }
+impl From<Error> for Uncommitted {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
     }
 }
 
-impl<'a> Compaction<'a> {
-    /// Uploads the replacements for one version of a stream. Changes no manifest, and removes nothing.
-    pub(crate) async fn run(
-        store: &'a dyn Store,
-        manifest: &'a Manifest,
-        removable: Removable,
-        options: &Options,
-    ) -> Result<CompactionOutcome> {
-        let copy = manifest.maintenance.copy;
-        let mut compaction = Self {
-            store,
-            manifest,
-            class: manifest.data_class(),
-            removable,
-            compacted_to: manifest.maintenance.compacted_to,
-            to_copy: copy.map_or(0..0, |copy| copy.from..copy.to),
-            is_dry_run: options.dry_run,
-            is_out_of_space: false,
-            done: CompactionOutcome::default(),
-        };
-        for (level, refs) in manifest.levels.iter().enumerate().rev() {
-            // The highest level has the oldest records, which must be removed first.
-            if compaction.done.is_unfinished {
-                return Ok(compaction.done);
-            }
-            compaction.compact_level(level, refs).await?;
+type Outcome = std::result::Result<IndexEdit, Uncommitted>;
+
+impl Compaction<'_> {
+    /// Drops, copies and merges chunks. Returns `None` if the base is outdated.
+    pub(super) async fn run(mut self, memory: &mut MemoryPermit<'_>) -> Result<Option<Progress>> {
+        let dropped = self.drop_chunks().await;
+        // Merges wait until all removable chunks are gone. Copies cannot wait, not even after a failure.
+        let must_copy = self.base.maintenance.copy.is_some();
+        let is_finished = matches!(dropped, Ok(Some(progress)) if !progress.is_unfinished);
+        if matches!(dropped, Ok(None)) || !is_finished && !must_copy {
+            return dropped;
         }
-        // The inline tail needs no copy: its records get the right data class when they are rolled into a chunk.
-        if !compaction.done.is_unfinished {
-            compaction.done.copied_to = Some(manifest.log.next_seq_num);
-        }
-        Ok(compaction.done)
+        let rewritten = self.rewrite_chunks(memory).await;
+        dropped?;
+        Ok(rewritten?.map(|progress| Progress {
+            is_unfinished: progress.is_unfinished || !is_finished,
+            ..progress
+        }))
     }
 
-    /// Compacts the references of one level of the manifest.
-    async fn compact_level(&mut self, level: usize, refs: &[Ref]) -> Result<()> {
-        let (old, rest) = refs.split_at(self.removable.count_leading(refs));
-        let mut removed = 0;
-        for index_ref in old {
-            if self.done.unused.len() >= REMOVED_OBJECTS_MAX {
-                self.done.is_unfinished = true;
-                break;
-            }
-            self.add_unused(*index_ref).await?;
-            removed += 1;
-        }
-        self.edit(level, old.get(..removed).unwrap_or_default(), Vec::new());
-        if level > 0 {
-            for index_ref in rest {
-                if let Some(page) = self.compact_page(*index_ref).await? {
-                    self.edit(level, &[*index_ref], vec![page]);
-                }
-            }
-        } else {
-            let (replaced, _) = self.compact_chunks(rest).await?;
-            for (old, new) in replaced {
-                self.edit(0, &old, vec![new]);
-            }
-        }
-        Ok(())
-    }
-
-    fn edit(&mut self, level: usize, old: &[Ref], new: Vec<Ref>) {
-        if !old.is_empty() {
-            self.done.edits.push(Edit {
-                level,
-                old: old.to_vec(),
-                new,
-            });
-        }
-    }
-
-    /// Whether an index page may need changes, as far as its reference shows.
-    fn may_need_changes(&self, page_ref: &Ref) -> bool {
-        self.removable.contains_some(page_ref)
-            || page_ref.end_seq() > self.compacted_to
-            || (page_ref.end_seq() > self.to_copy.start && page_ref.base_seq < self.to_copy.end)
-    }
-
-    /// Compacts the references in an index page. Returns the reference to the new page, or `None` if nothing changed.
-    fn compact_page<'b>(&'b mut self, page_ref: Ref) -> BoxFuture<'b, Result<Option<Ref>>> {
-        Box::pin(async move {
-            if self.done.is_unfinished || !self.may_need_changes(&page_ref) {
+    async fn drop_chunks(&mut self) -> Result<Option<Progress>> {
+        let change = IndexChange::Drop(Removable::new(self.base, self.started_ms));
+        let mut edit = IndexEdit::new(&*self.due.store, self.base, change).await?;
+        if self.sweeper.options.dry_run {
+            garbage::count(&self.objects(&edit.dropped), self.report);
+        } else if !edit.edits.is_empty() {
+            let search = self.due.schedule_search(self.started_ms).await?;
+            let outcome = self.commit(change, edit).await;
+            let Some(committed) = self.clean_up(outcome, &[], &search).await? else {
                 return Ok(None);
-            }
-            let page = load_page(self.store, self.manifest, &page_ref).await?;
-            let (old, kept) = page.refs.split_at(self.removable.count_leading(&page.refs));
-            let mut refs = Vec::with_capacity(kept.len());
-            let mut is_changed = !old.is_empty();
-            for child in old {
-                self.add_unused(*child).await?;
-            }
-            if page.level > 0 {
-                for child in kept {
-                    let new = self.compact_page(*child).await?;
-                    is_changed |= new.is_some();
-                    refs.push(new.unwrap_or(*child));
-                }
+            };
+            edit = committed;
+        }
+        Ok(Some(Progress {
+            is_unfinished: edit.is_unfinished,
+            ..Progress::default()
+        }))
+    }
+
+    async fn rewrite_chunks(&mut self, memory: &mut MemoryPermit<'_>) -> Result<Option<Progress>> {
+        let due = self.due;
+        let known = due.stream.known();
+        let Some(version) = known.filter(|known| is_unchanged(self.base, &known.doc)) else {
+            return Ok(None);
+        };
+        let mut rewrites = Rewrites::select(&*due.store, &version.doc, self.started_ms).await?;
+        self.report_late_copies(rewrites.progress);
+        if self.sweeper.options.dry_run {
+            let merged = rewrites.merges.concat();
+            self.report.chunks_merged += merged.len() as u64;
+            self.report.chunks_copied += rewrites.copies.len() as u64;
+            garbage::count(&self.objects(&merged), self.report);
+            garbage::count(&self.objects(&rewrites.copies), self.report);
+            return Ok(Some(rewrites.progress));
+        }
+        if !rewrites.merges.is_empty() && !memory.try_acquire().await {
+            rewrites.merges.clear();
+            rewrites.progress = Progress::UNFINISHED;
+        }
+        if rewrites.merges.is_empty() && rewrites.copies.is_empty() {
+            return Ok(Some(rewrites.progress));
+        }
+        let search = due.schedule_search(self.started_ms).await?;
+        let mut uploaded = Vec::new();
+        let outcome = self.replace(&mut rewrites, &mut uploaded).await;
+        let Some(committed) = self.clean_up(outcome, &uploaded, &search).await? else {
+            return Ok(None);
+        };
+        let mut progress = rewrites.progress;
+        for Replacement { old, new } in &uploaded {
+            if !committed.added.contains(&new.id) {
+                // The next visit looks at the chunks that have taken the place of the old ones.
+                progress = Progress::UNFINISHED;
+            } else if old.len() == 1 {
+                self.report.chunks_copied += 1;
             } else {
-                let (replaced, new) = self.compact_chunks(kept).await?;
-                is_changed |= !replaced.is_empty();
-                refs = new;
+                self.report.chunks_merged += old.len() as u64;
             }
-            if !is_changed {
-                return Ok(None);
-            }
-            self.add_unused_object(&page_ref);
-            let new = Ref::over(ObjectId::fresh(), page.level, &refs);
-            let new =
-                new.ok_or_else(|| Error::Invariant("a compacted index page is empty".to_owned()))?;
-            if !self.is_dry_run {
-                let page = Page {
-                    incarnation: self.manifest.header.incarnation,
-                    level: page.level,
-                    refs,
-                };
-                self.store
-                    .put(&self.manifest.key_of(&new), page.encode())
-                    .await?;
-            }
-            Ok(Some(new))
-        })
+        }
+        Ok(Some(progress))
     }
 
-    /// Merges and copies chunks. Returns the replaced references with their replacement, and the complete new list.
-    async fn compact_chunks(&mut self, refs: &[Ref]) -> Result<(Vec<(Vec<Ref>, Ref)>, Vec<Ref>)> {
-        let merged = refs.partition_point(|chunk_ref| chunk_ref.end_seq() <= self.compacted_to);
-        let (merged, rest) = refs.split_at(merged);
-        // Copying comes before merging, because a lifecycle rule will delete the chunks that stay in their old data
-        // class.
-        let has_copies = !self.to_copy.is_empty();
-        let (ranges, considered) = if has_copies {
-            (Vec::new(), 0)
-        } else {
-            chunks_to_merge(rest)
+    fn report_late_copies(&mut self, progress: Progress) {
+        let remain = progress.is_unfinished || self.sweeper.options.dry_run;
+        if remain && has_late_copies(self.base, self.started_ms) {
+            tracing::error!(
+                stream = %self.due.stream.identity.name,
+                "chunks have waited more than a day to be copied to a data class with a longer lifetime; \
+                 the lifecycle rules of the bucket will delete them if they are not copied"
+            );
+            self.report.copies_late += 1;
+        }
+    }
+
+    /// Uploads replacements, and commits them.
+    async fn replace(
+        &self,
+        rewrites: &mut Rewrites<'_>,
+        uploaded: &mut Vec<Replacement>,
+    ) -> Outcome {
+        rewrites.upload(uploaded).await?;
+        let change = IndexChange::Replace(uploaded);
+        self.commit(change, self.edit_current(change).await?).await
+    }
+
+    /// Works out what a change does to the current version.
+    async fn edit_current(&self, change: IndexChange<'_>) -> Outcome {
+        let current = self.due.reload().await?;
+        let current = current.filter(|current| is_unchanged(self.base, &current.doc));
+        let current = current.ok_or(Uncommitted::Outdated)?;
+        Ok(IndexEdit::new(&*self.due.store, &current.doc, change).await?)
+    }
+
+    /// Commits the edit for a change, or else that for a later version. Returns the one that was committed.
+    async fn commit(&self, change: IndexChange<'_>, mut edit: IndexEdit) -> Outcome {
+        for _ in 0..ATTEMPTS_MAX {
+            if edit.edits.is_empty() || self.try_commit(&edit).await? {
+                return Ok(edit);
+            }
+            let pages: Vec<_> = edit.pages.iter().map(|(page_ref, _)| *page_ref).collect();
+            self.discard(&pages).await?;
+            edit = self.edit_current(change).await?;
+        }
+        Err(Uncommitted::Outdated)
+    }
+
+    /// Uploads the pages of an edit, and commits it. Returns `false` if the edit no longer fits the stream.
+    async fn try_commit(&self, edit: &IndexEdit) -> std::result::Result<bool, Uncommitted> {
+        let mut uploads = Vec::new();
+        for (page_ref, page) in &edit.pages {
+            let key = self.base.key_of(page_ref);
+            uploads.push(async move { self.due.store.put(&key, page.encode()).await.map(drop) });
+        }
+        let uploads = futures::stream::iter(uploads).buffer_unordered(CONCURRENT_REQUESTS);
+        uploads.try_collect::<()>().await.map_err(Error::from)?;
+        let apply = |now: &Manifest| {
+            // New objects must be committed soon after their upload, or another sweeper may have removed them as
+            // orphans.
+            let age_ms = self.sweeper.clock.now_ms().saturating_sub(self.started_ms);
+            let mut next = now.next();
+            let is_valid =
+                age_ms <= UPLOAD_AGE_MS_MAX && edit.edits.iter().all(|edit| edit.apply(&mut next));
+            Removable::new(self.base, self.started_ms).remove_inline(&mut next);
+            is_valid.then_some(next)
         };
-        let mut replaced = Vec::new();
-        let mut all = Vec::with_capacity(refs.len());
-        let mut at = 0;
-        let mut single = merged.to_vec();
-        let end = rest.len()..rest.len();
-        for range in ranges.into_iter().chain(std::iter::once(end)) {
-            single.extend_from_slice(rest.get(at..range.start).unwrap_or_default());
-            for (chunk_ref, new) in self.copy_chunks(std::mem::take(&mut single)).await? {
-                if let Some(new) = new {
-                    replaced.push((vec![chunk_ref], new));
-                }
-                all.push(new.unwrap_or(chunk_ref));
+        match self.due.change(self.base, apply).await {
+            Ok(committed) => Ok(committed.is_some()),
+            Err(error @ engine::Error::Indefinite { .. }) => {
+                Err(Uncommitted::Indefinite(self.due.failed(error)))
             }
-            at = range.end;
-            let Some(group) = rest.get(range).filter(|group| !group.is_empty()) else {
-                continue;
-            };
-            let merged = if self.may_rewrite(group) {
-                self.merge_chunks(group).await.map(Some)
-            } else {
-                Ok(None)
-            };
-            match merged {
-                Ok(Some(new)) => {
-                    replaced.push((group.to_vec(), new));
-                    all.push(new);
-                }
-                Ok(None) => all.extend_from_slice(group),
-                // Leave these chunks unmerged, so that damage does not stop the sweep of the rest of the stream.
-                Err(error) if error.is_damage() => {
-                    tracing::error!(error = %describe(&error), "chunks cannot be merged");
-                    all.extend_from_slice(group);
-                }
-                // On a full disk, go on without merging, because removing old records frees space. A later visit merges
-                // these chunks.
-                Err(Error::Storage(storage::Error::Store(error))) if error.is_out_of_space() => {
-                    self.is_out_of_space = true;
-                    all.extend_from_slice(group);
-                }
-                Err(error) => return Err(error),
-            }
+            Err(error) => Err(Uncommitted::Failed(self.due.failed(error))),
         }
-        if !self.done.is_unfinished && !self.is_out_of_space {
-            let next = rest.get(considered).map(|chunk_ref| chunk_ref.base_seq);
-            let end = next.or_else(|| refs.last().map(Ref::end_seq));
-            self.done.compacted_to = self.done.compacted_to.max(end);
-        }
-        Ok((replaced, all))
     }
 
-    /// Whether the size limit of the visit allows rewriting these chunks. Counts them if it does.
-    fn may_rewrite(&mut self, refs: &[Ref]) -> bool {
-        if self.done.rewritten_bytes >= REWRITTEN_BYTES_MAX {
-            self.done.is_unfinished = true;
-        }
-        if self.done.is_unfinished || self.is_out_of_space {
-            return false;
-        }
-        self.done.rewritten_bytes += refs.iter().map(Ref::chunk_bytes).sum::<u64>();
-        true
-    }
-
-    /// Copies chunks to the right data class if they are in one with a shorter lifetime. Returns each with its copy.
-    async fn copy_chunks(&mut self, refs: Vec<Ref>) -> Result<Vec<(Ref, Option<Ref>)>> {
-        let copies: Vec<_> = refs
-            .into_iter()
-            .map(|chunk_ref| (chunk_ref, self.plan_copy(&chunk_ref)))
-            .collect();
-        let store = self.store;
-        let manifest = self.manifest;
-        let is_dry_run = self.is_dry_run;
-        let requests = copies.into_iter().map(|(chunk_ref, copy)| async move {
-            if is_dry_run {
-                return Ok((chunk_ref, copy));
+    /// Removes the objects that are unused after a change, and then the marker of the search for them. After a failure,
+    /// that marker stays, because a PUT without a response may have left an object. Returns the committed edit.
+    async fn clean_up(
+        &mut self,
+        outcome: Outcome,
+        uploaded: &[Replacement],
+        search: &str,
+    ) -> Result<Option<IndexEdit>> {
+        let mut unnamed: Vec<_> = uploaded.iter().map(|upload| upload.new).collect();
+        let committed = match outcome {
+            Ok(edit) => {
+                unnamed.retain(|chunk| !edit.added.contains(&chunk.id));
+                let dropped = self.objects(&edit.dropped);
+                garbage::remove(&*self.due.store, &dropped, self.report).await?;
+                Some(edit)
             }
-            let Some(new) = copy else {
-                return Ok((chunk_ref, None));
-            };
-            let old = manifest.key_of(&chunk_ref);
-            if store.copy(&old, &manifest.key_of(&new)).await? {
-                return Ok((chunk_ref, copy));
+            Err(Uncommitted::Outdated) => None,
+            Err(Uncommitted::Failed(error)) => {
+                // The first error names the cause.
+                let _left_to_the_search = self.discard(&unnamed).await;
+                return Err(error);
             }
-            // Go on, because the other chunks must be copied before a lifecycle rule deletes them.
-            tracing::error!(key = old, "a chunk is missing and cannot be copied");
-            Ok::<_, Error>((chunk_ref, None))
-        });
-        let copied = futures::stream::iter(requests).buffered(CONCURRENT_REQUESTS);
-        let copied: Vec<_> = copied.try_collect().await?;
-        for (chunk_ref, _) in copied.iter().filter(|(_, copy)| copy.is_some()) {
-            self.add_unused_object(chunk_ref);
-        }
-        Ok(copied)
-    }
-
-    /// The copy that a chunk needs, if it needs one and the limit of the visit allows it.
-    fn plan_copy(&mut self, chunk_ref: &Ref) -> Option<Ref> {
-        if !needs_copy(chunk_ref, self.class) || self.done.is_unfinished {
-            return None;
-        }
-        if self.done.copied >= COPIES_MAX {
-            self.done.is_unfinished = true;
-            return None;
-        }
-        self.done.copied += 1;
-        let mut copy = Ref {
-            id: ObjectId::fresh(),
-            ..*chunk_ref
+            Err(Uncommitted::Indefinite(error)) => return Err(error),
         };
-        if let Target::Chunk { class, .. } = &mut copy.target {
-            *class = self.class;
-        }
-        Some(copy)
+        self.discard(&unnamed).await?;
+        self.due.store.delete(search).await?;
+        Ok(committed)
     }
 
-    /// Merges chunks into one. All records keep their sequence number, timestamp and arrival time.
-    async fn merge_chunks(&mut self, refs: &[Ref]) -> Result<Ref> {
-        let (Some(oldest), Some(newest)) = (refs.first(), refs.last()) else {
-            return Err(Error::Invariant("there are no chunks to merge".to_owned()));
+    /// Removes uploads that no manifest names, and none will. They do not count as reclaimed storage.
+    async fn discard(&self, uploads: &[Ref]) -> Result<()> {
+        let objects = self.objects(uploads);
+        garbage::remove(&*self.due.store, &objects, &mut Report::default()).await
+    }
+
+    fn objects(&self, refs: &[Ref]) -> Vec<UnusedObject> {
+        let unused = |object: &Ref| UnusedObject {
+            key: self.base.key_of(object),
+            bytes: object.chunk_bytes(),
         };
-        let id = ObjectId::fresh();
-        let mut target = oldest.target;
-        if !self.is_dry_run {
-            let incarnation = self.manifest.header.incarnation;
-            let mut writer = ChunkWriter::new(incarnation);
-            let loads: Vec<_> = refs
-                .iter()
-                .map(|chunk_ref| self.load_chunk(chunk_ref))
-                .collect();
-            let mut objects = futures::stream::iter(loads).buffered(CONCURRENT_REQUESTS);
-            for chunk_ref in refs {
-                let object = objects.try_next().await?;
-                let object =
-                    object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
-                let merged = read_records(&object, chunk_ref, incarnation, |arrival_ms, record| {
-                    writer.continue_at(arrival_ms);
-                    writer.push(record.timestamp, &record.headers, &record.body);
-                });
-                merged
-                    .map_err(|source| storage::Error::damaged(chunk_ref.id.to_string(), source))?;
-            }
-            drop(objects);
-            let encoded = writer.finish();
-            target = encoded.target(self.class);
-            let key = key::chunk(self.class, &self.manifest.hash, incarnation, id);
-            Purpose::Ordinary
-                .scope(self.store.put(&key, encoded.bytes))
-                .await?;
-        }
-        self.done.merged += refs.len();
-        for chunk_ref in refs {
-            self.add_unused_object(chunk_ref);
-        }
-        Ok(Ref {
-            id,
-            target,
-            count: newest.end_seq() - oldest.base_seq,
-            last_timestamp: newest.last_timestamp,
-            last_arrival_ms: newest.last_arrival_ms,
-            metered_bytes: refs.iter().map(|chunk_ref| chunk_ref.metered_bytes).sum(),
-            ..*oldest
-        })
-    }
-
-    /// Adds a chunk, or an index page and everything below it, to the unused objects.
-    async fn add_unused(&mut self, index_ref: Ref) -> Result<()> {
-        let mut walk = IndexWalk::new(self.store, self.manifest, vec![index_ref]);
-        while let Some(object) = walk.next().await? {
-            self.add_unused_object(&object);
-        }
-        Ok(())
-    }
-
-    fn add_unused_object(&mut self, index_ref: &Ref) {
-        self.done.unused.push(UnusedObject {
-            key: self.manifest.key_of(index_ref),
-            bytes: index_ref.chunk_bytes(),
-        });
-    }
-
-    async fn load_chunk(&self, chunk_ref: &Ref) -> Result<bytes::Bytes> {
-        let key = self.manifest.key_of(chunk_ref);
-        let object = self.store.get(&key).await?;
-        Ok(object.ok_or(Error::Missing(key))?.bytes)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::library::Leat;
-    use crate::store::SmallDisk;
-    use crate::types::config::{BasinConfig, StreamConfigLayer};
-    use crate::types::record::Record;
-
-    #[tokio::test]
-    async fn a_merge_that_does_not_fit_on_the_disk_is_left_for_a_later_visit() {
-        let disk = SmallDisk::new();
-        let leat = Leat::open(disk.path().to_str().unwrap()).await.unwrap();
-        let basin = leat.basin("full-disk").unwrap();
-        basin.ensure(BasinConfig::default()).await.unwrap();
-        let stream = basin.stream("s").unwrap();
-        stream.ensure(StreamConfigLayer::default()).await.unwrap();
-        for _ in 0..6 {
-            stream
-                .append([Record::new(vec![0; 900_000])])
-                .await
-                .unwrap();
-        }
-        let store = &**leat.service().engine().store();
-        let listed = crate::store::list_all(store, key::MANIFESTS.to_owned())
-            .await
-            .unwrap();
-        let manifest =
-            Manifest::decode_any(&store.get(&listed[0].key).await.unwrap().unwrap().bytes).unwrap();
-        let options = Options::default();
-        let compact = || {
-            Purpose::Reclaim.scope(Compaction::run(
-                store,
-                &manifest,
-                Removable::new(&manifest, 0),
-                &options,
-            ))
-        };
-        assert_eq!(compact().await.unwrap().merged, 6);
-        disk.fill();
-        let compacted = compact().await.unwrap();
-        assert_eq!(
-            (
-                compacted.merged,
-                compacted.compacted_to,
-                compacted.is_unfinished
-            ),
-            (0, None, false)
-        );
+        refs.iter().map(unused).collect()
     }
 }

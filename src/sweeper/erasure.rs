@@ -10,8 +10,6 @@
 
 use std::time::Duration;
 
-use tokio::sync::{Mutex, MutexGuard};
-
 use crate::engine::{self, Rewrite};
 use crate::service::{Service, events::erasure::Mode};
 use crate::storage::damaged::SET_ASIDE;
@@ -21,10 +19,10 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::lost_stream::catalog_entries;
 use crate::storage::{cas::header::State, journal_survey, key};
 use crate::store::{Listed, Store, is_key, list_all};
-use crate::sweeper::compaction::UnusedObject;
+use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::states::{Goal, ListedStates, StateTests};
-use crate::sweeper::{Error, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
-use crate::types::{error::ErrorWithCause, id::StreamHash, time::Deadline};
+use crate::sweeper::{Error, Result, due_stream::ATTEMPTS_MAX, report::Report, turns::Turns};
+use crate::types::{error::ErrorWithCause, time::Deadline};
 
 /// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
 const WORK_TIME_MAX: Duration = Duration::from_secs(20);
@@ -32,19 +30,6 @@ const WORK_TIME_MAX: Duration = Duration::from_secs(20);
 const RETRY_MS: u64 = 60 * 60 * 1_000;
 /// Longer than a request can be late, and than the entries of a journal stay after its end.
 const LATE_MS_MAX: u64 = 26 * 60 * 60 * 1_000;
-
-/// Lets the cleanups of one stream take turns. Otherwise each would list and test the same states at the same time.
-#[derive(Debug, Default)]
-pub(super) struct Turns([Mutex<()>; 32]);
-
-impl Turns {
-    /// Takes the lock for a stream; `None` after a timeout.
-    async fn take(&self, stream: &StreamHash) -> Option<MutexGuard<'_, ()>> {
-        let byte = usize::from(*stream.as_bytes().first()?);
-        let turn = self.0.get(byte % self.0.len())?.lock();
-        tokio::time::timeout(WORK_TIME_MAX, turn).await.ok()
-    }
-}
 
 /// How far a visit has got with removing objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use crate::engine::{self, Stream, StreamIndex};
 use crate::storage::format::manifest::Manifest;
-use crate::sweeper::compaction::UnusedObject;
-use crate::sweeper::garbage::GRACE_MS;
+use crate::sweeper::garbage::{GRACE_MS, UnusedObject};
 use crate::types::error::describe;
 use crate::types::id::ObjectId;
 use crate::types::time::Deadline;

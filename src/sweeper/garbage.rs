@@ -23,8 +23,7 @@ use crate::storage::format::segment_set::SegmentKeys;
 use crate::storage::index_page::IndexWalk;
 use crate::storage::key::{self, DataClass};
 use crate::store::{Listed, Store, list_all};
-use crate::sweeper::compaction::{CONCURRENT_REQUESTS, UnusedObject};
-use crate::sweeper::{Result, report::Report};
+use crate::sweeper::{CONCURRENT_REQUESTS, Result, report::Report};
 use crate::types::id::Incarnation;
 
 /// Grace period: age that an object must have before it can be removed as an orphan.
@@ -32,6 +31,23 @@ pub(crate) const GRACE_MS: u64 = 60 * 60 * 1_000;
 
 /// First writer version whose tombstones say whether the stream had index pages.
 const INDEX_USED_SINCE: u8 = 5;
+
+/// Object that no manifest refers to any more.
+#[derive(Clone, Debug)]
+pub(crate) struct UnusedObject {
+    pub(crate) key: String,
+    /// Size, or 0 for an index page that was not listed.
+    pub(crate) bytes: u64,
+}
+
+impl From<Listed> for UnusedObject {
+    fn from(listed: Listed) -> Self {
+        Self {
+            key: listed.key,
+            bytes: listed.size,
+        }
+    }
+}
 
 /// Lists all chunks, index pages, segments and submissions of an incarnation. `manifest` is the current manifest of the stream name,
 /// possibly of a later incarnation.
@@ -86,6 +102,12 @@ pub(crate) async fn list_incarnation(
         listed.append(&mut list_all(store, prefix).await?);
     }
     Ok(listed)
+}
+
+/// Raises the collection epoch of the next version, so that writers commit no upload that was listed before.
+pub(crate) fn end_uploads(next: &mut Manifest) {
+    next.collection_epoch += 1;
+    next.header.count_orphan_epoch();
 }
 
 /// Selects the listed objects that are older than the grace period and that this version of the manifest does not refer

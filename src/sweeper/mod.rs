@@ -7,10 +7,16 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `work_list` | lists the due markers, and chooses their order |
+//! | `turns` | limits the visits that need much memory |
+//! | `due_stream` | the stream of a due marker, and commits to it |
 //! | `visit` | visit of one stream: the order of its steps |
 //! | `catalog` | finds interrupted creations of streams that have no due marker |
 //! | `plan` | decisions: what to remove, merge and copy, and when to visit again (*pure*) |
-//! | `compaction` | merges and copies chunks, and removes old ones from the index |
+//! | `compaction` | drops old chunks, and commits copies and merges |
+//! | `rewrites` | selects the chunks to copy or merge, and uploads their replacements |
+//! | `index_edit` | builds the index pages for such a commit |
+//! | `search` | searches for the orphans of an interrupted visit, or on request |
 //! | `garbage` | finds and removes objects that no manifest refers to |
 //! | `erasure` | finishes erasures, and removes their last bytes |
 //! | `states` | removes saved states that are outdated, or that an erasure has touched |
@@ -18,24 +24,30 @@
 
 mod catalog;
 mod compaction;
+mod due_stream;
 mod erasure;
 mod event_index;
 mod garbage;
+mod index_edit;
 mod plan;
 mod report;
+mod rewrites;
+mod search;
 mod states;
+mod turns;
 mod visit;
+mod work_list;
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::Semaphore;
 
 pub use report::Report;
 
 use crate::engine::Settled;
 use crate::runtime::telemetry::{SWEEP_FAILURES, SWEEP_LAG, SWEEP_OBJECTS_REMOVED};
+use crate::runtime::timeout::{until, within};
 use crate::service::{Service, s2::DeletionProgress};
 use crate::storage;
 use crate::storage::format::{
@@ -43,23 +55,29 @@ use crate::storage::format::{
 };
 use crate::storage::index_page::PageError;
 use crate::storage::key;
-use crate::store::{ListQuery, Listed, Pages, Purpose, Store};
-use crate::sweeper::erasure::{ErasureVisit, Turns};
-use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
+use crate::store::{BoundedStore, Listed, Purpose, Store};
+use crate::sweeper::{due_stream::DueStream, erasure::ErasureVisit, garbage::GRACE_MS};
+use crate::sweeper::{turns::Turns, visit::DoneBy, work_list::WorkList};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::id::random_below;
 use crate::types::time::{Clock, Deadline, monotonic};
 
 /// Keys in one LIST request.
 const LIST_KEYS: usize = 1_000;
-/// Sorts after the keys of all markers that begin with their time.
-const AFTER_SLOTS: &str = "due/a";
-/// Markers to list before the visits begin.
-const MARKERS_AT_ONCE: usize = 10_000;
 /// Number of streams to visit at the same time.
-const CONCURRENT_VISITS: usize = 64;
-/// Number of streams with chunks to visit at the same time. A visit may hold 16 chunks in memory.
+const CONCURRENT_VISITS: usize = 128;
+/// Number of visits that may use much memory at the same time. A merge holds up to 16 chunks.
 const CONCURRENT_LARGE_VISITS: usize = 8;
+/// Number of objects that one visit reads or removes at the same time.
+const CONCURRENT_REQUESTS: usize = 16;
+/// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function.
+const REQUESTS_MAX: usize = 512;
+/// Time after which a sweep that has only long visits left looks for further markers.
+const LIST_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// Visits may go on after the deadline for this part of a sweep's time. That is half the margin of a function.
+const OVERTIME_PART: u32 = 20;
+/// Shortest time for which visits may go on after the deadline.
+const OVERTIME_MIN: Duration = Duration::from_secs(1);
 /// Largest difference between local and store clock with which the sweeper removes data by its age.
 const OFFSET_MS_MAX: u64 = 60_000;
 /// Time between two searches for basins that are not listed.
@@ -150,17 +168,18 @@ impl Default for Options {
     }
 }
 
-/// The start of the work list.
-struct Due {
-    markers: Vec<Listed>,
-    has_more: bool,
-    may_have_feeds: bool,
+/// Outcome of the work for one marker.
+struct FinishedVisit {
+    /// Key of the marker.
+    marker: String,
+    done_by: DoneBy,
+    report: Report,
 }
 
 /// Sweeper of a store.
 #[derive(Debug)]
 pub struct Sweeper {
-    store: Arc<dyn Store>,
+    store: Arc<BoundedStore>,
     service: Service,
     clock: Clock,
     options: Options,
@@ -176,7 +195,7 @@ impl Sweeper {
         let clock = service.engine().clock().clone();
         let large_visits = Semaphore::new(CONCURRENT_LARGE_VISITS);
         Self {
-            store,
+            store: Arc::new(BoundedStore::new(store, REQUESTS_MAX)),
             service,
             clock,
             options,
@@ -185,7 +204,10 @@ impl Sweeper {
         }
     }
 
-    /// Makes one sweep: visits the streams that are due, until nothing is left to do. Starts no visit after the deadline.
+    /// Makes one sweep: visits the streams that are due, until nothing is left to do.
+    ///
+    /// No visit starts after the deadline. Those that are running get a twentieth of the sweep's time, and at least a
+    /// second. Then they are interrupted, and the next sweep continues them.
     ///
     /// If a visit fails, the error is logged, the sweep continues, and the next sweep repeats the visit.
     pub async fn sweep(&self, deadline: Option<Deadline>) -> Result<Report> {
@@ -194,46 +216,35 @@ impl Sweeper {
 
     async fn visit_all_due(&self, deadline: Option<Deadline>) -> Result<Report> {
         let started = monotonic();
+        let cutoff = deadline.map(|deadline| {
+            let time = deadline.remaining();
+            Deadline::after(time + OVERTIME_MIN.max(time / OVERTIME_PART))
+        });
         let now_ms = self.read_clock().await?;
         let mut report = Report {
             dry_run: self.options.dry_run,
             ..Report::default()
         };
-        // The markers that this sweep has processed. Some remain in the store, and must be skipped in the next listing.
-        let mut done = HashSet::new();
-        loop {
-            let visits_max = self.options.visits_max - done.len();
-            let Due {
-                markers,
-                has_more,
-                may_have_feeds,
-            } = self
-                .due_markers(&done, visits_max.min(MARKERS_AT_ONCE))
-                .await?;
-            if may_have_feeds && done.is_empty() && !self.options.dry_run {
-                report.failures += Box::pin(self.service.feeds().sweep().sweep_feeds(deadline))
-                    .await
-                    .unwrap_or_else(|error| {
-                        tracing::error!(error = %describe(&error), "listing the feeds failed");
-                        1
-                    });
-                report.failures += self.service.subscriptions().sweep(deadline).boxed().await;
-            }
-            if done.is_empty()
-                && let Some(oldest) = markers.first()
-            {
-                let due_ms = key::due_at_ms(&oldest.key).unwrap_or(now_ms);
-                report.lag_seconds = now_ms.saturating_sub(due_ms) / 1_000;
-            }
-            let found = markers.len();
-            report.markers += found as u64;
-            done.extend(markers.iter().map(|marker| digest(&marker.key)));
-            let is_cut_off = self.process_all(markers, deadline, &mut report).await < found;
-            if is_cut_off || found == 0 || done.len() >= self.options.visits_max {
-                report.more_is_due = is_cut_off || has_more;
-                break;
-            }
+        let mut work = WorkList::new(self.options.visits_max);
+        work.refill(&*self.store, now_ms).await?;
+        report.lag_seconds = now_ms.saturating_sub(work.oldest_ms.unwrap_or(now_ms)) / 1_000;
+        if work.may_have_feeds && !self.options.dry_run {
+            report.failures += Box::pin(self.service.feeds().sweep().sweep_feeds(deadline))
+                .await
+                .unwrap_or_else(|error| {
+                    tracing::error!(error = %describe(&error), "listing the feeds failed");
+                    1
+                });
+            report.failures += self.service.subscriptions().sweep(deadline).boxed().await;
         }
+        let visits = self.process_all(&mut work, deadline, &mut report).boxed();
+        let finished = match cutoff {
+            Some(cutoff) => until(cutoff, visits).await,
+            None => Some(visits.await),
+        };
+        let is_interrupted = finished.transpose()?.is_none();
+        report.more_is_due |= is_interrupted || work.has_next() || work.has_more;
+        report.markers = work.found() as u64;
         let since_ms = now_ms.saturating_sub(COMPARE_BASINS_EVERY_MS);
         if !self.options.dry_run
             && !report.more_is_due
@@ -258,35 +269,79 @@ impl Sweeper {
         report
     }
 
-    /// Processes markers, several at a time. Returns how many there were until the deadline.
+    /// Processes markers, several at a time, until none is due or a limit is reached. It lists further markers while
+    /// visits are running, so that a long visit keeps no other stream waiting.
     async fn process_all(
         &self,
-        markers: Vec<Listed>,
+        work: &mut WorkList,
         deadline: Option<Deadline>,
         report: &mut Report,
-    ) -> usize {
-        let deadline_passed = async {
-            match deadline {
-                Some(deadline) => tokio::time::sleep(deadline.remaining()).await,
-                None => std::future::pending().await,
+    ) -> Result<()> {
+        let is_late = || deadline.is_some_and(|deadline| deadline.has_passed());
+        let mut visits = FuturesUnordered::new();
+        let mut listed = Ok(());
+        loop {
+            while visits.len() < CONCURRENT_VISITS
+                && !is_late()
+                && let Some(marker) = work.take()
+            {
+                visits.push(self.process_and_report(marker).boxed());
             }
-        };
-        let markers = futures::stream::iter(markers).take_until(Box::pin(deadline_passed));
-        let visits = markers.map(|marker| async move {
-            let mut report = Report::default();
-            if let Err(error) = self.process(&marker, &mut report).await {
-                report.failures += 1;
-                tracing::error!(marker = %marker.key, error = %describe(&error), "a visit of the sweeper failed");
+            if visits.is_empty() {
+                return listed;
             }
-            report
-        });
-        let mut visits = std::pin::pin!(visits.buffer_unordered(CONCURRENT_VISITS));
-        let mut processed = 0;
-        while let Some(visit) = visits.next().await {
-            report.add(&visit);
-            processed += 1;
+            let finished = within(LIST_AGAIN_AFTER, visits.next()).await.flatten();
+            if let Some(visit) = &finished {
+                report.add(&visit.report);
+                if visit.done_by == DoneBy::OtherProcess {
+                    work.note_lost(&visit.marker);
+                }
+            }
+            let may_find_more = work.has_more || finished.is_none() || visits.is_empty();
+            if may_find_more && !work.has_next() && !work.is_at_limit() && listed.is_ok() {
+                listed = self.refill_beside(work, &mut visits, report).await;
+            }
         }
-        processed
+    }
+
+    /// Lists the next markers, while the running visits go on.
+    async fn refill_beside(
+        &self,
+        work: &mut WorkList,
+        visits: &mut FuturesUnordered<BoxFuture<'_, FinishedVisit>>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let had_visits = !visits.is_empty();
+        let mut refill = work.refill(&*self.store, self.clock.now_ms()).boxed();
+        loop {
+            tokio::select! {
+                biased;
+                listed = &mut refill => break listed?,
+                Some(visit) = visits.next() => report.add(&visit.report),
+            }
+        }
+        drop(refill);
+        // The last visit may have left a marker that this listing has missed.
+        if had_visits && visits.is_empty() && !work.has_next() {
+            work.refill(&*self.store, self.clock.now_ms()).await?;
+        }
+        Ok(())
+    }
+
+    /// Processes a marker, and logs a failure.
+    async fn process_and_report(&self, marker: Listed) -> FinishedVisit {
+        let mut report = Report::default();
+        let processed = self.process(&marker, &mut report).await;
+        let done_by = processed.unwrap_or_else(|error| {
+            report.failures += 1;
+            tracing::error!(marker = %marker.key, error = %describe(&error), "a visit of the sweeper failed");
+            DoneBy::ThisSweep
+        });
+        FinishedVisit {
+            marker: marker.key,
+            done_by,
+            report,
+        }
     }
 
     /// Sweeps regularly, forever. The pauses are random, so that several servers do not sweep at the same time.
@@ -323,64 +378,17 @@ impl Sweeper {
         Ok(self.clock.now_ms())
     }
 
-    /// Lists due markers that this sweep has not processed, oldest first, up to `limit`.
-    async fn due_markers(&self, done: &HashSet<u64>, limit: usize) -> Result<Due> {
-        let now_ms = self.clock.now_ms();
-        let is_due = |listed: &Listed| key::due_at_ms(&listed.key).is_some_and(|at| at <= now_ms);
-        let mut due: Vec<Listed> = Vec::new();
-        let mut may_have_feeds = false;
-        let mut pages = Pages::new(ListQuery {
-            prefix: key::DUE.to_owned(),
-            start_after: None,
-            limit: LIST_KEYS,
-        });
-        while let Some(page) = pages.next(&*self.store).await? {
-            let not_due = page
-                .last()
-                .filter(|last| !is_due(last))
-                .map(|last| last.key.clone());
-            may_have_feeds |= page.iter().any(|listed| listed.key == key::ANY_FEED);
-            due.extend(
-                page.into_iter()
-                    .filter(|l| is_due(l) && !done.contains(&digest(&l.key))),
-            );
-            if due.len() > limit {
-                due.truncate(limit);
-                return Ok(Due {
-                    markers: due,
-                    has_more: true,
-                    may_have_feeds: true,
-                });
-            }
-            match not_due.as_deref() {
-                None => {}
-                // Skip the markers that are not due yet. The sign that the store has feeds, and the catalog markers,
-                // sort after them.
-                Some(last) if last < AFTER_SLOTS => pages.skip_past(AFTER_SLOTS.to_owned()),
-                Some(last) if last < key::DUE_CATALOGS => {
-                    pages.skip_past(format!("{}0", key::DUE_CATALOGS));
-                }
-                Some(_) => break,
-            }
-        }
-        Ok(Due {
-            markers: due,
-            has_more: false,
-            may_have_feeds,
-        })
-    }
-
     /// Processes a due marker: visits a stream, or continues the deletion of a basin.
-    async fn process(&self, listed: &Listed, report: &mut Report) -> Result<()> {
+    async fn process(&self, listed: &Listed, report: &mut Report) -> Result<DoneBy> {
         // If the marker is gone, another sweeper has processed it.
         let Some(object) = self.store.get(&listed.key).await? else {
-            return Ok(());
+            return Ok(DoneBy::OtherProcess);
         };
         if let Some(marker) = CatalogMarker::parse(&listed.key) {
-            if self.options.dry_run {
-                return Ok(());
+            if !self.options.dry_run {
+                catalog::check(self.service.engine(), marker, &object.bytes).await?;
             }
-            return catalog::check(self.service.engine(), marker, &object.bytes).await;
+            return Ok(DoneBy::ThisSweep);
         }
         if key::is_due_erasure(&listed.key) {
             let visit = ErasureVisit {
@@ -389,11 +397,10 @@ impl Sweeper {
                 report,
             };
             let key = String::from_utf8_lossy(&object.bytes);
-            return if self.options.dry_run {
-                Ok(())
-            } else {
-                visit.run(listed, &key).boxed().await
-            };
+            if !self.options.dry_run {
+                visit.run(listed, &key).boxed().await?;
+            }
+            return Ok(DoneBy::ThisSweep);
         }
         let marker = decode_marker(&listed.key, &object.bytes)?;
         match marker.clone() {
@@ -404,6 +411,7 @@ impl Sweeper {
                 incarnation,
                 is_final,
             } => {
+                let store = self.service.engine().store_of(container);
                 let due = DueStream {
                     key: listed.key.clone(),
                     written_ms: listed.last_modified_ms,
@@ -412,7 +420,7 @@ impl Sweeper {
                         container,
                         name,
                     }),
-                    store: self.service.engine().store_of(container),
+                    store: Arc::new(self.store.share_with(store)),
                     incarnation,
                     is_final,
                 };
@@ -427,7 +435,7 @@ impl Sweeper {
             }
             DueMarker::Journal { id } if self.options.dry_run => {
                 tracing::debug!(journal = %id, "a journal is left out of the dry run");
-                Ok(())
+                Ok(DoneBy::ThisSweep)
             }
             DueMarker::Journal { id } => {
                 let settled = self.service.engine().settle_journal(id).await;
@@ -441,12 +449,13 @@ impl Sweeper {
                         self.store.put(&key, marker.encode()).await?;
                     }
                 }
-                Ok(self.store.delete(&listed.key).await?)
+                self.store.delete(&listed.key).await?;
+                Ok(DoneBy::ThisSweep)
             }
             DueMarker::Basin { name, incarnation } => {
                 if self.options.dry_run {
                     report.basins_deleted += 1;
-                    return Ok(());
+                    return Ok(DoneBy::ThisSweep);
                 }
                 let progress = self
                     .service
@@ -464,7 +473,7 @@ impl Sweeper {
                     self.store.delete(&listed.key).await?;
                 }
                 report.basins_deleted += u64::from(progress == DeletionProgress::Completed);
-                Ok(())
+                Ok(DoneBy::ThisSweep)
             }
         }
     }
@@ -477,11 +486,4 @@ fn decode_marker(key: &str, bytes: &bytes::Bytes) -> Result<DueMarker> {
         Some(id) => Ok(DueMarker::Journal { id }),
         None => Ok(DueMarker::decode(bytes).map_err(|why| storage::Error::damaged(key, why))?),
     }
-}
-
-/// Hash by which a sweep remembers a processed marker. After a collision, the next sweep processes the second marker.
-fn digest(key: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    key.hash(&mut hasher);
-    hasher.finish()
 }

@@ -75,7 +75,7 @@ pub(crate) struct Edit {
     pub(crate) level: usize,
     /// The refs that the edit replaces.
     pub(crate) old: Vec<Ref>,
-    pub(crate) new: Vec<Ref>,
+    pub(crate) new: Option<Ref>,
 }
 
 impl Edit {
@@ -93,11 +93,9 @@ impl Edit {
         if refs.get(at..end) != Some(&self.old[..]) {
             return false;
         }
-        refs.splice(at..end, self.new.iter().copied());
-        for chunk_ref in &self.new {
-            if let Target::Chunk { class, .. } = chunk_ref.target {
-                manifest.classes_used |= class.bit();
-            }
+        refs.splice(at..end, self.new);
+        if let Some(Target::Chunk { class, .. }) = self.new.map(|new| new.target) {
+            manifest.classes_used |= class.bit();
         }
         true
     }
@@ -112,11 +110,22 @@ pub(crate) struct Progress {
     pub(crate) copied_to: Option<u64>,
     /// Time at which orphans were searched.
     pub(crate) collected_ms: Option<u64>,
+    /// The visit has seen the trims up to this sequence number.
+    pub(crate) trimmed_to: Option<u64>,
     /// Whether the visit reached a limit and left work to do.
     pub(crate) is_unfinished: bool,
 }
 
 impl Progress {
+    /// Nothing counts as done, and the next visit is due at once.
+    pub(crate) const UNFINISHED: Self = Self {
+        compacted_to: None,
+        copied_to: None,
+        collected_ms: None,
+        trimmed_to: None,
+        is_unfinished: true,
+    };
+
     /// Returns the maintenance state of the manifest after this work.
     pub(crate) fn update(&self, maintenance: Maintenance) -> Maintenance {
         let copy = maintenance.copy.and_then(|copy| {
@@ -126,6 +135,7 @@ impl Progress {
         Maintenance {
             compacted_to: maintenance.compacted_to.max(self.compacted_to.unwrap_or(0)),
             collected_ms: maintenance.collected_ms.max(self.collected_ms.unwrap_or(0)),
+            trimmed_to: self.trimmed_to.unwrap_or(maintenance.trimmed_to),
             copy,
             ..maintenance
         }

@@ -60,6 +60,7 @@ impl Report {
         self.chunks_copied += other.chunks_copied;
         self.copies_late += other.copies_late;
         self.failures += other.failures;
+        self.more_is_due |= other.more_is_due;
     }
 
     /// Whether no visit failed and no copy is late.

@@ -5,65 +5,49 @@
 //! manifest was lost, the visit fails and keeps everything for a repair. A live stream gets these steps:
 //!
 //! 1. End the stream if it has expired, or was empty for too long.
-//! 2. Compact it, commit the edits, and remove the replaced objects.
+//! 2. Compact it: first drop its old chunks, then copy or merge others.
 //! 3. List its objects if a search for orphans is due, and maintain its saved states and event index.
 //! 4. Write the next due marker, and commit a manifest that names it. If there are orphans, this commit also raises the
 //!    collection epoch.
 //! 5. Remove the orphans (I-12), and at last the old marker.
 //!
 //! Writers and other sweepers run meanwhile. Each commit of steps 2 and 4 requires that the manifest still names the
-//! same due marker, which a change of the retention or the collection epoch replaces (I-14). Otherwise the visit starts
-//! over. The old marker goes last, so the stream is still due after a crash. See `docs/design/sweeper.md`.
+//! same due marker, which a change of the retention or the collection epoch replaces (I-14). Otherwise the visit leaves
+//! the rest to the new marker. The old marker goes last, so the stream is still due after a crash. See
+//! `docs/design/sweeper.md`.
 
 use std::sync::Arc;
 
-use crate::engine::{self, ManifestVersion, States, Stream, Updated};
+use crate::engine::{ManifestVersion, States};
 use crate::service::EntryState;
 use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
 };
-use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
 use crate::storage::key::{self, CatalogEntry};
-use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::placement::OUTDATED_MS;
-use crate::store::Store;
-use crate::sweeper::compaction::{Compaction, UnusedObject};
+use crate::sweeper::compaction::Compaction;
+use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
 use crate::sweeper::event_index::IndexWork;
-use crate::sweeper::garbage::{self, GRACE_MS};
-use crate::sweeper::plan::{Progress, has_late_copies};
+use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
+use crate::sweeper::plan::Progress;
 use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
+use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
 use crate::types::error::describe;
-use crate::types::{error::ErrorWithCause, id::Incarnation, limits::UPLOAD_AGE_MS_MAX};
 
-/// Attempts to visit a stream that other processes change at the same time.
-pub(super) const ATTEMPTS_MAX: usize = 8;
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Time between two searches for orphans in a stream without chunks.
-const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * 24 * 60 * 60 * 1_000;
+const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
 
-/// Due marker of a stream.
-#[derive(Debug)]
-pub(crate) struct DueStream {
-    /// Key of the marker.
-    pub(crate) key: String,
-    /// Time at which the marker was written.
-    pub(crate) written_ms: u64,
-    pub(crate) stream: Arc<Stream>,
-    /// Store that counts requests for the basin or bucket of the stream.
-    pub(crate) store: Arc<dyn Store>,
-    pub(crate) incarnation: Incarnation,
-    /// Whether this is the final visit to a deleted incarnation.
-    pub(crate) is_final: bool,
-}
-
+/// Who has done the work of a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Attempt {
-    Finished,
-    /// The stream has changed, so the visit must start over.
-    Changed,
+pub(super) enum DoneBy {
+    ThisSweep,
+    /// Another process has removed or replaced the marker.
+    OtherProcess,
 }
 
 /// Outcome of the check whether a stream must end.
@@ -75,21 +59,14 @@ enum Ending {
     NotDue,
 }
 
-/// Whether decisions about `found` are still valid. A process that changes the retention or the collection epoch also
-/// changes the due marker in the manifest (`Manifest::check_next`).
-fn is_unchanged(found: &Manifest, now: &Manifest) -> bool {
-    now.header.is_live()
-        && now.header.incarnation == found.header.incarnation
-        && now.due == found.due
-}
-
 impl Sweeper {
     /// Visits the stream of a due marker. Removes the marker when there is another one or none is needed.
-    pub(crate) async fn visit(&self, due: &DueStream, report: &mut Report) -> Result<()> {
+    pub(super) async fn visit(&self, due: &DueStream, report: &mut Report) -> Result<DoneBy> {
         let mut missing = None;
         for _ in 0..ATTEMPTS_MAX {
             match self.try_visit(due, report).await {
-                Ok(Attempt::Finished) => return Ok(()),
+                Ok(Attempt::Finished) => return Ok(DoneBy::ThisSweep),
+                Ok(Attempt::Overtaken) => return Ok(DoneBy::OtherProcess),
                 Ok(Attempt::Changed) => {}
                 // Another sweeper may have removed the object. Then the manifest no longer refers to it.
                 Err(Error::Missing(key)) => missing = Some(key),
@@ -139,13 +116,16 @@ impl Sweeper {
                 if found.doc.header.incarnation == due.incarnation
                     && found.doc.header.is_live() =>
             {
-                // Only visits to streams with chunks are limited. The others need just a few small requests.
-                let _permit = if found.doc.may_have_chunks() {
-                    self.large_visits.acquire().await.ok()
-                } else {
-                    None
-                };
-                self.visit_live(due, found, report).await
+                if key::is_due_search(&due.key) && found.doc.has_marker() {
+                    return Box::pin(self.search(due, &found.doc, report)).await;
+                }
+                let was_named = found.doc.due == due.key;
+                let attempt = self.visit_live(due, found, report).await?;
+                let is_replaced = due.stream.known().is_some_and(|now| now.doc.due != due.key);
+                if attempt == Attempt::Changed && was_named && is_replaced {
+                    return Ok(Attempt::Overtaken);
+                }
+                Ok(attempt)
             }
             Some(found) => self.purge(due, &found.doc, report).await,
         }
@@ -266,12 +246,8 @@ impl Sweeper {
             Ending::Changed => return Ok(Attempt::Changed),
             Ending::NotDue => {}
         }
-        let mut visit_report = Report::default();
-        let attempt = self.visit_used(due, found, &mut visit_report).await?;
-        if attempt == Attempt::Finished {
-            visit_report.streams_visited += 1;
-            report.add(&visit_report);
-        }
+        let attempt = Box::pin(self.visit_used(due, found, report)).await?;
+        report.streams_visited += u64::from(attempt == Attempt::Finished);
         Ok(attempt)
     }
 
@@ -345,11 +321,27 @@ impl Sweeper {
         found: Arc<ManifestVersion>,
         report: &mut Report,
     ) -> Result<Attempt> {
-        let started_ms = self.clock.now_ms();
         let base = &found.doc;
-        let Some(mut progress) = self.compact(due, base, started_ms, report).await? else {
+        let mut memory = MemoryPermit::for_stream(&self.large_visits, base).await;
+        let started_ms = self.clock.now_ms();
+        let compaction = Compaction {
+            sweeper: self,
+            due,
+            base,
+            started_ms,
+            report,
+        };
+        let Some(mut progress) = Box::pin(compaction.run(&mut memory)).await? else {
             return Ok(Attempt::Changed);
         };
+        // A trim that has arrived since needs another visit.
+        progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
+        if base.header.event_index().is_some()
+            && !self.options.dry_run
+            && !memory.try_acquire().await
+        {
+            return self.postpone(due, base, progress).await;
+        }
         let mut listed = Vec::new();
         if self.is_collection_due(base, started_ms) {
             progress.collected_ms = Some(started_ms);
@@ -392,17 +384,23 @@ impl Sweeper {
                 .map_err(|error| due.failed(error))?;
             garbage::remove(&*due.store, &index.unused, report).await?;
         }
+        // The next commit notes the search as done, before its orphans are removed.
+        let mut search = None;
+        if !orphans.is_empty() {
+            search = Some(due.schedule_search(started_ms).await?);
+        }
         let next = self.schedule_next_visit(due, base, progress, &index, !orphans.is_empty());
         let Some(committed) = next.await? else {
             return Ok(Attempt::Changed);
         };
-        if !orphans.is_empty() {
+        if let Some(search) = search {
             // Find the orphans again: writers may have committed refs to some of them before the collection epoch was
             // raised.
             orphans = garbage::orphans(&*due.store, &committed, &listed, started_ms).await?;
+            garbage::remove(&*due.store, &orphans, report).await?;
+            report.orphans_removed += orphans.len() as u64;
+            due.store.delete(&search).await?;
         }
-        report.orphans_removed += orphans.len() as u64;
-        garbage::remove(&*due.store, &orphans, report).await?;
         due.stream.remove_outdated_versions(base).await?;
         if !committed.is_self_contained() {
             due.stream
@@ -410,68 +408,35 @@ impl Sweeper {
                 .await
                 .map_err(|error| due.failed(error))?;
         }
+        self.finish(due, base).await
+    }
+
+    /// Ends a visit early, and leaves the rest to one that is due at once, behind the streams that are waiting.
+    async fn postpone(
+        &self,
+        due: &DueStream,
+        base: &Manifest,
+        mut progress: Progress,
+    ) -> Result<Attempt> {
+        progress.is_unfinished = true;
+        let index = IndexWork::default();
+        let next = self.schedule_next_visit(due, base, progress, &index, false);
+        match next.await? {
+            Some(_) => self.finish(due, base).await,
+            None => Ok(Attempt::Changed),
+        }
+    }
+
+    /// Removes the marker of a visit that has committed the next one.
+    async fn finish(&self, due: &DueStream, base: &Manifest) -> Result<Attempt> {
         if base.due == due.key {
             due.store.delete(&due.key).await?;
         } else {
             // The process that wrote this marker may still commit a version that names it.
-            self.remove_replaced_marker(due, started_ms).await?;
+            self.remove_replaced_marker(due, self.clock.now_ms())
+                .await?;
         }
         Ok(Attempt::Finished)
-    }
-
-    /// Merges, copies and removes chunks. Returns `None` if `base` is outdated.
-    async fn compact(
-        &self,
-        due: &DueStream,
-        base: &Manifest,
-        started_ms: u64,
-        report: &mut Report,
-    ) -> Result<Option<Progress>> {
-        let removable = Removable::new(base, started_ms);
-        let compacted = Compaction::run(&*due.store, base, removable, &self.options).await?;
-        if has_late_copies(base, started_ms) && (compacted.is_unfinished || self.options.dry_run) {
-            tracing::error!(
-                stream = %due.stream.identity.name,
-                "chunks have waited more than a day to be copied to a data class with a longer lifetime; \
-                 the lifecycle rules of the bucket will delete them if they are not copied"
-            );
-            report.copies_late += 1;
-        }
-        report.chunks_merged += compacted.merged as u64;
-        report.chunks_copied += compacted.copied as u64;
-        let progress = Progress {
-            compacted_to: compacted.compacted_to,
-            copied_to: if base.maintenance.copy.is_some() {
-                compacted.copied_to
-            } else {
-                None
-            },
-            collected_ms: None,
-            is_unfinished: compacted.is_unfinished,
-        };
-        if self.options.dry_run {
-            garbage::count(&compacted.unused, report);
-        } else if !compacted.edits.is_empty() {
-            let edit = |now: &Manifest| {
-                // The new chunks must be committed soon after their upload, or another sweeper may have removed them as
-                // orphans.
-                let is_recent = self.clock.now_ms().saturating_sub(started_ms) <= UPLOAD_AGE_MS_MAX;
-                let maintenance = progress.update(now.maintenance);
-                let mut next = Manifest {
-                    maintenance,
-                    ..now.next()
-                };
-                let is_valid =
-                    is_recent && compacted.edits.iter().all(|edit| edit.apply(&mut next));
-                removable.remove_inline(&mut next);
-                is_valid.then_some(next)
-            };
-            if self.change(due, base, edit).await?.is_none() {
-                return Ok(None);
-            }
-            garbage::remove(&*due.store, &compacted.unused, report).await?;
-        }
-        Ok(Some(progress))
     }
 
     /// Whether to search for orphans. A stream without chunks has some only if its first large append was interrupted.
@@ -480,34 +445,18 @@ impl Sweeper {
             .maintenance
             .collected_ms
             .max(manifest.created_at_ms);
-        let wait_ms = if manifest.may_have_chunks() {
+        let wait_ms = if let Some(age_secs) = manifest.config.retention_policy.age_secs()
+            && manifest.refs().any(|object| object.is_page())
+        {
+            // Writers leave the index pages that they replace. Those of a week could outweigh a short retention.
+            let retention_ms = age_secs.saturating_mul(1_000);
+            self.options.collect_every_ms.min(retention_ms.max(DAY_MS))
+        } else if manifest.may_have_chunks() {
             self.options.collect_every_ms
         } else {
             COLLECT_WITHOUT_CHUNKS_MS
         };
         now_ms.saturating_sub(since_ms) >= wait_ms
-    }
-
-    /// Changes a stream unless `base` is outdated. Returns the manifest that was committed.
-    async fn change(
-        &self,
-        due: &DueStream,
-        base: &Manifest,
-        mut change: impl FnMut(&Manifest) -> Option<Manifest>,
-    ) -> Result<Option<Box<Manifest>>> {
-        let change = |now: &Manifest| {
-            if is_unchanged(base, now) {
-                change(now)
-            } else {
-                None
-            }
-        };
-        match due.stream.update_stored(change).await {
-            Ok(Updated::Changed(committed)) => Ok(Some(committed)),
-            // The stream may have been deleted since `base` was loaded.
-            Ok(Updated::Unchanged(_)) | Err(engine::Error::NoStream) => Ok(None),
-            Err(error) => Err(due.failed(error)),
-        }
     }
 
     /// Writes the next due marker, then commits a manifest that names it. Returns that manifest, or `None` if `base` is
@@ -531,15 +480,18 @@ impl Sweeper {
             index.update(&mut next);
             next.log.settle_trims(now_ms);
             Removable::new(now, now_ms).remove_inline(&mut next);
-            next.maintenance.trimmed_to = next.log.trim_point.min(kept_from(now));
             next
         };
         let newest = due.stream.known();
         let newest = newest.as_ref().map_or(base, |newest| &newest.doc);
+        if !is_unchanged(base, newest) {
+            return Ok(None);
+        }
+        let planned = visited(newest);
         let mut at_ms = if progress.is_unfinished || index.is_unfinished {
             now_ms
         } else {
-            next_visit_ms(&visited(newest), now_ms)
+            next_visit_ms(&planned, now_ms)
         };
         if index.has_merged {
             at_ms = at_ms.min(now_ms + MERGED_SEGMENTS_MS);
@@ -555,54 +507,15 @@ impl Sweeper {
         } else {
             at_ms
         };
-        let next_due = due.stream.schedule_visit(due.incarnation, at_ms).await?;
-        let name_marker = |now: &Manifest| {
+        let next_due = due.stream.schedule_visit_of(&planned, at_ms).await?;
+        let change = |now: &Manifest| {
             let mut next = visited(now);
             next.maintenance.visited_to = next.log.next_seq_num;
             if ends_uploads {
-                next.collection_epoch += 1;
-                next.header.count_orphan_epoch();
+                garbage::end_uploads(&mut next);
             }
-            next.due.clone_from(&next_due);
-            Some(next)
+            next
         };
-        let committed = self.change(due, base, name_marker).await?;
-        if committed.is_none() {
-            due.store.delete(&next_due).await?;
-        }
-        Ok(committed)
-    }
-}
-
-impl DueStream {
-    /// Loads the current version of the stream.
-    async fn reload(&self) -> Result<Option<Arc<ManifestVersion>>> {
-        let reloaded = self.stream.reload().await;
-        reloaded.map_err(|error| self.failed(error))
-    }
-
-    /// Catalog entries of the incarnation. A deleted one has an entry if its creation or deletion was interrupted.
-    async fn catalog_entries(&self) -> Result<Vec<CatalogEntry>> {
-        let mut entries = catalog_entries(&*self.store, &self.stream.identity).await?;
-        entries.retain(|entry| entry.incarnation == self.incarnation);
-        Ok(entries)
-    }
-
-    /// Fails if the incarnation has lost its manifest. Then its objects and its marker stay, and every sweep reports it.
-    async fn check_not_lost(&self) -> Result<()> {
-        let lost = LostStream::find(&*self.store, &self.stream.identity, self.incarnation).await?;
-        lost.map_or(Ok(()), |lost| Err(self.failed(lost)))
-    }
-
-    /// Adds the name of the stream to the error of a visit.
-    pub(crate) fn failed(
-        &self,
-        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
-    ) -> Error {
-        ErrorWithCause::new(
-            format!("cannot visit stream `{}`", self.stream.identity.name),
-            source,
-        )
-        .into()
+        due.name_marker(base, &next_due, change).await
     }
 }

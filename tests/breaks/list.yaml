@@ -213,9 +213,36 @@
   invariant: I-12
   description: The sweeper removes the objects that it has replaced, although its commit has failed.
   edits:
-    - file: src/sweeper/visit.rs
-      old: self.change(due, base, edit).await?.is_none()
-      new: drop(self.change(due, base, edit).await); false
+    - file: src/sweeper/compaction.rs
+      old: self.try_commit(&edit).await?
+      new: drop(self.try_commit(&edit).await); true
+
+- name: indefinite-merge-removed
+  invariant: I-12
+  description: The sweeper removes a merged chunk whose commit may still arrive.
+  test: sweep_progress::a_merge_whose_commit_arrives_late_is_kept
+  edits:
+    - file: src/sweeper/compaction.rs
+      old: Uncommitted::Indefinite(self.due.failed(error))
+      new: Uncommitted::Failed(self.due.failed(error))
+
+- name: sweep-loses-to-busy-writer
+  invariant: none
+  description: The sweeper edits only the index pages that it has found before its uploads, so a busy writer always comes first.
+  test: sweep_progress::a_busy_log_loses_its_expired_chunks_and_is_merged_without_garbage
+  edits:
+    - file: src/sweeper/compaction.rs
+      old: IndexEdit::new(&*self.due.store, &current.doc, change).await?
+      new: IndexEdit::new(&*self.due.store, self.base, change).await?
+
+- name: interrupted-sweep-forgotten
+  invariant: none
+  description: The chunks that an interrupted sweep has dropped stay until the regular search for orphans.
+  test: simulation::seeds_pass_with::retention
+  edits:
+    - file: src/sweeper/due_stream.rs
+      old: self.stream.schedule_search(self.incarnation, at_ms).await?
+      new: key::due_search(at_ms, &self.stream.identity.hash(), self.incarnation)
 
 - name: creation-without-marker
   invariant: I-13

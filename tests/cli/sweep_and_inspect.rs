@@ -503,6 +503,19 @@ async fn a_sweep_removes_the_objects_of_a_deleted_stream() {
 }
 
 #[tokio::test]
+async fn a_sweep_with_orphans_searches_streams_that_are_not_due() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--sweep-interval-ms", "0")
+        .start();
+    filled(&server).await;
+    let told = report(folder.path(), &["sweep", "--orphans", "--format", "json"]);
+    assert!(told["markers"].as_u64() >= Some(2), "{told}");
+    let refused = leat(folder.path(), &["sweep", "--orphans", "--dry-run"]);
+    assert_eq!(refused.status.code(), Some(2), "{}", text(&refused));
+}
+
+#[tokio::test]
 async fn a_server_sweeps_regularly() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let server = ServerOptions::on_folder(folder.path())

@@ -86,6 +86,8 @@ mod simulated;
 mod simulation;
 mod states;
 mod states_and_erasures;
+mod sweep_loads;
+mod sweep_progress;
 mod sweeps;
 mod timed;
 mod typed;

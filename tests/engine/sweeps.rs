@@ -58,7 +58,7 @@ fn small() -> Cluster {
     }
 }
 
-fn kept_for(secs: u64) -> StreamConfigLayer {
+pub(crate) fn kept_for(secs: u64) -> StreamConfigLayer {
     StreamConfigLayer {
         retention_policy: Some(RetentionPolicy::Age(secs)),
         ..StreamConfigLayer::default()
@@ -74,7 +74,7 @@ fn deletes_itself_after(secs: u64) -> StreamConfigLayer {
 }
 
 /// All keys with this prefix.
-async fn keys(cluster: &Cluster, prefix: &str) -> BTreeSet<String> {
+pub(crate) async fn keys(cluster: &Cluster, prefix: &str) -> BTreeSet<String> {
     let query = ListQuery {
         prefix: prefix.to_owned(),
         start_after: None,
@@ -90,7 +90,7 @@ async fn keys(cluster: &Cluster, prefix: &str) -> BTreeSet<String> {
         .collect()
 }
 
-async fn count(cluster: &Cluster, prefix: &str) -> usize {
+pub(crate) async fn count(cluster: &Cluster, prefix: &str) -> usize {
     keys(cluster, prefix).await.len()
 }
 
@@ -126,7 +126,7 @@ pub(crate) async fn assert_tidy(cluster: &Cluster) {
 }
 
 /// The chunks, pages and due markers that the existing streams refer to.
-async fn named(cluster: &Cluster) -> BTreeSet<String> {
+pub(crate) async fn named(cluster: &Cluster) -> BTreeSet<String> {
     let mut named = BTreeSet::new();
     for manifest in manifests(cluster).await {
         assert!(
@@ -259,7 +259,7 @@ fn reach<'a>(
 }
 
 /// Appends records of this size, with one commit for each.
-async fn fill(process: &Process, stream: &str, records: usize, bytes: usize) {
+pub(crate) async fn fill(process: &Process, stream: &str, records: usize, bytes: usize) {
     for n in 0..records {
         let mut body = format!("{n};").into_bytes();
         body.resize(bytes.max(body.len()), b'.');
@@ -268,9 +268,11 @@ async fn fill(process: &Process, stream: &str, records: usize, bytes: usize) {
             .await
             .expect("appended");
     }
+    // Otherwise an upload in the background could run during a later sweep, and would be too young to be removed.
+    process.service.wait_until_idle().await;
 }
 
-async fn command(process: &Process, stream: &str, command: &'static str, body: Vec<u8>) {
+pub(crate) async fn command(process: &Process, stream: &str, command: &'static str, body: Vec<u8>) {
     let header = Header {
         name: "".into(),
         value: command.into(),
@@ -286,11 +288,12 @@ async fn command(process: &Process, stream: &str, command: &'static str, body: V
 
 async fn trim(process: &Process, stream: &str, to: u64) {
     command(process, stream, "trim", to.to_be_bytes().to_vec()).await;
+    process.service.wait_until_idle().await;
     // It takes effect after some seconds.
     process.clock.advance_ms(2 * MINUTE);
 }
 
-async fn create(process: &Process, stream: &str, config: StreamConfigLayer) {
+pub(crate) async fn create(process: &Process, stream: &str, config: StreamConfigLayer) {
     process
         .service
         .create_stream(&basin(), &name(stream), config, None)
@@ -481,6 +484,7 @@ async fn an_empty_stream_is_deleted_after_its_minimum_age() {
         .append("written-again", &["x"])
         .await
         .expect("appended");
+    process.service.wait_until_idle().await;
     cluster.clock.advance_ms(DAY + 20 * MINUTE);
     assert_eq!(swept(&process).await.streams_deleted, 1);
     for (stream, is_there) in [

@@ -11,7 +11,7 @@ pub(crate) mod transfer;
 
 use clap::{Subcommand, error::ContextKind};
 
-use crate::config::{InspectConfig, args::CommonArgs, check::Checker};
+use crate::config::{InspectConfig, SweepConfig, args::CommonArgs, check::Checker};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ToolArgs {
@@ -51,6 +51,8 @@ pub(crate) enum Tool {
     Import(transfer::ImportConfig),
     /// `leat inspect --largest`, with the number of streams.
     LargestStreams(InspectConfig, usize),
+    /// `leat sweep --orphans`.
+    OrphanSweep(SweepConfig),
     Repair(repair::RepairConfig),
     Retention(retention::RetentionConfig),
 }

@@ -42,6 +42,7 @@ use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::key;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::record::{AppendAck, AppendInput, ReadLimits, ReadRequest};
 use crate::types::time::Deadline;
@@ -419,6 +420,40 @@ impl Stream {
             at_ms,
         )
         .await
+    }
+
+    /// Like [`Stream::schedule_visit`], for a live version. The marker is urgent if that version has chunks to copy.
+    pub(crate) async fn schedule_visit_of(
+        &self,
+        version: &Manifest,
+        at_ms: u64,
+    ) -> store::Result<String> {
+        let incarnation = version.header.incarnation;
+        if version.maintenance.copy.is_none() || version.refs().next().is_none() {
+            return self.schedule_visit(incarnation, at_ms).await;
+        }
+        let key = key::due_urgent(at_ms, &version.hash, incarnation);
+        self.put_marker_under(key, incarnation).await
+    }
+
+    /// Asks the sweeper to search an incarnation for orphans, not before `at_ms`. Returns the key of the marker.
+    pub(crate) async fn schedule_search(
+        &self,
+        incarnation: Incarnation,
+        at_ms: u64,
+    ) -> store::Result<String> {
+        let key = key::due_search(at_ms, &self.identity.hash(), incarnation);
+        self.put_marker_under(key, incarnation).await
+    }
+
+    async fn put_marker_under(
+        &self,
+        key: String,
+        incarnation: Incarnation,
+    ) -> store::Result<String> {
+        let marker = DueMarker::stream(&self.identity, incarnation, false);
+        self.shared().store.put(&key, marker.encode()).await?;
+        Ok(key)
     }
 
     /// Asks the sweeper for a last visit to an incarnation that ends now.

@@ -65,9 +65,13 @@ impl<'a> Rewrite<'a> {
         let at_ms = key::due_at_ms(&base.due)
             .unwrap_or(now_ms)
             .clamp(now_ms, now_ms + VISIT_AFTER_MS);
-        let due = stream
-            .schedule_visit(base.header.incarnation, key::due_not_before(at_ms))
-            .await?;
+        // A visit that is due stays due, so that frequent erasures cannot keep postponing it.
+        let at_ms = if at_ms > now_ms {
+            key::due_not_before(at_ms)
+        } else {
+            at_ms
+        };
+        let due = stream.schedule_visit_of(base, at_ms).await?;
         Ok(Self {
             stream,
             base,

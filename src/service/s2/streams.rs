@@ -319,9 +319,10 @@ impl Streams {
                 }
                 Updated::Unchanged(found) if lacks_due => {
                     let incarnation = found.doc.header.incarnation;
-                    let key = stream
-                        .schedule_visit(incarnation, self.context.now_ms())
-                        .await?;
+                    let now_ms = self.context.now_ms();
+                    let config = apply(&found.doc).config;
+                    let next = Box::new(found.doc.reconfigured(config, None, now_ms));
+                    let key = stream.schedule_visit_of(&next, now_ms).await?;
                     due = Some((incarnation, key));
                 }
                 Updated::Unchanged(found) => return Ok((found.doc.clone(), Provision::Noop)),

@@ -61,6 +61,11 @@ impl Removable {
         }
     }
 
+    /// Sequence number below which records are removable because of a trim.
+    pub(crate) fn trimmed_to(&self) -> u64 {
+        self.below_seq_num.min(self.kept_from)
+    }
+
     /// Whether all records of a chunk or index page are removable.
     #[must_use]
     pub fn contains_all(&self, object: &Ref) -> bool {
@@ -149,17 +154,15 @@ fn last_write_ms(manifest: &Manifest) -> u64 {
 /// A visit costs as much as two appends. So streams are visited only when there is something to do.
 #[must_use]
 pub fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
-    let done = &manifest.maintenance;
-    if done.copy.is_some() {
+    if manifest.maintenance.copy.is_some() {
         return now_ms;
     }
-    let trim = manifest.log.last_trim();
     let reasons = [
         expiry_ms(manifest, now_ms),
         emptiness_ms(manifest),
         end_ms(manifest, now_ms),
         end_of_usage_ms(manifest, now_ms),
-        (trim > done.trimmed_to && trim > manifest.first_held()).then_some(now_ms + DAY_MS),
+        has_trimmed_records(manifest).then_some(now_ms + DAY_MS),
         event_index_ms(manifest, now_ms),
         has_chunks_to_merge(manifest).then_some(now_ms + DAY_MS),
         (manifest.place == Place::Express)
@@ -185,14 +188,15 @@ fn expiry_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     if let Some(oldest) = manifest.refs().next() {
         // The visit must come before a lifecycle rule deletes the chunk. Otherwise a longer retention could make
         // records readable again whose chunk is gone.
-        let after_ms = age_ms.saturating_add(DAY_MS.min(age_ms / 4) + 2 * SLACK_MS);
+        let patience_ms = DAY_MS.min(age_ms / 4);
+        let after_ms = age_ms.saturating_add(patience_ms + 2 * SLACK_MS);
         return Some(match oldest.target {
             Target::Chunk { .. } => oldest.last_arrival_ms.saturating_add(after_ms),
-            // The ref of a page does not say when its first chunk expires. Estimate that, but visit at most once a day.
+            // The ref of a page does not say when its first chunk expires. Estimate that, but leave time between visits.
             Target::Page { .. } => oldest
                 .first_arrival_ms
                 .saturating_add(after_ms)
-                .max(now_ms + DAY_MS),
+                .max(now_ms + patience_ms),
         });
     }
     match manifest.tail.0.first() {
@@ -258,6 +262,23 @@ fn event_index_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     } else {
         has_grown.then_some(now_ms + MERGED_SEGMENTS_MS)
     }
+}
+
+/// Whether a visit may find trimmed records to remove.
+fn has_trimmed_records(manifest: &Manifest) -> bool {
+    let trim = manifest.log.last_trim();
+    let is_new = trim > manifest.maintenance.trimmed_to && trim > manifest.first_held();
+    // A writer can roll trimmed records into a chunk during a visit.
+    let oldest = manifest.refs().next();
+    is_new || oldest.is_some_and(|oldest| oldest.end_seq() <= trim)
+}
+
+/// Arrival time from which on records are worth merging. Earlier ones expire within a day.
+pub(crate) fn merged_from_ms(manifest: &Manifest, now_ms: u64) -> u64 {
+    let age_secs = manifest.config.retention_policy.age_secs();
+    age_secs.map_or(0, |secs| {
+        (now_ms + DAY_MS).saturating_sub(secs.saturating_mul(1_000))
+    })
 }
 
 /// Whether enough chunks were added since the last visit.

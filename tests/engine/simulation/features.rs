@@ -54,6 +54,34 @@ pub(super) fn streams() -> Plan {
     if has_race { races::random(plan) } else { plan }
 }
 
+/// Records expire, are trimmed and are deleted, while sweeps meet writers and are interrupted.
+pub(super) fn retention() -> Plan {
+    let mut plan = Plan::mixed();
+    plan.incidents.retain(|incident| *incident != Backup);
+    plan.incidents.push(Sweep);
+    let kinds = [Kind::S2(RETENTIONS[0]), Kind::S2(pick(&RETENTIONS))];
+    let changes = subset(&[TrimOrSnapshot, TrimOrSnapshot, ConfigureOrFork, Delete]);
+    Plan {
+        checks_remains: true,
+        streams: kinds[pick(&[0..1, 1..2, 0..2])].to_vec(),
+        creates_on_use: true,
+        has_express_store: false,
+        has_small_manifests: true,
+        has_many_refs: one_in(3),
+        actions: [vec![Append; 20], vec![Read; 2], changes].concat(),
+        record_sizes: &[300, 1_200, 1_200],
+        calls: 30..60,
+        gap_ms_max: pick(&[150, 300]),
+        pauses_ms: &[5 * HOUR, 2 * DAY, 25 * DAY],
+        first_pause: FirstPause::WithoutSweeps,
+        opening: vec![pick(&[PartlyCutOff, Congestion]), Sweep],
+        // Longer than the repetitions of a request.
+        incident_ms: one_in(2).then_some(MINUTE..2 * MINUTE),
+        weak_keys: pick(&["data/", "data/", "index/", "manifest/"]),
+        ..plan
+    }
+}
+
 /// Producers with several requests in flight. In half of the seeds they reach only functions, and meet in the inbox.
 pub(super) fn producers() -> Plan {
     let mut plan = Plan::mixed();

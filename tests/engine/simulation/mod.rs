@@ -9,7 +9,7 @@
 //! | `site`, `world`, `network` | processes with their own clocks, and their requests to the store |
 //! | `client`, `s2`, `durable`, `history` | clients, and what they have sent and received |
 //! | `ledger` | which records were acknowledged, removed and erased |
-//! | `model`, `linearize`, `sightings`, `reads`, `bucket` | the checks of streams |
+//! | `model`, `linearize`, `sightings`, `reads`, `bucket`, `remains` | the checks of streams |
 //! | `feed`, `events`, `erasure`, `subscriptions`, `backup`, `damage` | the actions and checks of one feature each |
 
 mod backup;
@@ -29,6 +29,7 @@ mod network;
 mod plan;
 mod races;
 mod reads;
+mod remains;
 mod s2;
 mod scenario;
 mod sightings;
@@ -149,6 +150,7 @@ subsets! {
     everything,
     streams,
     producers,
+    retention,
     damage,
     events,
     erasure,

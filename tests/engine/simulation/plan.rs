@@ -184,6 +184,8 @@ pub(super) struct Plan {
     /// Whether small manifests still have so many refs that their chunks are merged.
     pub(super) has_many_refs: bool,
     pub(super) has_caches: bool,
+    /// Whether the seed checks how long chunks stay. Its sweeps then search for orphans as seldom as in production.
+    pub(super) checks_remains: bool,
     pub(super) conflicts_before_inbox: u32,
     pub(super) journal: Option<JournalOptions>,
     /// Frequent actions occur several times.
@@ -401,6 +403,7 @@ impl Plan {
             has_small_manifests: !one_in(3),
             has_many_refs: false,
             has_caches: !one_in(8),
+            checks_remains: false,
             conflicts_before_inbox: pick(&[0, 1, 2, 2, 2, 2]),
             journal: pick(&[
                 None,

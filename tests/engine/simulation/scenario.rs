@@ -60,6 +60,9 @@ impl Scenario {
         if self.plan.has_events() {
             self.use_events();
         }
+        if self.plan.checks_remains {
+            self.sweep_beside_writers();
+        }
         let observer = self.site.stop_observing();
         self.site.world.processes.clear();
         if self.plan.erases() && !self.operations.may_hide_a_stream() {
@@ -457,6 +460,19 @@ impl Scenario {
             self.site.advance(*ms);
             self.site.sweep();
         }
+    }
+
+    /// Sweeps for two days, whether or not something is due, and each time while clients append.
+    fn sweep_beside_writers(&mut self) {
+        for _ in 0..12 {
+            self.site.advance(4 * HOUR);
+            for _ in 0..4 {
+                self.site.advance(fastrand::u64(..60));
+                self.start_job(Action::Append);
+            }
+            self.site.sweep();
+        }
+        self.site.advance(MINUTE);
     }
 
     /// Lets sweeps finish all erasures, and looks for their bytes.

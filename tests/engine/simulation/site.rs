@@ -15,6 +15,7 @@ use super::history::History;
 use super::ledger::{Ledger, Marks, Soundness};
 use super::network::Network;
 use super::plan::{Incident, Plan, Role, SHARED_SKEW_MS_MAX, SKEW_MS_MAX};
+use super::remains::Remains;
 use super::subscriptions::Node;
 use super::workload::Workload;
 use super::world::{Monotonic, Trace, World, time};
@@ -31,6 +32,7 @@ pub(super) struct Site {
     pub(super) jobs: Vec<JoinHandle<()>>,
     /// Whether a process may have been frozen for hours in the middle of its work.
     pub(super) has_late_work: bool,
+    remains: Remains,
 }
 
 impl Site {
@@ -44,6 +46,7 @@ impl Site {
             history: Arc::default(),
             jobs: Vec::new(),
             has_late_work: false,
+            remains: Remains::default(),
             plan,
             world,
         };
@@ -152,6 +155,10 @@ impl Site {
     }
 
     fn scan(&mut self) {
+        if self.plan.checks_remains {
+            self.remains
+                .observe(&self.world.network.store, self.world.now_ms);
+        }
         if let Some(observer) = &mut self.observer {
             observer.scan(&self.world, &mut self.history.lock());
             if observer.is_blind {
@@ -231,7 +238,7 @@ impl Site {
                 let max_ms = pick(&[300, 3 * SECOND, SKEW_MS_MAX - SHARED_SKEW_MS_MAX]) as i64;
                 network.set_skew(&host, self.plan.skew_ms + fastrand::i64(-max_ms..max_ms));
             }
-            Incident::Sweep => self.spawn(index, sweep(service).map(drop)),
+            Incident::Sweep => self.spawn(index, sweep(service, self.sweep_options()).map(drop)),
             _ => panic!("{incident:?} is no incident of a process"),
         }
     }
@@ -297,22 +304,40 @@ impl Site {
     pub(super) fn sweep(&mut self) {
         bucket::expire_submissions(&self.world.network.store, self.world.now_ms);
         let sweeper = self.start(Role::Sweeper);
+        let began_ms = self.world.now_ms;
+        let options = self.sweep_options();
         let report = self
-            .complete(sweeper, |client| sweep(client.service))
+            .complete(sweeper, |client| sweep(client.service, options))
             .expect("swept");
         let is_complete = report.failures == 0 && !report.more_is_due;
         assert!(
             is_complete || self.ledger.lock().soundness == Soundness::Damaged,
             "a sweep has failed: {report}"
         );
+        self.remains.check(began_ms);
         self.world.processes.pop();
+    }
+
+    fn sweep_options(&self) -> sweeper::Options {
+        if self.plan.checks_remains {
+            sweeper::Options::default()
+        } else {
+            always_searching()
+        }
     }
 }
 
-pub(super) async fn sweep(service: leat::service::Service) -> sweeper::Result<Report> {
-    let options = sweeper::Options {
+/// Options with which every visit searches for orphans, so that searches often meet uploads.
+pub(super) fn always_searching() -> sweeper::Options {
+    sweeper::Options {
         collect_every_ms: 0,
         ..sweeper::Options::default()
-    };
+    }
+}
+
+pub(super) async fn sweep(
+    service: leat::service::Service,
+    options: sweeper::Options,
+) -> sweeper::Result<Report> {
     Box::pin(Sweeper::new(service, options).sweep(None)).await
 }

@@ -14,7 +14,7 @@ use crate::mount::{self, Mount};
 use crate::simulation::client::Client;
 use crate::simulation::history::Request;
 use crate::simulation::plan::Role;
-use crate::simulation::site::sweep;
+use crate::simulation::site::{always_searching, sweep};
 use crate::simulation::{DAY, backup, one_in, pick};
 
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ impl Operator {
             }
             Command::Repair => repair(&Repairer::new(store, clock, options.engine)).await?,
             Command::Sweep => {
-                let report = sweep(service).await?;
+                let report = sweep(service, always_searching()).await?;
                 Report::new(report.failures == 0, &report)
             }
         })

@@ -1,0 +1,105 @@
+//! Searches for orphans between the regular visits of a stream.
+//!
+//! Once a commit has dropped an object, only a listing can find it, and the next regular search may be a year away. So a
+//! visit first writes a *search marker*, and deletes it when it has left nothing behind. An operator can ask for such
+//! markers, too. No manifest names them, and earlier releases take them for spare due markers.
+//!
+//! A search takes the steps of `garbage.rs`. Its marker goes last, so an interrupted search is repeated.
+
+use futures::StreamExt;
+
+use crate::storage::format::manifest::Manifest;
+use crate::storage::{self, key};
+use crate::store::{ListQuery, Pages, Purpose, Store};
+use crate::sweeper::due_stream::{Attempt, DueStream};
+use crate::sweeper::turns::MemoryPermit;
+use crate::sweeper::{CONCURRENT_VISITS, LIST_KEYS, Result, Sweeper, garbage, report::Report};
+use crate::types::error::describe;
+
+impl Sweeper {
+    /// Makes a search for orphans due for every stream that has had chunks. The following sweeps, of any process, make
+    /// these searches. This reads every manifest, and does nothing in a dry run.
+    ///
+    /// Returns the number of streams that were left out because of an error, which is logged.
+    pub async fn request_orphan_searches(&self) -> Result<u64> {
+        if self.options.dry_run {
+            return Ok(0);
+        }
+        let mut pages = Pages::new(ListQuery {
+            prefix: key::MANIFESTS.to_owned(),
+            start_after: None,
+            limit: LIST_KEYS,
+        });
+        let mut failures = 0;
+        while let Some(page) = pages.next(&*self.store).await? {
+            let mut requests = futures::stream::iter(page)
+                .map(|listed| Purpose::Reclaim.scope(self.request_search(listed.key)))
+                .buffer_unordered(CONCURRENT_VISITS);
+            while let Some(requested) = requests.next().await {
+                if let Err(error) = requested {
+                    tracing::error!(error = %describe(&error), "cannot request a search for orphans");
+                    failures += 1;
+                }
+            }
+        }
+        Ok(failures)
+    }
+
+    async fn request_search(&self, manifest_key: String) -> Result<()> {
+        let Some(object) = self.store.get(&manifest_key).await? else {
+            return Ok(());
+        };
+        let manifest = Manifest::decode_any(&object.bytes)
+            .map_err(|why| storage::Error::damaged(manifest_key, why))?;
+        if let Some(identity) = &manifest.identity
+            && manifest.may_have_chunks()
+        {
+            let stream = self.service.engine().stream(identity);
+            stream
+                .schedule_search(manifest.header.incarnation, self.clock.now_ms())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the orphans of a live stream, and then the search marker.
+    pub(super) async fn search(
+        &self,
+        due: &DueStream,
+        base: &Manifest,
+        report: &mut Report,
+    ) -> Result<Attempt> {
+        let Some(_turn) = self.cleanups.take(&base.hash).await else {
+            report.more_is_due = true;
+            return Ok(Attempt::Finished);
+        };
+        let _memory = MemoryPermit::for_stream(&self.large_visits, base).await;
+        let now_ms = self.clock.now_ms();
+        let listed = garbage::list_incarnation(&*due.store, base, due.incarnation).await?;
+        let mut orphans = garbage::orphans(&*due.store, base, &listed, now_ms).await?;
+        if self.options.dry_run {
+            report.orphans_removed += orphans.len() as u64;
+            garbage::count(&orphans, report);
+            return Ok(Attempt::Finished);
+        }
+        if !orphans.is_empty() {
+            // A new collection epoch needs a new due marker (I-14). The time of the next visit stays.
+            let at_ms = key::due_at_ms(&base.due).unwrap_or(0).max(now_ms);
+            let next_due = due.stream.schedule_visit_of(base, at_ms).await?;
+            let raise_epoch = |now: &Manifest| {
+                let mut next = now.next();
+                garbage::end_uploads(&mut next);
+                next
+            };
+            let Some(committed) = due.name_marker(base, &next_due, raise_epoch).await? else {
+                return Ok(Attempt::Changed);
+            };
+            due.store.delete(&base.due).await?;
+            orphans = garbage::orphans(&*due.store, &committed, &listed, now_ms).await?;
+        }
+        garbage::remove(&*due.store, &orphans, report).await?;
+        report.orphans_removed += orphans.len() as u64;
+        due.store.delete(&due.key).await?;
+        Ok(Attempt::Finished)
+    }
+}

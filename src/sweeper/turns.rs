@@ -1,0 +1,56 @@
+//! Makes the visits of one process take turns where they would need too much memory, or repeat each other's work.
+//!
+//! A visit that waits keeps another stream from being visited. So a wait for work that can be postponed has a timeout.
+
+use std::time::Duration;
+
+use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
+
+use crate::storage::format::manifest::Manifest;
+use crate::types::id::StreamHash;
+
+/// Longest wait for a turn.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// Lets the cleanups of one stream take turns. Otherwise each would list and test the same objects at the same time.
+#[derive(Debug, Default)]
+pub(super) struct Turns([Mutex<()>; 32]);
+
+impl Turns {
+    /// Takes the lock for a stream; `None` after a timeout.
+    pub(super) async fn take(&self, stream: &StreamHash) -> Option<MutexGuard<'_, ()>> {
+        let byte = usize::from(*stream.as_bytes().first()?);
+        let turn = self.0.get(byte % self.0.len())?.lock();
+        tokio::time::timeout(WAIT_MAX, turn).await.ok()
+    }
+}
+
+/// The right of a visit to use much memory. A visit acquires it when it first needs it, and keeps it to its end.
+pub(super) struct MemoryPermit<'a> {
+    permits: &'a Semaphore,
+    held: Option<SemaphorePermit<'a>>,
+}
+
+impl<'a> MemoryPermit<'a> {
+    /// Acquires the permit only for a stream with several index pages, because even the keys of its chunks are large.
+    pub(super) async fn for_stream(permits: &'a Semaphore, stream: &Manifest) -> Self {
+        let is_long = match stream.levels.as_slice() {
+            [_, pages, above @ ..] => pages.len() > 1 || above.iter().any(|refs| !refs.is_empty()),
+            _ => false,
+        };
+        let mut held = None;
+        if is_long {
+            held = permits.acquire().await.ok();
+        }
+        Self { permits, held }
+    }
+
+    /// Acquires the permit, unless the visit has it. Returns `false` after a timeout.
+    pub(super) async fn try_acquire(&mut self) -> bool {
+        if self.held.is_none() {
+            let acquired = tokio::time::timeout(WAIT_MAX, self.permits.acquire()).await;
+            self.held = acquired.ok().and_then(Result::ok);
+        }
+        self.held.is_some()
+    }
+}
