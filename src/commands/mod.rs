@@ -40,6 +40,7 @@ use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::{Options, Service};
 use crate::storage::placement::Placement;
 use crate::storage::startup::{self, OpenMode};
+use crate::store::BoundedStore;
 use crate::sweeper::{self, Sweeper};
 use crate::tools::inspect::{Inspector, Listing};
 use crate::tools::progress::Progress;
@@ -504,6 +505,8 @@ async fn sweeper(
 ) -> Result<Sweeper, BoxError> {
     let clock = Clock::system();
     let (store, _) = open(stores, mode, &clock).await?;
+    // The sweeper limits its own requests, but catalogs, journals, basins and erasures go through the service.
+    let store = Arc::new(BoundedStore::new(store, sweeper::REQUESTS_MAX));
     let service = Service::new(store, clock, for_stores(Options::default(), stores));
     if let Some(queue) = queue {
         service.subscriptions().set_delivery_queue(Arc::new(queue));

@@ -99,7 +99,17 @@ impl<'a> UnusableManifest<'a> {
             self.unlist(&tombstone.catalog_entry(&self.identity.name))
                 .await?;
         }
-        next.due = self.schedule_visit(next.header.incarnation, now_ms).await?;
+        let incarnation = next.header.incarnation;
+        if next.maintenance.copy.is_some() {
+            next.due = key::due_urgent(now_ms, &next.hash, incarnation);
+            let marker = DueMarker::stream(self.identity, incarnation, false).encode();
+            self.store
+                .put(&next.due, marker)
+                .await
+                .map_err(Error::Store)?;
+        } else {
+            next.due = self.schedule_visit(incarnation, now_ms).await?;
+        }
         next.header = next.header.restored();
         // Taking the epoch from the clock puts it above that of every lost version, which invalidates uncommitted
         // uploads (I-8).

@@ -56,20 +56,35 @@ impl DueStream {
     }
 
     /// Changes the stream unless `base` is outdated. Returns the manifest that was committed.
+    ///
+    /// After `None`, or an error that is not indefinite, the caller may remove what the change would have named.
     pub(super) async fn change(
         &self,
         base: &Manifest,
         mut change: impl FnMut(&Manifest) -> Option<Manifest>,
     ) -> engine::Result<Option<Box<Manifest>>> {
+        let mut first_base_version = None;
         let change = |now: &Manifest| {
-            if is_unchanged(base, now) {
-                change(now)
-            } else {
-                None
+            if !is_unchanged(base, now) {
+                return None;
             }
+            let next = change(now)?;
+            first_base_version.get_or_insert(now.header.version);
+            Some(next)
         };
-        match self.stream.update_stored(change).await {
+        let updated = self.stream.update_stored(change).await;
+        // If a proxy sends a PUT twice, a commit conflicts with itself. Only the ring of commit ids can rule that out.
+        let is_definite = first_base_version.is_none_or(|version| {
+            let known = self.stream.known();
+            known.is_some_and(|known| known.doc.header.covers_since(version))
+        });
+        match updated {
             Ok(Updated::Changed(committed)) => Ok(Some(committed)),
+            Err(error @ engine::Error::Indefinite { .. }) => Err(error),
+            _ if !is_definite => Err(engine::Error::Indefinite {
+                why: "too many commits have followed",
+                source: None,
+            }),
             // The stream may have been deleted since `base` was loaded.
             Ok(Updated::Unchanged(_)) | Err(engine::Error::NoStream) => Ok(None),
             Err(error) => Err(error),

@@ -71,7 +71,7 @@ const CONCURRENT_LARGE_VISITS: usize = 8;
 /// Number of objects that one visit reads or removes at the same time.
 const CONCURRENT_REQUESTS: usize = 16;
 /// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function.
-const REQUESTS_MAX: usize = 512;
+pub(crate) const REQUESTS_MAX: usize = 512;
 /// Time after which a sweep that has only long visits left looks for further markers.
 const LIST_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// Visits may go on after the deadline for this part of a sweep's time. That is half the margin of a function.

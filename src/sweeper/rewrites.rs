@@ -106,13 +106,18 @@ impl<'a> Rewrites<'a> {
             return;
         }
         let class = self.version.data_class();
+        let copies_before = self.copies.len();
         self.copies
             .extend(chunks.iter().filter(|chunk| needs_copy(chunk, class)));
         // Copying comes before merging, because a lifecycle rule will delete the chunks that stay in their old data
         // class.
         if self.version.maintenance.copy.is_some() {
             self.progress.copied_to = chunks.last().map(Ref::end_seq);
-            self.edited_refs += chunks.len();
+            // Lists that are already copied do not count: a visit that fails later does not store its progress, and
+            // the next one must get further.
+            if self.copies.len() > copies_before {
+                self.edited_refs += chunks.len();
+            }
         } else if !self.may_be_rolled_soon(chunks) {
             let after_copies = chunks.rsplit(|chunk| needs_copy(chunk, class)).next();
             self.select_merges(after_copies.unwrap_or_default());

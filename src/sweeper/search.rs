@@ -69,16 +69,22 @@ impl Sweeper {
         base: &Manifest,
         report: &mut Report,
     ) -> Result<Attempt> {
+        // The permit comes first, so that no erasure waits for a search that is only waiting itself.
+        let mut memory = MemoryPermit::new(&self.large_visits);
+        if !self.admit(&mut memory, base).await {
+            report.more_is_due = true;
+            return Ok(Attempt::Finished);
+        }
         let Some(_turn) = self.cleanups.take(&base.hash).await else {
             report.more_is_due = true;
             return Ok(Attempt::Finished);
         };
-        let _memory = MemoryPermit::for_stream(&self.large_visits, base).await;
         let now_ms = self.clock.now_ms();
         let listed = garbage::list_incarnation(&*due.store, base, due.incarnation).await?;
         let mut orphans = garbage::orphans(&*due.store, base, &listed, now_ms).await?;
         if self.options.dry_run {
             report.orphans_removed += orphans.len() as u64;
+            report.streams_visited += 1;
             garbage::count(&orphans, report);
             return Ok(Attempt::Finished);
         }
@@ -100,6 +106,7 @@ impl Sweeper {
         garbage::remove(&*due.store, &orphans, report).await?;
         report.orphans_removed += orphans.len() as u64;
         due.store.delete(&due.key).await?;
+        report.streams_visited += 1;
         Ok(Attempt::Finished)
     }
 }

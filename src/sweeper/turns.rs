@@ -32,17 +32,21 @@ pub(super) struct MemoryPermit<'a> {
 }
 
 impl<'a> MemoryPermit<'a> {
+    pub(super) fn new(permits: &'a Semaphore) -> Self {
+        Self {
+            permits,
+            held: None,
+        }
+    }
+
     /// Acquires the permit only for a stream with several index pages, because even the keys of its chunks are large.
-    pub(super) async fn for_stream(permits: &'a Semaphore, stream: &Manifest) -> Self {
+    /// Returns `false` after a timeout.
+    pub(super) async fn try_acquire_for(&mut self, stream: &Manifest) -> bool {
         let is_long = match stream.levels.as_slice() {
             [_, pages, above @ ..] => pages.len() > 1 || above.iter().any(|refs| !refs.is_empty()),
             _ => false,
         };
-        let mut held = None;
-        if is_long {
-            held = permits.acquire().await.ok();
-        }
-        Self { permits, held }
+        !is_long || self.try_acquire().await
     }
 
     /// Acquires the permit, unless the visit has it. Returns `false` after a timeout.

@@ -322,7 +322,11 @@ impl Sweeper {
         report: &mut Report,
     ) -> Result<Attempt> {
         let base = &found.doc;
-        let mut memory = MemoryPermit::for_stream(&self.large_visits, base).await;
+        let mut memory = MemoryPermit::new(&self.large_visits);
+        // Copies must not wait behind merges. Their number is bounded, and the store moves their bytes.
+        if base.maintenance.copy.is_none() && !self.admit(&mut memory, base).await {
+            return self.postpone(due, base, Progress::UNFINISHED).await;
+        }
         let started_ms = self.clock.now_ms();
         let compaction = Compaction {
             sweeper: self,
@@ -336,10 +340,8 @@ impl Sweeper {
         };
         // A trim that has arrived since needs another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
-        if base.header.event_index().is_some()
-            && !self.options.dry_run
-            && !memory.try_acquire().await
-        {
+        let builds_index = base.header.event_index().is_some() && !self.options.dry_run;
+        if !self.admit(&mut memory, base).await || builds_index && !memory.try_acquire().await {
             return self.postpone(due, base, progress).await;
         }
         let mut listed = Vec::new();
@@ -409,6 +411,16 @@ impl Sweeper {
                 .map_err(|error| due.failed(error))?;
         }
         self.finish(due, base).await
+    }
+
+    /// Waits for the memory that a stream needs. Returns `false` if its work must be postponed, which a dry run cannot do.
+    pub(super) async fn admit(&self, memory: &mut MemoryPermit<'_>, base: &Manifest) -> bool {
+        while !memory.try_acquire_for(base).await {
+            if !self.options.dry_run {
+                return false;
+            }
+        }
+        true
     }
 
     /// Ends a visit early, and leaves the rest to one that is due at once, behind the streams that are waiting.

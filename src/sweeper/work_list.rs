@@ -19,6 +19,8 @@ use crate::types::{id::random_below, time::monotonic};
 const AFTER_SLOTS: &str = "due/a";
 /// Markers in one batch.
 const MARKERS_AT_ONCE: usize = 10_000;
+/// Urgent markers leave this part of a batch to the others, so that erasures and the retention go on.
+const RESERVED_PART: usize = 10;
 /// Markers of a batch that others must have taken before the rest counts as outdated. Writers replace a few, too.
 const LOST_MAX: usize = 16;
 /// Fewest markers that two sweepers can share.
@@ -116,10 +118,17 @@ impl WorkList {
         let mut urgent: Vec<_> = due
             .extract_if(.., |marker| key::is_due_urgent(&marker.key))
             .collect();
-        if let Some(last_key) = last_key.filter(|_| self.has_more && urgent.len() < limit) {
-            urgent.extend(self.list_urgent(store, now_ms, last_key).await?);
+        if let Some(last_key) = last_key.filter(|_| self.has_more) {
+            let lacking = (limit / RESERVED_PART).saturating_sub(due.len());
+            due.extend(
+                self.list_ordinary(store, now_ms, &last_key, lacking)
+                    .await?,
+            );
+            if urgent.len() < limit {
+                urgent.extend(self.list_urgent(store, now_ms, last_key).await?);
+            }
         }
-        urgent.truncate(limit);
+        urgent.truncate(limit - due.len().min(limit / RESERVED_PART));
         due.truncate(limit - urgent.len());
         self.batch = from_random_place(urgent)
             .chain(from_random_place(due))
@@ -186,6 +195,31 @@ impl WorkList {
         let first_ms = urgent.first().and_then(|first| key::due_at_ms(&first.key));
         self.urgent_from_ms = first_ms.unwrap_or(recent_ms).min(recent_ms);
         Ok(urgent)
+    }
+
+    /// Lists markers after a key that are not urgent, until it has `wanted`. One request skips the urgent ones of a slot.
+    async fn list_ordinary(
+        &self,
+        store: &dyn Store,
+        now_ms: u64,
+        after: &str,
+        wanted: usize,
+    ) -> Result<Vec<Listed>> {
+        let mut ordinary = Vec::new();
+        let mut pages = markers_after(Some(after.to_owned()));
+        while ordinary.len() < wanted
+            && let Some(mut page) = pages.next(store).await?
+        {
+            let last = page.last().filter(|last| is_due(last, now_ms)).cloned();
+            page.retain(|it| !key::is_due_urgent(&it.key) && self.is_left(it, now_ms));
+            ordinary.append(&mut page);
+            let Some(last) = last else { break };
+            if key::is_due_urgent(&last.key) {
+                let at_ms = key::due_at_ms(&last.key).unwrap_or(now_ms);
+                pages.skip_past(format!("{}~", key::due_urgents(at_ms)));
+            }
+        }
+        Ok(ordinary)
     }
 
     fn is_left(&self, marker: &Listed, now_ms: u64) -> bool {

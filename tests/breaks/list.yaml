@@ -226,6 +226,15 @@
       old: Uncommitted::Indefinite(self.due.failed(error))
       new: Uncommitted::Failed(self.due.failed(error))
 
+- name: duplicated-merge-removed
+  invariant: I-12
+  description: The sweeper trusts a conflict that the ring of commit ids cannot confirm, and removes a committed merge.
+  test: sweep_progress::a_merge_whose_commit_is_sent_twice_and_leaves_the_ring_is_kept
+  edits:
+    - file: src/sweeper/due_stream.rs
+      old: known.doc.header.covers_since(version)
+      new: known.doc.header.version >= version
+
 - name: sweep-loses-to-busy-writer
   invariant: none
   description: The sweeper edits only the index pages that it has found before its uploads, so a busy writer always comes first.

@@ -510,7 +510,7 @@ async fn a_sweep_with_orphans_searches_streams_that_are_not_due() {
         .start();
     filled(&server).await;
     let told = report(folder.path(), &["sweep", "--orphans", "--format", "json"]);
-    assert!(told["markers"].as_u64() >= Some(2), "{told}");
+    assert!(told["streams_visited"].as_u64() >= Some(2), "{told}");
     let refused = leat(folder.path(), &["sweep", "--orphans", "--dry-run"]);
     assert_eq!(refused.status.code(), Some(2), "{}", text(&refused));
 }

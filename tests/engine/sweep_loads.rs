@@ -11,11 +11,11 @@ use leat::engine;
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::store::list_all;
 use leat::sweeper::{self, Report, Sweeper};
-use leat::types::config::StreamConfigLayer;
+use leat::types::config::{BasinConfig, StreamConfigLayer};
 use leat::types::time::{Clock, Deadline};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::{Cluster, Process, batch, record};
+use crate::cluster::{Cluster, Process, basin, batch, record};
 use crate::simulated::{OF_COSTS, Simulated};
 use crate::sweeps::{count, create, fill, kept_for};
 use crate::timed::Timed;
@@ -140,17 +140,23 @@ struct Retirement {
     dollars_per_million: f64,
 }
 
-/// Lets streams with one record expire, and sweeps until only their tombstones are left.
+/// Creates streams by their first append, lets them expire, and sweeps until only their tombstones are left.
 async fn retire(streams: usize, record_bytes: usize, sweepers: usize) -> Retirement {
     let cluster = cluster();
-    let process = cluster.process_with_basin().await;
-    let config = StreamConfigLayer {
+    let process = cluster.process();
+    let default_stream_config = StreamConfigLayer {
         delete_on_empty_min_age_secs: Some(300),
         ..kept_for(3_600)
     };
+    let config = BasinConfig {
+        default_stream_config,
+        create_stream_on_append: true,
+        ..BasinConfig::default()
+    };
+    let created = process.service.ensure_basin(&basin(), config).await;
+    created.expect("created");
     for number in 0..streams {
         let stream = format!("chat-{number}");
-        create(&process, &stream, config).await;
         fill(&process, &stream, 1, record_bytes).await;
     }
     let s3 = on_s3(&cluster);

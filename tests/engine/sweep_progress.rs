@@ -8,6 +8,7 @@ use leat::store::Operation;
 use leat::sweeper::{self, Sweeper};
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::id::{Incarnation, ObjectId};
+use leat::types::limits::RING_COMMITS_MAX;
 use leat::{Erase, NewEvent, Query, Record};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -151,27 +152,30 @@ async fn missing_segments_are_built_beside_a_busy_writer() {
         appended.expect("appended").expect("accepted");
     }
     sleep(2 * DAY).await;
-    for key in keys(&cluster, "index/").await {
-        if key.contains("/events/") {
-            cluster.store.delete(&key).await.expect("deleted");
-        }
+    let mut segments = keys(&cluster, "index/").await;
+    segments.retain(|key| key.contains("/events/"));
+    assert!(!segments.is_empty());
+    for key in &segments {
+        cluster.store.delete(key).await.expect("deleted");
     }
     let sweeper = with_slow_uploads(&cluster);
     beside_writer(&cluster, SECOND / 16, sweep(&sweeper)).await;
     let objects = keys(&cluster, "index/").await;
-    assert!(objects.iter().any(|key| key.contains("/events/")));
+    assert!(objects.is_superset(&segments), "{segments:?} {objects:?}");
     let stream = manifests(&cluster).await.remove(0);
     assert!(stream.maintenance.visited_to > 70);
 }
 
 #[apply(simulated_test!)]
-async fn a_failing_merge_does_not_keep_expired_chunks() {
+async fn a_failing_merge_keeps_neither_expired_chunks_nor_its_uploads() {
     let (cluster, process) = with_chunks(10, 10).await;
     sleep(12 * DAY).await;
     fill(&process, "s", 100, CHUNK_BYTES).await;
+    sleep(HOUR).await;
+    // The merge in the index page is uploaded, and that of the newest chunks is refused.
     process
         .faults
-        .inject(Operation::Put, "data/", 1, Fault::Refused);
+        .inject_after((1, 1), Operation::Put, "data/", Fault::Refused);
     let report = process.sweep_as(sweeper::Options::default()).await;
     assert_eq!(report.expect("swept").failures, 1);
     assert_eq!(count(&cluster, "data/").await, 100);
@@ -203,6 +207,67 @@ async fn a_merge_whose_commit_arrives_late_is_kept() {
     sweep(&cluster.process()).await;
     assert_eq!(count(&cluster, "data/").await, 1);
     assert_eq!(cluster.process().bodies("s").await.len(), 40);
+}
+
+#[apply(simulated_test!)]
+async fn a_merge_whose_commit_is_sent_twice_and_leaves_the_ring_is_kept() {
+    let (cluster, process) = with_chunks(30, 100).await;
+    sleep(2 * DAY).await;
+    let sweeper = cluster.process();
+    let faults = &sweeper.faults;
+    faults.inject(Operation::Replace, "manifest/", 1, Fault::SentTwice);
+    faults.inject(Operation::Put, "index/", 1, Fault::Delay(SECOND));
+    let (report, ()) = tokio::join!(sweeper.sweep_as(sweeper::Options::default()), async {
+        faults.seen(1, Operation::Put, "index/").await;
+        faults.hold(Operation::Get, "manifest/");
+        faults.seen(1, Operation::Replace, "manifest/").await;
+        fill(&process, "s", RING_COMMITS_MAX, 1).await;
+        faults.release();
+    });
+    assert_eq!(report.expect("swept").failures, 1);
+    assert_eq!(faults.count(Operation::Delete, "data/"), 0);
+    sleep(3 * HOUR).await;
+    sweep(&cluster.process()).await;
+    assert_no_spare_chunks(&cluster).await;
+    let bodies = cluster.process().bodies("s").await;
+    assert_eq!(bodies.len(), 100 + RING_COMMITS_MAX);
+}
+
+#[apply(simulated_test!)]
+async fn copies_finish_although_a_later_step_of_each_visit_fails() {
+    let (cluster, process) = with_chunks(10, 2_600).await;
+    let old = keys(&cluster, "data/").await;
+    sleep(8 * DAY).await;
+    keep_for(&process, 300).await;
+    process
+        .faults
+        .inject(Operation::List, "data/", usize::MAX, Fault::Refused);
+    for _ in 0..2 {
+        let report = process.sweep_as(sweeper::Options::default()).await;
+        let report = report.expect("swept");
+        assert!(report.failures > 0 && report.chunks_copied > 0, "{report}");
+    }
+    assert!(keys(&cluster, "data/").await.is_disjoint(&old));
+    assert_no_spare_chunks(&cluster).await;
+}
+
+#[apply(simulated_test!)]
+async fn a_backlog_of_urgent_markers_leaves_a_tenth_of_the_visits_to_others() {
+    let (cluster, process) = with_chunks(30, 3).await;
+    let slot = cluster.clock.now_ms() / key::DUE_SLOT_MS;
+    for number in 0..3_100 {
+        let key = format!("due/{slot:010}/urgent-{number}");
+        cluster.store.put(&key, "".into()).await.expect("written");
+    }
+    sleep(HOUR).await;
+    let deleted = process.service.delete_stream(&basin(), &name("s")).await;
+    deleted.expect("deleted");
+    let few_visits = sweeper::Options {
+        visits_max: 50,
+        ..sweeper::Options::default()
+    };
+    process.sweep_as(few_visits).await.expect("swept");
+    assert_eq!(count(&cluster, "data/").await, 0);
 }
 
 /// The visit drops chunks, copies others, and may search for orphans.

@@ -295,7 +295,7 @@ pub(super) async fn detach(
         next.due = work
             .engine
             .stream(identity)
-            .schedule_visit(next.header.incarnation, work.now_ms())
+            .schedule_visit_of(&next, work.now_ms())
             .await?;
     }
     if may_be_shorter {
