@@ -171,13 +171,14 @@ async fn a_failing_merge_keeps_neither_expired_chunks_nor_its_uploads() {
     let (cluster, process) = with_chunks(10, 10).await;
     sleep(12 * DAY).await;
     fill(&process, "s", 100, CHUNK_BYTES).await;
-    sleep(HOUR).await;
-    // The merge in the index page is uploaded, and that of the newest chunks is refused.
+    let process = cluster.process();
+    // The first commit drops the expired chunks, and the second is that of the merge.
     process
         .faults
-        .inject_after((1, 1), Operation::Put, "data/", Fault::Refused);
+        .inject_after((1, 1), Operation::Replace, "manifest/", Fault::Refused);
     let report = process.sweep_as(sweeper::Options::default()).await;
     assert_eq!(report.expect("swept").failures, 1);
+    assert_eq!(process.faults.count(Operation::Put, "data/"), 1);
     assert_eq!(count(&cluster, "data/").await, 100);
 }
 
