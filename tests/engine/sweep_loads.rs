@@ -191,7 +191,8 @@ async fn streams_with_chunks_are_retired_many_at_a_time() {
 #[apply(simulated_test!)]
 async fn a_second_sweeper_repeats_few_visits() {
     let one = retire(1_500, 20, 1).await;
-    let two = retire(1_500, 20, 2).await;
+    // Each chance meeting of the sweepers repeats about 128 visits, which would decide the result with fewer streams.
+    let two = retire(5_000, 20, 2).await;
     let price = two.dollars_per_million / one.dollars_per_million;
     assert!(price < 1.4, "{one:?} {two:?}");
 }
