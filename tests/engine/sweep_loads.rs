@@ -43,7 +43,7 @@ pub(crate) fn cluster() -> Cluster {
     }
 }
 
-/// The same store with the latencies of S3.
+/// A cluster on the store of `cluster`, whose requests have the latencies of S3.
 pub(crate) fn on_s3(cluster: &Cluster) -> Cluster {
     Cluster {
         store: Simulated::over(cluster.store.clone(), OF_COSTS, Duration::ZERO),

@@ -14,7 +14,7 @@ use super::{DAY, HOUR, SECOND, bucket};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Reason {
-    /// Its records have expired under a retention of this many milliseconds.
+    /// The records of the object have expired under a retention of this many milliseconds.
     Expired(u64),
     Trimmed,
     /// A commit has dropped it, so its sweep was interrupted or is still running.
