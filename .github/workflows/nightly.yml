@@ -49,8 +49,9 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
-      - run: sudo apt-get update && sudo apt-get install --yes just
       - uses: Swatinem/rust-cache@v2
+      # Ubuntu's package is too old for groups of recipes.
+      - run: cargo install --locked just
       - run: just breaks
 
   power-failure:
@@ -58,6 +59,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
-      - run: sudo apt-get update && sudo apt-get install --yes just e2fsprogs xfsprogs btrfs-progs
+      - run: sudo apt-get update && sudo apt-get install --yes e2fsprogs xfsprogs btrfs-progs
+      - run: cargo install --locked just
       # Root mounts the disk images, and needs the toolchain of the runner.
       - run: sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" just power-failure

@@ -2,7 +2,7 @@
 //!
 //! Processes share no counter, so ids are random, and long enough not to collide. A repeated id could overwrite a
 //! chunk, or make a writer take another's commit for its own. All randomness comes from this module, so that the
-//! simulation can replace it and replay a run. `ARCHITECTURE.md` compares incarnations, lineages and the related terms.
+//! simulation can replace it and replay a run. `docs/design/glossary.md` compares incarnations, lineages and the related terms.
 
 use std::fmt;
 

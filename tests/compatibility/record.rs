@@ -1,4 +1,4 @@
-//! Lets the binary of a release write its fixtures. CONTRIBUTING.md has the command.
+//! Lets the binary of a release write its fixtures. docs/design/releases.md has the command.
 
 use std::path::{Path, PathBuf};
 

@@ -10,7 +10,7 @@
 //! A *step* is one such append. The *ledger* says how far each stream is collected, and a *checkpoint* is its stored
 //! copy. The *record* of a basin or bucket is its stored document.
 //!
-//! Five words have another meaning here than in `ARCHITECTURE.md`:
+//! Five words have another meaning here than in `docs/design/glossary.md`:
 //!
 //! - The *link* is the field of that record which names the feed.
 //! - A *hint* is a marker or journal entry which suggests that a stream has changed.
