@@ -182,8 +182,8 @@ Conditions:
 
 Globals:
   Function:
-    # `infra/package build` creates bootstrap.zip next to a copy of this file with the right architecture.
-    CodeUri: bootstrap.zip
+    # All functions run the same binary.
+    CodeUri: .
     Architectures: [x86_64]
     Handler: bootstrap
     Runtime: provided.al2023
@@ -286,6 +286,9 @@ Resources:
 
   Api:
     Type: AWS::Serverless::Function
+    Metadata:
+      BuildMethod: rust-cargolambda
+      BuildProperties: { Binary: leat }
     Properties:
       Description: API of Leat
       MemorySize: !Ref MemorySize
@@ -380,6 +383,9 @@ Resources:
   # Runs the same binary to delete expired and deleted data.
   Sweeper:
     Type: AWS::Serverless::Function
+    Metadata:
+      BuildMethod: rust-cargolambda
+      BuildProperties: { Binary: leat }
     Properties:
       Description: Sweeper of Leat
       MemorySize: 512
@@ -710,6 +716,9 @@ Resources:
   Backup:
     Type: AWS::Serverless::Function
     Condition: HasBackup
+    Metadata:
+      BuildMethod: rust-cargolambda
+      BuildProperties: { Binary: leat }
     Properties:
       Description: Backup of Leat
       MemorySize: !Ref BackupMemorySize
@@ -824,6 +833,9 @@ Resources:
   Delivery:
     Type: AWS::Serverless::Function
     Condition: HasSubscriptions
+    Metadata:
+      BuildMethod: rust-cargolambda
+      BuildProperties: { Binary: leat }
     Properties:
       Description: Delivery of the subscriptions of Leat
       MemorySize: 512
