@@ -44,7 +44,6 @@ Conditions:
 
 Globals:
   Function:
-    CodeUri: dist/shop/
     Handler: bootstrap
     Runtime: provided.al2023
     Architectures: [arm64]
@@ -80,7 +79,9 @@ Resources:
     Type: AWS::Serverless::Function
     # New code appends events only when their subscriptions exist.
     DependsOn: Deployment
+    Metadata: { SkipBuild: true }
     Properties:
+      CodeUri: dist/shop/
       Description: API of the shop
       Role: !GetAtt ApiRole.Arn
       FunctionUrlConfig:
@@ -91,9 +92,48 @@ Resources:
           SHOP_FUNCTION: api
           HASH_KEY_SECRET: !If [CreateHashKey, !Ref HashKey, !Ref ExistingHashKey]
 
+  # Orders reach the bucket without a call to Leat's functions, so the alarms of the nested stack do not notice them.
+  FailuresAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: Requests to the shop fail with 5xx, because it cannot use the bucket, crashes or times out
+      Namespace: AWS/Lambda
+      MetricName: Url5xxCount
+      Dimensions:
+        - Name: FunctionName
+          Value: !Ref Api
+      Statistic: Sum
+      Period: 300
+      EvaluationPeriods: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+      OKActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+
+  ThrottlesAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: Requests to the shop are rejected because Lambda has no concurrency left
+      Namespace: AWS/Lambda
+      MetricName: Throttles
+      Dimensions:
+        - Name: FunctionName
+          Value: !Ref Api
+      Statistic: Sum
+      Period: 300
+      EvaluationPeriods: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+      OKActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+
   Reactions:
     Type: AWS::Serverless::Function
+    Metadata: { SkipBuild: true }
     Properties:
+      CodeUri: dist/shop/
       Description: Mails and deadlines of the shop
       Role: !GetAtt ReactionsRole.Arn
       Environment:
@@ -113,7 +153,10 @@ Resources:
 
   Setup:
     Type: AWS::Serverless::Function
+    # `sam build` runs the Makefile once, which builds the code of all functions. It needs CodeUri outside of Globals.
+    Metadata: { BuildMethod: makefile, ContextPath: ., WorkingDirectory: . }
     Properties:
+      CodeUri: dist/shop/
       Description: Creates the stream of the shop, and subscribes
       Role: !GetAtt SetupRole.Arn
       Timeout: 240

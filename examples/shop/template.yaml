@@ -44,7 +44,6 @@ Conditions:
 
 Globals:
   Function:
-    CodeUri: dist/
     Runtime: nodejs24.x
     Architectures: [arm64]
     # Some new accounts refuse more.
@@ -77,7 +76,9 @@ Resources:
     Type: AWS::Serverless::Function
     # New code appends events only when their subscriptions exist.
     DependsOn: Deployment
+    Metadata: { SkipBuild: true }
     Properties:
+      CodeUri: dist/
       Description: Pages of the shop
       Handler: lambda.web
       FunctionUrlConfig:
@@ -100,7 +101,9 @@ Resources:
 
   Reactions:
     Type: AWS::Serverless::Function
+    Metadata: { SkipBuild: true }
     Properties:
+      CodeUri: dist/
       Description: Mails, deadlines and reminders of the shop
       Handler: lambda.react
       Role: !GetAtt ReactionsRole.Arn
@@ -201,7 +204,10 @@ Resources:
   # The only function of the shop that can read the root token. It has no address.
   Setup:
     Type: AWS::Serverless::Function
+    # `sam build` runs the Makefile once, which builds the code of all functions. It needs CodeUri outside of Globals.
+    Metadata: { BuildMethod: makefile, ContextPath: ., WorkingDirectory: . }
     Properties:
+      CodeUri: dist/
       Description: Creates the stream of the shop, issues its token, and subscribes
       Handler: lambda.setup
       Timeout: 240

@@ -7,7 +7,7 @@ use crate::support::{server, tools};
 
 /// Number of steps in the scripts, so that a missing step is noticed.
 const COMPETITION_STEPS: usize = 5;
-const DEPLOYMENT_STEPS: usize = 6;
+const DEPLOYMENT_STEPS: usize = 7;
 
 /// Runs a command that must succeed, and returns what it has printed.
 fn output_of(command: &mut Command) -> String {

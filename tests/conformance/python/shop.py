@@ -90,7 +90,8 @@ def run_locally() -> None:
 
 def transformed(template: Template) -> dict[str, Any]:
     """The resources that CloudFormation gets from SAM."""
-    template["Globals"]["Function"]["CodeUri"] = "s3://code/functions.zip"
+    for function in objects_with("CodeUri", template):
+        function["CodeUri"] = "s3://code/functions.zip"
     if "Leat" in template["Resources"]:
         template["Resources"]["Leat"]["Properties"]["Location"] = "https://code.s3.amazonaws.com/template.yaml"
     return translate(template)["Resources"]
@@ -172,12 +173,13 @@ def dead_letter() -> None:
     assert alarm["AlarmActions"] == [leat.resources()["AlarmTopic"]], alarm
 
 
-@slow_step("a deployment without a change subscribes, and replaces a revoked token")
+@slow_step("`sam build` and `sam deploy` without a change subscribe, and replace a revoked token")
 def unchanged_deployment() -> None:
     [revoked] = token_ids()
     call_leat("DELETE", f"access-tokens/{revoked}")
     call_leat("DELETE", subscription("mails"))
-    deploy()
+    copy.check_sam_build()
+    copy.run(f"sam deploy --stack-name {shop.name}")
     assert token_ids() == [json.loads(secret("Token"))["id"]] != [revoked]
     assert call_leat("GET", subscription("mails"))["queue"]
     assert "1 free" in front_page(shop_url)

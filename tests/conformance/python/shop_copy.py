@@ -2,24 +2,21 @@
 
 import json
 import os
-import platform
 import re
 import shlex
 import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from sam_project import ARCHITECTURE, ROOT, Project
 from samtranslator.parser.parser import Parser
 from samtranslator.translator.translator import Translator
-from stack import EDITS, REGION, TEMPLATE, Emulator, Failure, Template, load, wait_for
-
-ROOT = TEMPLATE.parent
+from stack import EDITS, REGION, Emulator, Template, load, objects_with, wait_for
 
 
 @dataclass
@@ -53,49 +50,15 @@ def translate(template: Template) -> Template:
     return Translator({}, Parser()).translate(template, {})
 
 
-class Copy:
+class Copy(Project):
     def __init__(self, example: str, scratch: Path, aws: Emulator) -> None:
-        self.folder = scratch / "my shop"
+        super().__init__("my shop", scratch, aws)
         self.kind = KINDS[example]
-        self.profile = scratch / "aws-config"
-        self._aws = aws
         source = ROOT / "examples" / example
         listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
         for name in subprocess.check_output(listing, cwd=source, text=True).splitlines():
             (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source / name, self.folder / name)
-        # The folder of SAM also has a Python, which must not hide that of the system.
-        (scratch / "sam").symlink_to(os.environ["LEAT_SAM"])
-        # So SAM does not ask for a newer release.
-        (scratch / "metadata.json").write_text(json.dumps({"lastVersionCheck": time.time()}))
-        inherited = {name: value for name, value in os.environ.items() if not re.match("AWS_|LEAT_|PYTHONPATH", name)}
-        self._variables = inherited | {
-            "PATH": f"{self.folder}/.venv/bin:{scratch}:{os.environ['PATH']}",
-            "LEAT_BINARY": str(aws.binary),
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{aws.port}",
-            "AWS_ACCESS_KEY_ID": "test",
-            "AWS_SECRET_ACCESS_KEY": "test",
-            "AWS_CONFIG_FILE": str(self.profile),
-            "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-            "AWS_EC2_METADATA_DISABLED": "true",
-            "SAM_CLI_TELEMETRY": "0",
-            "SAM_CLI_POLL_DELAY": "0.5",
-            "__SAM_CLI_APP_DIR": str(scratch),
-        }
-
-    def run(self, command: str) -> None:
-        ran = subprocess.run(
-            command,
-            check=False,
-            shell=True,
-            cwd=self.folder,
-            env=self._variables,
-            capture_output=True,
-            text=True,
-            timeout=600,
-        )
-        if ran.returncode != 0:
-            raise Failure(f"`{command}` has failed:\n{ran.stdout}{ran.stderr}")
 
     @contextmanager
     def started(self, command: str, **settings: str) -> Iterator[str]:
@@ -123,21 +86,36 @@ class Copy:
 
     def adapt_to_emulator(self, leat_url: str) -> None:
         """Stands in for `examples/vendor aws`, with the binary under test and the `EDITS` of Leat's template."""
-        template = load()
-        template["Globals"]["Function"]["CodeUri"] = self._aws.upload(REGION)
+        nested = self.folder / "vendor/leat-aws/template.yaml"
+        self.assemble_package(nested.parent)
+        template = load(nested)
+        # The transform below needs the code in S3, so this uploads what the template names, as SAM would.
+        s3 = self._aws.client("s3")
+        s3.create_bucket(Bucket="package")
+        for function in objects_with("CodeUri", template):
+            name = function["CodeUri"]
+            s3.put_object(Bucket="package", Key=name, Body=(nested.parent / name).read_bytes())
+            function["CodeUri"] = f"s3://package/{name}"
         for edit in EDITS.values():
             edit(template, {})
         # The host name of a Function URL does not resolve, so the shop gets that of a forwarder.
         template["Outputs"]["FunctionUrl"] = template["Outputs"]["Endpoint"]
         template["Outputs"]["Endpoint"] = {"Value": f"{leat_url}/"}
         # MiniStack does not apply the transform of SAM to a nested stack.
-        nested = self.folder / "vendor/leat-aws/template.yaml"
-        nested.parent.mkdir(exist_ok=True)
         nested.write_text(json.dumps(translate(template)))
         # Its functions run on this machine.
         if self.kind is KINDS["shop-python"]:
             self.edit_template(r"Runtime: python3\.\d+", f"Runtime: python3.{sys.version_info.minor}")
-        self.edit_template(r"\[arm64\]", f"[{platform.machine().replace('aarch64', 'arm64')}]")
+        self.edit_template(r"\[arm64\]", f"[{ARCHITECTURE}]")
+
+    def check_sam_build(self) -> None:
+        """Checks that `sam build` builds the code, and that SAM finds all files, also those of the nested package."""
+        nested = self.folder / "vendor/leat-aws/template.yaml"
+        adapted = nested.read_text()
+        self.assemble_package(nested.parent)
+        shutil.rmtree(self.folder / "dist")
+        self.run("sam build && sam package --resolve-s3")
+        nested.write_text(adapted)
 
     def edit_template(self, pattern: str, replacement: str) -> None:
         path = self.folder / "template.yaml"

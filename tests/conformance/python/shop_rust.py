@@ -23,6 +23,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from calls import failure_of, send
+from sam_project import write_script
 from shop_copy import KINDS, Copy
 from stack import REGION, Stack, emulator, load, objects_with, wait_for
 from steps import STEPS, finish, reported, step
@@ -49,14 +50,8 @@ def started() -> Iterator[str]:
     assert server.returncode == 0, log
 
 
-def write_script(path: Path, command: str) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(f"#!/bin/sh\n{command}\n")
-    path.chmod(0o755)
-
-
-def deploy(flags: str = "") -> None:
-    copy.run(f"{copy.kind.deploy} {flags}")
+def deploy() -> None:
+    copy.run(copy.kind.deploy)
     shop.load_outputs()
 
 
@@ -86,9 +81,9 @@ def stop_at_once() -> None:
 
 @step("one command deploys it, and a paid ticket is mailed without a sweep")
 def first_deployment() -> None:
-    write_script(scratch / "cargo", '[ "$1 $2" = "lambda build" ] && [ -n "$SHOP_CODE_VERSION" ]')
-    write_script(copy.folder / "dist/shop/bootstrap", f"exec {shlex.quote(str(EXECUTABLE))}")
-    (copy.folder / "vendor").mkdir()
+    is_build = '[ "$1 $2" = "lambda build" ] && [ -n "$SHOP_CODE_VERSION" ]'
+    write_script(scratch / "cargo", f"{is_build} && mkdir -p dist/shop && cp ../shop dist/shop/bootstrap")
+    write_script(scratch / "shop", f"exec {shlex.quote(str(EXECUTABLE))}")
     # The shop must work without the API of Leat, so it gets no address for that.
     copy.adapt_to_emulator(leat_url="")
     copy.profile.write_text(f"[default]\nregion = {REGION}\n")
@@ -105,7 +100,8 @@ def first_deployment() -> None:
 def second_deployment() -> None:
     call("PUT", "/orders/o2", {"show": "hamlet", "customer": "ann"})
     assert call("GET", "/shows/hamlet")["free"] == 0
-    deploy("--parameter-overrides SecondsToPay=1")
+    copy.check_sam_build()
+    copy.run("sam deploy --parameter-overrides SecondsToPay=1")
     wait_for("the cancellation", lambda: call("GET", "/orders/o2")["status"] == "cancelled")
     assert call("GET", "/shows/hamlet")["free"] == 1
     assert "registered already" in failure_of(call, "PUT", "/customers/bob", {"email": "ann@example.com"})
@@ -135,6 +131,15 @@ def rights() -> None:
         assert hidden not in visible
     # A missing right for background work fails no request.
     assert not [line for line in shop.log() if re.search(r"\b(WARN|ERROR)\b", line)]
+
+
+@step("alarms watch the function that takes the orders")
+def alarms() -> None:
+    api = [{"Name": "FunctionName", "Value": shop.resources()["Api"]}]
+    [topic] = aws.client("sns").list_topics()["Topics"]
+    found = aws.client("cloudwatch").describe_alarms()["MetricAlarms"]
+    actions = {alarm["MetricName"]: alarm["AlarmActions"] for alarm in found if alarm.get("Dimensions") == api}
+    assert actions == {"Url5xxCount": [topic["TopicArn"]], "Throttles": [topic["TopicArn"]]}, found
 
 
 @step("a deployment that cannot subscribe says why, and is rolled back")

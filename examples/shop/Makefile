@@ -1,0 +1,5 @@
+# For `sam build`. All functions share the folder dist, so the target of one function builds it.
+.PHONY: build-Setup
+build-Setup:
+	npm run --silent build
+	cp -R dist/. "$${ARTIFACTS_DIR:?run sam build instead of make}"
