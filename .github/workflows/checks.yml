@@ -23,21 +23,15 @@ jobs:
         with:
           node-version: 20
       - uses: mamba-org/setup-micromamba@v2
-      - uses: Swatinem/rust-cache@v2
-      - run: .ci/run
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v6
+      # A newer compiler may have new warnings, which fail the checks, and another format of rustdoc's JSON. The nightly
+      # workflow tries the newest one.
       - name: Select the rust-version of Cargo.toml
         run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal
+          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
           echo "RUSTUP_TOOLCHAIN=$version" >>"$GITHUB_ENV"
       - uses: Swatinem/rust-cache@v2
-      - run: cargo check --locked --all-targets
+      - run: .ci/run
 
   dependencies:
     runs-on: ubuntu-24.04

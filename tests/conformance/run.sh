@@ -3,9 +3,10 @@
 #
 #   tests/conformance/run.sh                each kind of client, suite and deployment once
 #   tests/conformance/run.sh repetitions    the same kinds again: with the Rust SDK of S2, further emulators, URLs and response modes
-#   tests/conformance/run.sh packages       only installs Chromium, PostgreSQL and PgBouncer
+#   tests/conformance/run.sh packages       only looks for Chromium, PostgreSQL and PgBouncer
 #
-# Needs node 20 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL and PgBouncer. The last three are installed if apt-get is there.
+# Needs node 20 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL and PgBouncer. If one of the last three is missing
+# and apt-get is there, the script prints the command that installs it. It runs that command only with CI=true.
 # Also needs `minio`, or micromamba to install it. The repetitions need Python 3.13.
 # The tests install the rest below the target folder, with pinned versions.
 set -euo pipefail
@@ -32,10 +33,14 @@ repeated=(
     programs::
 )
 
-# Installs a package of Debian. Without apt-get, the test says what is missing.
+# Installs a package of Debian. Without apt-get, or outside of CI, the test that needs it fails.
 install_package() {
     local as_root=(env DEBIAN_FRONTEND=noninteractive)
     if ! command -v apt-get >/dev/null; then return; fi
+    if [ "${CI:-}" != true ]; then
+        echo "Some tests need $1. To install it, run: sudo apt-get install --no-install-recommends $1" >&2
+        return
+    fi
     if [ "$(id -u)" -ne 0 ]; then as_root=(sudo "${as_root[@]}"); fi
     local install=("${as_root[@]}" apt-get install -y --no-install-recommends "$1")
     # The package lists may be missing, or older than the packages.
