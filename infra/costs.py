@@ -438,7 +438,7 @@ def sentences():
     yield "infra/COSTS.md", f"An HTTP API adds ${money(HTTP_API_REQUESTS)} per million requests"
 
     for name, *dollars in choices():
-        yield "docs/deploy-aws.md", f"| $ a month: {name} | {' | '.join(map(money, dollars))} |"
+        yield "docs/deploy-aws.md", f"| Added $ a month: {name} | {' | '.join(map(money, dollars))} |"
     yield "infra/web-function.yaml", f"requests * {WEB_REQUESTS / MILLION:.7f} + cpu_ms / 1000 * {WEB_CPU_SECOND:.10f}"
     yield "infra/web-function.yaml", f"/ 1024000 * {WEB_GB_SECOND:.10f}"
     yield "infra/COSTS.md", f"${money(WEB_REQUESTS)} per million requests, ${WEB_CPU_SECOND:.10f} for each second"
