@@ -107,6 +107,8 @@
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod api;
 #[cfg_attr(not(clippy), doc(hidden))]
+pub mod backup;
+#[cfg_attr(not(clippy), doc(hidden))]
 pub mod commands;
 mod compat;
 #[cfg_attr(not(clippy), doc(hidden))]

@@ -1,26 +1,26 @@
 //! `leat backup`, `leat generations`, `leat restore`, and the function that makes backups.
 //!
-//! `tools/backup` does the work. This file opens the store and the backup, asks before a restore, and sets the exit
+//! `src/backup` does the work. This file opens the store and the backup, asks before a restore, and sets the exit
 //! code. It also refuses setups in which a backup would give false safety: one that lies inside the store, that a
 //! lifecycle rule would expire, or that belongs to the original of a copied store.
 
 use std::io::{self, Write};
 use std::{process::ExitCode, sync::Arc};
 
+use crate::backup::{Backup, Expired, Mode};
 use crate::commands::{Stdout, exit_code, report};
 use crate::config::Stores;
 use crate::config::stores::{self, BoxError, for_stores};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
 use crate::lambda;
 use crate::library::USAGE_TIMEOUT;
+use crate::runtime::question::confirm;
 use crate::runtime::telemetry::OutputFormat;
 use crate::service::{Options, Service};
 use crate::storage::format::backup::{GENERATIONS, OBJECTS};
 use crate::storage::key;
 use crate::storage::startup::OpenMode;
 use crate::store::{self, ListQuery, Metered, Retrying, S3Options, Store, StoreUrl};
-use crate::tools::backup::{Backup, Expired, Mode};
-use crate::tools::question::confirm;
 use crate::tools::setup;
 use crate::types::{error::ErrorWithCause, time::Clock};
 

@@ -35,6 +35,7 @@ use crate::config::{
 };
 use crate::lambda;
 use crate::library::{Leat, Process};
+use crate::runtime::progress::Progress;
 use crate::runtime::telemetry::{self, OutputFormat, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::{Options, Service};
@@ -43,7 +44,6 @@ use crate::storage::startup::{self, OpenMode};
 use crate::store::BoundedStore;
 use crate::sweeper::{self, Sweeper};
 use crate::tools::inspect::{Inspector, Listing};
-use crate::tools::progress::Progress;
 use crate::tools::recover;
 use crate::tools::setup::Setup;
 use crate::types::error::describe;

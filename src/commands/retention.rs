@@ -7,7 +7,8 @@ use std::io::Write;
 
 use crate::commands::{Stdout, open_mode, transfer::service};
 use crate::config::{Stores, stores::BoxError, tools::retention::RetentionConfig};
-use crate::tools::{question::confirm, retention::Plan};
+use crate::runtime::question::confirm;
+use crate::tools::retention::Plan;
 use crate::types::display::count;
 
 pub(super) async fn run(config: RetentionConfig, stores: &Stores) -> Result<(), BoxError> {

@@ -12,11 +12,11 @@ use crate::config::Stores;
 use crate::config::stores::{BoxError, for_stores, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};
 use crate::library::USAGE_TIMEOUT;
+use crate::runtime::progress::Progress;
 use crate::serve;
 use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::Retrying;
-use crate::tools::progress::Progress;
 use crate::tools::transfer::{export::Export, import, output::Output};
 use crate::types::time::Clock;
 

@@ -3,9 +3,9 @@
 //! They were public in a release, so they must keep their signatures and results. `just public-api` checks the signatures.
 
 use crate::config::{Config, Invocation, UsageError};
+use crate::runtime::progress::Progress;
 use crate::storage::format::{journal::Portion, manifest::Manifest};
 use crate::tools::inspect::{Inspector, Listing, Report, Result, Verification};
-use crate::tools::progress::Progress;
 use crate::types::name::{ContainerName, StreamName};
 
 impl Config {

@@ -18,7 +18,7 @@ mod service_parts;
 pub(crate) mod root {
     pub use crate::config::root_token;
     pub use crate::runtime::{memory, telemetry};
-    pub use crate::tools::{backup, inspect, recover, repair, setup};
+    pub use crate::tools::{inspect, recover, repair, setup};
 }
 
 /// Former items of `service::durable`.

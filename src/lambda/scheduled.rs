@@ -8,10 +8,10 @@ use lambda_runtime::{self, Diagnostic, LambdaEvent, service_fn};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::backup::Summary;
 use crate::lambda::{EmbeddedMetrics, Error, MARGIN_PART, TIME_MAX, runtime::diagnostic};
 use crate::store::Source;
 use crate::sweeper::{Report, Sweeper};
-use crate::tools::backup::Summary;
 use crate::types::error::describe;
 use crate::types::time::{Clock, Deadline};
 

@@ -1,4 +1,4 @@
-//! Services of the process: memory budget, timeouts, freezes, long computations, telemetry.
+//! Services of the process: memory budget, timeouts, freezes, long computations, telemetry, the terminal.
 //!
 //! Nothing here knows about streams. These modules keep a process working when clients send more than fits into memory,
 //! when a computation would block other requests, or when Lambda freezes it between two steps.
@@ -8,6 +8,8 @@ pub(crate) mod cpu;
 pub(crate) mod crypto;
 pub(crate) mod freeze;
 pub mod memory;
+pub(crate) mod progress;
+pub(crate) mod question;
 pub(crate) mod request_memory;
 pub(crate) mod reserve;
 pub mod telemetry;

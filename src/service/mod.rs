@@ -8,6 +8,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `walk` | visits all streams of a store, for backups and tools |
 //! | `subscriptions`, `details`, `restore`, `transfer` | deliveries; descriptions of streams; backups; export and import |
 //! | `events` | appends on a condition, reads by query, saved states, erasures |
 //! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
@@ -30,6 +31,7 @@ pub mod s2;
 pub mod subscriptions;
 mod transfer;
 pub mod usage;
+pub(crate) mod walk;
 
 use std::{sync::Arc, time::Duration};
 

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::config::RecoverConfig;
+use crate::runtime::progress::Progress;
+use crate::runtime::question::confirm;
+use crate::service::walk::{self, STREAMS_AT_ONCE};
 use crate::storage;
 use crate::storage::key::MANIFESTS;
 use crate::storage::placement::{Lost, Placement, is_damaged_pointer};
 use crate::store::{Error, Store};
-use crate::tools::progress::Progress;
-use crate::tools::question::confirm;
-use crate::tools::walk::{self, STREAMS_AT_ONCE};
 
 const QUESTION: &str =
     "Newer records are lost for good after this, even if the express store comes back. Continue?";

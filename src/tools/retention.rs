@@ -8,11 +8,11 @@ use std::{error::Error, fmt};
 
 use futures::TryStreamExt;
 
+use crate::runtime::progress::Progress;
+use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::service::{Denial, DurableResult, Service, ServiceError, ServiceResult};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::Subscription;
-use crate::tools::progress::Progress;
-use crate::tools::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::types::config::{BasinConfigPatch, Patch, RetentionPolicy, StreamConfigPatch};
 use crate::types::display::{count, duration};
 use crate::types::{

@@ -398,7 +398,7 @@
   invariant: I-23
   description: Pruning removes the objects of an unfinished generation.
   edits:
-    - file: src/tools/backup/prune.rs
+    - file: src/backup/prune.rs
       old: Some(*run) != own
       new: 'true'
 
@@ -495,7 +495,7 @@
   description: A backup gives up a stream whose lost manifest the sweeper or a repair has replaced by a tombstone.
   test: &damage simulation::seeds_pass_with::damage
   edits:
-    - file: src/tools/backup/copier.rs
+    - file: src/backup/copier.rs
       old: now.doc.header.was_lost_since(header)
       new: now.doc.header.is_live() && now.doc.header.was_lost_since(header)
 
@@ -504,7 +504,7 @@
   description: A backup gives up a stream with a lost manifest once an append has created it again.
   test: *damage
   edits:
-    - file: src/tools/backup/copier.rs
+    - file: src/backup/copier.rs
       old: now.doc.header.incarnation != header.incarnation
       new: now.doc.header.incarnation != header.incarnation && if now.doc.header.is_live() { return true } else { true }
 
@@ -513,7 +513,7 @@
   description: A run names a loss, but does not keep the generation that has the records.
   test: *damage
   edits:
-    - file: src/tools/backup/run.rs
+    - file: src/backup/run.rs
       old: kept.contains(&generation)
       new: 'true'
 
@@ -522,7 +522,7 @@
   description: Pruning removes a generation without reading the one that takes its place.
   test: *damage
   edits:
-    - file: src/tools/backup/prune.rs
+    - file: src/backup/prune.rs
       old: check_successors(archive, all, &old).await?
       new: ()
 
@@ -531,7 +531,7 @@
   description: A restore leaves the lost stream in the journal of a running server.
   test: *damage
   edits:
-    - file: src/tools/backup/takeover.rs
+    - file: src/backup/takeover.rs
       old: '!may_be_lost'
       new: 'true'
 
@@ -582,10 +582,10 @@
   # Seeds seldom have this loss, a restore and an append of a running server in a row.
   test: restores_after_loss::a_restore_refuses_a_basin_that_has_lost_only_its_record
   edits:
-    - file: src/tools/backup/takeover.rs
+    - file: src/backup/takeover.rs
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
       new: 'false'
-    - file: src/tools/backup/takeover.rs
+    - file: src/backup/takeover.rs
       old: owned.contains(&former.container)
       new: 'true'
 
@@ -874,7 +874,7 @@
   description: A restore brings erased records back.
   test: *erasure
   edits:
-    - file: src/tools/backup/restorer.rs
+    - file: src/backup/restorer.rs
       old: '!self.undoes_erasures'
       new: 'false'
 
@@ -938,7 +938,7 @@
   description: A generation uses a pack that has erased records in a replaced row.
   test: *erasure
   edits:
-    - file: src/tools/backup/table.rs
+    - file: src/backup/table.rs
       old: 'self.erased.contains(row)'
       new: 'false'
 
@@ -947,10 +947,10 @@
   description: A generation uses a pack with erased copies if their feed was removed before the erasure.
   test: &erasure-and-tools simulation::seeds_pass_with::erasure_and_tools
   edits:
-    - file: src/tools/backup/erased_rows.rs
+    - file: src/backup/erased_rows.rs
       old: 'names.contains(name.as_str()) || has_copies()'
       new: 'names.contains(name.as_str())'
-    - file: src/tools/backup/erasures.rs
+    - file: src/backup/erasures.rs
       old: 'unclean.map(|(_, erasure)| erasure.own().identity().name.to_string()).collect()'
       new: 'unclean.flat_map(|(_, erasure)| &erasure.parts).map(|part| part.identity().name.to_string()).collect()'
 
@@ -1525,7 +1525,7 @@
   description: An earlier release can restore a subscription of timers.
   test: *subscriptions
   edits:
-    - file: src/tools/backup/run.rs
+    - file: src/backup/run.rs
       old: 'doc.encode_saved()'
       new: 'doc.encode()'
 

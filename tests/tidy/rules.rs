@@ -13,18 +13,11 @@ const LAYERS: &[&[&str]] = &[
     &["main", "lib"],
     &["compat"],
     &["commands"],
-    &["library", "tools", "tools::repair", "tools::transfer"],
-    &[
-        "serve",
-        "lambda",
-        "tools::setup",
-        "tools::inspect",
-        "tools::recover",
-    ],
+    &["library"],
+    &["serve", "lambda", "tools"],
     &["config"],
-    &["tools::backup"],
     &["api"],
-    &["sweeper", "tools::walk"],
+    &["sweeper", "backup"],
     &["service"],
     &[
         "service::subscriptions",
@@ -45,7 +38,7 @@ const LAYERS: &[&[&str]] = &[
     &["engine"],
     &["storage"],
     &["store"],
-    &["runtime", "tools::progress", "tools::question"],
+    &["runtime"],
     &["types"],
 ];
 
@@ -485,11 +478,6 @@ pub fn check_cycles(sources: &[Source]) -> Vec<String> {
             else {
                 // A parent and its child may import each other.
                 continue;
-            };
-            // The parts of a top-level module may be in different layers, with another module between them.
-            let (from, to) = match (common, layer(&source.module), layer(&target.module)) {
-                (0, Some((_, from)), Some((_, to))) => (from, to),
-                _ => (from.as_str(), to.as_str()),
             };
             let place = format!("{}:{}", source.path, named.line);
             let folder = source.module[..common].join("::");

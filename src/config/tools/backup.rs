@@ -8,11 +8,11 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use clap::Args;
 
+use crate::backup::{Copies, Expired, Mode, Schedule, Selection};
 use crate::config::args::{CommonArgs, ReportArgs};
 use crate::config::{check::Checker, tools::Tool};
 use crate::runtime::telemetry::OutputFormat;
 use crate::store::StoreUrl;
-use crate::tools::backup::{Copies, Expired, Mode, Schedule, Selection};
 use crate::types::{name::ContainerName, time::rfc3339_ms};
 
 pub(super) const BACKUP_EXAMPLES: &str = "\

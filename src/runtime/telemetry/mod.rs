@@ -126,7 +126,6 @@ const LOGS_REQUESTS: &str = "lambda_runtime";
 /// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
 const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::api::s2::error", "leat::api::v1::error"),
-    ("leat::backup", "leat::tools::backup"),
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),
@@ -135,8 +134,6 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::freeze", "leat::runtime::freeze"),
     ("leat::inspect", "leat::tools::inspect"),
     ("leat::memory", "leat::runtime::memory"),
-    ("leat::progress", "leat::tools::progress"),
-    ("leat::question", "leat::tools::question"),
     ("leat::recover", "leat::tools::recover"),
     ("leat::repair", "leat::tools::repair"),
     ("leat::root_token", "leat::config::root_token"),
@@ -144,8 +141,8 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::stores", "leat::config::stores"),
     ("leat::telemetry", "leat::runtime::telemetry"),
     ("leat::timeout", "leat::runtime::timeout"),
+    ("leat::tools::backup", "leat::backup"),
     ("leat::transfer", "leat::tools::transfer"),
-    ("leat::walk", "leat::tools::walk"),
 ];
 
 /// Whether `filter` is a valid value of `--log`.
@@ -335,10 +332,10 @@ mod tests {
         };
         for filter in [
             "leat::backup=info",
-            "leat::backup::run=info",
+            "leat::tools::backup::run=info",
             "leat::tools::backup=info",
         ] {
-            assert!(logs(filter, "leat::tools::backup::run"), "{filter}");
+            assert!(logs(filter, "leat::backup::run"), "{filter}");
             assert!(!logs(filter, "leat::tools::repair"), "{filter}");
         }
         assert!(logs("leat::store=info", "leat::config::stores"));

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::config::{stores::BoxError, tools::events::EraseArgs};
+use crate::runtime::question::confirm;
 use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
-use crate::tools::question::confirm;
 use crate::types::display::count;
 
 /// The response to an erasure or its dry run. It has types and tags only in a dry run whose token may read.

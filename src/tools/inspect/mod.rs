@@ -27,6 +27,8 @@ pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
 use crate::engine::{self, Engine, JournalSummary};
+use crate::runtime::progress::Progress;
+use crate::service::walk::{self, CatalogItem, Container, Names};
 use crate::storage;
 use crate::storage::cas::header::State;
 use crate::storage::format::state::StateKeys;
@@ -36,8 +38,6 @@ use crate::store::list_all;
 use crate::tools::inspect::erasure_list::ErasureListReport;
 use crate::tools::inspect::erasures::ErasuresReport;
 use crate::tools::inspect::show::{IndexReport, Settings};
-use crate::tools::progress::Progress;
-use crate::tools::walk::{self, CatalogItem, Container, Names};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::time::{Clock, rfc3339};
 

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use futures::TryStreamExt;
 
+use crate::service::walk::{self, Container};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::damaged::salvage;
@@ -18,7 +19,6 @@ use crate::store::{Object, Store, list_all};
 use crate::tools::repair::erasures::warn_of_revival;
 use crate::tools::repair::feed::header_with_feed;
 use crate::tools::repair::work::{Error, Result, Work};
-use crate::tools::walk::{self, Container};
 use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, StreamHash};

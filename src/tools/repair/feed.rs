@@ -10,6 +10,7 @@ use futures::TryStreamExt;
 
 use crate::engine::Engine;
 use crate::service::feed::Predecessor;
+use crate::service::walk::{self, CatalogItem, Container, Names};
 use crate::service::{DurableError, Options, Service};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
@@ -20,7 +21,6 @@ use crate::storage::format::{feed_position::show_again, identity::Identity, mani
 use crate::storage::{damaged::salvage, format::salvage::SalvageOutcome, subscriptions};
 use crate::tools::inspect;
 use crate::tools::repair::work::{Error, Result, Work};
-use crate::tools::walk::{self, CatalogItem, Container, Names};
 use crate::types::feed::{EventKind, FeedConfig, FeedEvent, FeedState};
 use crate::types::name::ContainerName;
 use crate::types::{error::describe, limits::BATCH_METERED_BYTES_MAX, record::ReadLimits};

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures::{TryStreamExt, future::ready};
 
 use crate::engine::StreamIndex;
+use crate::service::walk;
 use crate::storage::cas::{
     commit::check_writer,
     header::{Document, State},
@@ -44,7 +45,6 @@ use crate::tools::repair::{
     loose::LooseChunks,
     writer::Writer,
 };
-use crate::tools::walk;
 use crate::types::durable::{ContentType, Lifetime};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;

@@ -39,11 +39,11 @@ use tokio::sync::Semaphore;
 pub(crate) use renewal::Renewal;
 
 use crate::engine::{self, Engine};
+use crate::runtime::progress::Progress;
 use crate::service::{self, Service};
 use crate::storage::placement::Placement;
 use crate::store::Store;
 use crate::tools::inspect::{self, Damage, Finding, Problem};
-use crate::tools::progress::Progress;
 use crate::tools::repair::journal::Journals;
 use crate::tools::repair::work::{Effect, Error, Work};
 use crate::types::name::{ContainerName, StreamName};

@@ -7,9 +7,9 @@
 use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::{self, EarlierMarks, Engine, States};
+use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names};
 use crate::storage::format::{feed_position::after_loss, manifest::Manifest};
 use crate::tools::inspect::Result;
-use crate::tools::walk::{self, CatalogItem, Container, FoundStream, Names};
 use crate::types::name::{ContainerName, StreamName};
 
 /// Streams that are changed at the same time.

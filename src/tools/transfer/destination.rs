@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 
 use crate::config::tools::transfer::ImportConfig;
 use crate::engine::{ManifestVersion, Stream};
+use crate::service::walk::Container;
 use crate::service::{EmptyStream, Service, durable};
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
 use crate::tools::transfer::input::Entry;
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
 use crate::tools::transfer::{BoxError, Failure, explain};
-use crate::tools::walk::Container;
 use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer, Timestamping};
 use crate::types::{
     durable::ContentType, encryption::Cipher, error::describe, name::ContainerName,

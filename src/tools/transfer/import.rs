@@ -22,8 +22,9 @@ use parking_lot::Mutex;
 
 use crate::config::tools::transfer::ImportConfig;
 use crate::engine::{ManifestVersion, Stream};
+use crate::runtime::progress::Progress;
+use crate::service::walk::Container;
 use crate::service::{DurableError, Service, s2::StreamRef};
-use crate::tools::progress::Progress;
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
 use crate::tools::transfer::repeat::{has_erased_mark, has_other_time, is_erased, is_same};
@@ -32,7 +33,6 @@ use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline, TimestampSource};
 use crate::tools::transfer::versions::lines_without_version;
 use crate::tools::transfer::{BoxError, Failure, at_line, explain};
-use crate::tools::walk::Container;
 use crate::types::config::TimestampingMode;
 use crate::types::display::{count, printable};
 use crate::types::durable::StateTag;

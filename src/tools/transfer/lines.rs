@@ -6,9 +6,9 @@
 use std::{fmt, io::Write};
 
 use crate::config::tools::transfer::ExportConfig;
+use crate::runtime::progress::Progress;
 use crate::service::ServiceError;
 use crate::storage::format::manifest::Manifest;
-use crate::tools::progress::Progress;
 use crate::tools::transfer::{BoxError, explain, line, sorter::Sorter};
 use crate::types::display::printable;
 use crate::types::due;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::engine::Engine;
+use crate::service::walk::{self, Container};
 use crate::storage::cas::{document::load, header::Document};
 use crate::storage::feed_role::FeedLink;
 use crate::storage::feed_role::is_parked;
@@ -18,7 +19,6 @@ use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::{Error, key};
 use crate::store::{Store, list_all};
 use crate::tools::inspect::verify::finding::Damage;
-use crate::tools::walk::{self, Container};
 use crate::types::feed::{FeedEvent, FeedState};
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::{error::describe, id::Incarnation, name::StreamName, record::ReadLimits};

@@ -13,12 +13,12 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::service::walk::STREAMS_AT_ONCE;
 use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
 use crate::storage::{Error, format::manifest::Attachment, key};
 use crate::store::Store;
 use crate::tools::inspect::verify::Keys;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
-use crate::tools::walk::STREAMS_AT_ONCE;
 use crate::types::{error::describe, id::Incarnation};
 
 /// Caches the check of each journal, so that all streams attached to it share one check.

@@ -32,12 +32,12 @@ pub(crate) use finding::{Damage, Finding};
 pub use finding::{Problem, Verification};
 
 use crate::engine::Engine;
+use crate::runtime::progress::Progress;
+use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::storage::{self, cas::header::State, format::usage::UsageStream, key};
 use crate::store::Store;
 use crate::tools::inspect::verify::{feed::FeedCheck, journals::Journals, stream::StreamCheck};
 use crate::tools::inspect::{Error, Inspector, Result};
-use crate::tools::progress::Progress;
-use crate::tools::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::types::error::describe;
 use crate::types::name::{ContainerName, StreamName};
 

@@ -9,13 +9,13 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 
 use crate::engine::{Error, ManifestVersion, Result, SegmentFault, StreamIndex};
+use crate::service::walk::{self, FoundStream};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry};
 use crate::storage::{self, cas::document::load, lost_stream::LostStream, placement::is_lost};
 use crate::tools::inspect::verify::finding::{Damage, Verification};
 use crate::tools::inspect::verify::objects::{ObjectCheck, READ_BYTES_MAX};
 use crate::tools::inspect::verify::{CheckContext, feed::FeedCheck, unlisted::is_unlisted};
-use crate::tools::walk::{self, FoundStream};
 use crate::types::{error::describe, name::ContainerName};
 
 /// Versions that are tried while a sweeper replaces objects.

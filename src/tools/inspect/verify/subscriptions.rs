@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use crate::engine::Engine;
+use crate::service::walk::{self, Container};
 use crate::storage::Error;
 use crate::storage::format::subscription::Subscription;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
-use crate::tools::walk::{self, Container};
 use crate::types::name::StreamName;
 
 /// Checks the subscriptions of a container that follow the streams which `is_checked` selects.

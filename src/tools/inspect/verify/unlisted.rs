@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, HashSet};
 
 use futures::{StreamExt, TryStreamExt, future::ready};
 
+use crate::service::walk::{self, Container, STREAMS_AT_ONCE};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::{Error, cas::document::load, key, placement::is_lost};
 use crate::store::{Store, list_all};
 use crate::tools::inspect::verify::Keys;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
-use crate::tools::walk::{self, Container, STREAMS_AT_ONCE};
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, StreamHash};
 

@@ -9,18 +9,16 @@
 //! since every deleted stream would return otherwise. Access tokens are restored only before the first basin or bucket
 //! exists, since a revocation leaves no trace. See `docs/design/backup.md`.
 
+use crate::backup::marker::Marker;
+use crate::backup::restorer::{Expired, Restorer};
+use crate::backup::save::{load_record, source_id};
+use crate::backup::table::{load_row, load_section, section_of};
+use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
+use crate::runtime::progress::Progress;
 use crate::service::Service;
+use crate::service::walk::Container;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
 use crate::storage::key;
-use crate::tools::backup::marker::Marker;
-use crate::tools::backup::restorer::{Expired, Restorer};
-use crate::tools::backup::save::{load_record, source_id};
-use crate::tools::backup::table::{load_row, load_section, section_of};
-use crate::tools::backup::{
-    Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass,
-};
-use crate::tools::progress::Progress;
-use crate::tools::walk::Container;
 use crate::types::{error::describe, time::rfc3339};
 
 /// A restore that is ready to run. It never changes what exists, so it can be repeated.

@@ -16,16 +16,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
 
+use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
+use crate::backup::loss::{StreamState, flatten};
+use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
 use crate::engine::{Engine, ManifestVersion};
+use crate::runtime::progress::Progress;
+use crate::service::walk::{self, FoundStream};
 use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
 use crate::storage::{self, lost_stream::LostStream};
-use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
-use crate::tools::backup::loss::{StreamState, flatten};
-use crate::tools::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
-use crate::tools::progress::Progress;
-use crate::tools::walk::{self, FoundStream};
 use crate::types::{durable::Unusable, id::ObjectId};
 
 /// How many versions of a stream are tried if the sweeper keeps replacing their chunks.

@@ -13,12 +13,12 @@ use std::{ops::Bound, time::Duration};
 
 use futures::future::try_join_all;
 
+use crate::backup::{Error, Result, archive::Archive, erased_rows::ErasedRows};
+use crate::service::walk::Container;
 use crate::storage::format::backup::{Generation, PackRef, Row, Section};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, cas::document::Versioned};
 use crate::store::ETag;
-use crate::tools::backup::{Error, Result, archive::Archive, erased_rows::ErasedRows};
-use crate::tools::walk::Container;
 use crate::types::name::ContainerName;
 use crate::types::{error::describe, time::Deadline};
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use futures::{StreamExt, stream};
 
+use crate::backup::archive::{Archive, CHUNKS_AT_ONCE};
+use crate::backup::{Error, Generations, Result, Verified};
+use crate::runtime::progress::Progress;
 use crate::storage::format::backup::{self, Generation, PackRef, Subject, parse_object_key};
-use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE};
-use crate::tools::backup::{Error, Generations, Result, Verified};
-use crate::tools::progress::Progress;
 use crate::types::{error::describe, id::ObjectId, time::rfc3339};
 
 pub(super) async fn list(archive: &Archive) -> Result<Generations> {

@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Mutex, OnceCell};
 
+use crate::backup::{Error, Mode, Result, job::Job};
 use crate::engine::Engine;
+use crate::service::walk::{self, Container};
 use crate::storage::format::identity::Identity;
 use crate::storage::format::journal::{Content, Entry};
 use crate::storage::format::manifest::{LogState, Manifest};
@@ -25,8 +27,6 @@ use crate::storage::{
     damaged::set_aside, lost_stream::LostStream, unusable_manifest::UnusableManifest,
 };
 use crate::store::{Store, list_all};
-use crate::tools::backup::{Error, Mode, Result, job::Job};
-use crate::tools::walk::{self, Container};
 use crate::types::id::{Incarnation, StreamHash};
 
 /// For each stream in a journal, the entry with its newest records.

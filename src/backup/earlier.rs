@@ -3,8 +3,8 @@
 //! Usually a run compares with its parent alone. It also compares with generations that have records which the parent lacks, or that
 //! were made at the same time as the parent and so may have such records. If a generation cannot be read, its predecessors take its place.
 
+use crate::backup::{Result, archive::Archive, table::TableReader};
 use crate::storage::format::backup::{Generation, Row, Section};
-use crate::tools::backup::{Result, archive::Archive, table::TableReader};
 
 pub(super) struct EarlierRow {
     pub(super) row: Row,

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 
+use crate::backup::Result;
 use crate::engine::{Engine, FoundByHash, ManifestVersion};
+use crate::service::walk::{self, STREAMS_AT_ONCE};
 use crate::storage::feed_role::FeedRef;
 use crate::storage::format::feed_backlog::{MarkedStream, SavedBacklog};
 use crate::storage::format::feed_marker::MarkerSubject;
 use crate::storage::format::feed_position::is_deleted;
-use crate::tools::backup::Result;
-use crate::tools::walk::{self, STREAMS_AT_ONCE};
 use crate::types::id::StreamHash;
 
 /// The size at which a backlog accepts only deleted streams. The records of live streams are in the backup anyway.

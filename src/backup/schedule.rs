@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::service::Service;
-use crate::storage::format::backup::{Generation, PRUNED};
-use crate::tools::backup::{
+use crate::backup::{
     Backup, Copies, Error, Mode, Result, Summary, report::DAMAGE_ADVICE, save::Series,
 };
+use crate::service::Service;
+use crate::storage::format::backup::{Generation, PRUNED};
 use crate::types::error::describe;
 use crate::types::time::{Deadline, rfc3339};
 

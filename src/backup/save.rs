@@ -10,15 +10,15 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::engine::Engine;
-use crate::storage::format::backup::{self, CLOCK_ERROR_MS_MAX, Generation, Subject};
-use crate::storage::{cas::document::Versioned, format::store_record::StoreRecord, key};
-use crate::tools::backup::table::{TableReader, TableWriter};
-use crate::tools::backup::{
+use crate::backup::table::{TableReader, TableWriter};
+use crate::backup::{
     Backup, Error, Findings, Result, Saved, copier::Copier, earlier::EarlierGenerations, run::Run,
 };
-use crate::tools::progress::Progress;
-use crate::tools::walk::Container;
+use crate::engine::Engine;
+use crate::runtime::progress::Progress;
+use crate::service::walk::Container;
+use crate::storage::format::backup::{self, CLOCK_ERROR_MS_MAX, Generation, Subject};
+use crate::storage::{cas::document::Versioned, format::store_record::StoreRecord, key};
 use crate::types::{id::ObjectId, name::ContainerName, time::rfc3339};
 
 /// What a run copies.

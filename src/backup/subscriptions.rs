@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::backup::archive::missing;
+use crate::backup::restorer::Restorer;
+use crate::backup::table::load_row;
+use crate::backup::{Error, Mode, Restored, Result};
 use crate::service::subscriptions::Error as SubscriptionError;
 use crate::storage::format::backup::{Row, Subject};
 use crate::storage::format::{manifest::Manifest, subscription::Subscription};
 use crate::storage::subscriptions::{entries, load_listed};
-use crate::tools::backup::archive::missing;
-use crate::tools::backup::restorer::Restorer;
-use crate::tools::backup::table::load_row;
-use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::types::id::Incarnation;
 use crate::types::name::{ContainerName, StreamName};
 

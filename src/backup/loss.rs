@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
+use crate::backup::erasures::erased_positions;
+use crate::backup::table::manifest_in;
+use crate::backup::{Result, archive::Archive};
 use crate::storage::format::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
@@ -24,9 +27,6 @@ use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::format::{backup::Row, manifest::Manifest};
 use crate::storage::index_page::IndexWalk;
 use crate::store::Store;
-use crate::tools::backup::erasures::erased_positions;
-use crate::tools::backup::table::manifest_in;
-use crate::tools::backup::{Result, archive::Archive};
 use crate::types::{id::ObjectId, record::SequencedRecord};
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]

@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
+use crate::backup::archive::{Archive, CHUNKS_AT_ONCE};
+use crate::backup::{Error, Mode, Pruned, Result, verify::Check};
+use crate::runtime::progress::Progress;
+use crate::service::walk;
 use crate::storage::format::backup::{self, Generation, OBJECTS, object_key, parse_object_key};
-use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE};
-use crate::tools::backup::{Error, Mode, Pruned, Result, verify::Check};
-use crate::tools::progress::Progress;
-use crate::tools::walk;
 use crate::types::{error::describe, id::ObjectId, time::rfc3339};
 
 /// The stored objects by run and id. The value is the object's size, or `None` once it is marked as used.

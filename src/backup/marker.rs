@@ -4,12 +4,12 @@
 //! a backup of the half-restored store. The marker also keeps erasures from beginning, since they would miss records
 //! that are not back yet. It expires after a day, so a long restore renews it.
 
+use crate::backup::{Result, Selection};
 use crate::engine::Engine;
 use crate::service::Service;
+use crate::service::walk::Container;
 use crate::storage::format::backup::{Generation, RestoreMarker};
 use crate::storage::key;
-use crate::tools::backup::{Result, Selection};
-use crate::tools::walk::Container;
 
 /// Age at which a long restore writes its marker again.
 const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;

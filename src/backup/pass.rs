@@ -13,20 +13,20 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
+use crate::backup::erasures::{Erasures, begun_since};
+use crate::backup::feed::{SavedFeed, shown_by_feed};
+use crate::backup::job::{Job, Outcome};
+use crate::backup::restorer::Restorer;
+use crate::backup::subscriptions::SavedSubscriptions;
+use crate::backup::table::{container_in, manifest_in};
+use crate::backup::{Error, Mode, Restored, Result};
+use crate::service::walk::{self, Container};
 use crate::storage::cas::header::State;
 use crate::storage::feed_role::FeedCoverage;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
 use crate::storage::format::erased::Form;
 use crate::storage::format::identity::Identity;
-use crate::tools::backup::erasures::{Erasures, begun_since};
-use crate::tools::backup::feed::{SavedFeed, shown_by_feed};
-use crate::tools::backup::job::{Job, Outcome};
-use crate::tools::backup::restorer::Restorer;
-use crate::tools::backup::subscriptions::SavedSubscriptions;
-use crate::tools::backup::table::{container_in, manifest_in};
-use crate::tools::backup::{Error, Mode, Restored, Result};
-use crate::tools::walk::{self, Container};
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
 
 /// Streams that are restored at the same time.

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::backup::{Error, Result};
 use crate::runtime::cpu;
+use crate::runtime::progress::Progress;
+use crate::service::walk;
 use crate::storage;
 use crate::storage::format::backup::{self, GENERATIONS, Generation, Pack, PackRef, Row};
 use crate::storage::format::salvage::{self, Slot};
@@ -18,9 +21,6 @@ use crate::storage::format::{chunk::read_records, index::Ref};
 use crate::storage::index_page::PageError;
 use crate::storage::{cas::document::Versioned, frame::Damaged};
 use crate::store::{self, ETag, Store};
-use crate::tools::backup::{Error, Result};
-use crate::tools::progress::Progress;
-use crate::tools::walk;
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, ObjectId};
 

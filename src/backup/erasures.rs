@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::backup::{Result, archive::Archive, table::load_row};
 use crate::storage::erasures::{Listing, StoredErasure};
 use crate::storage::feed_role::parked_name;
 use crate::storage::format::backup::{Generation, Row, Subject};
@@ -18,7 +19,6 @@ use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{erasure_rule::Rule, manifest::Manifest};
 use crate::storage::key;
 use crate::store::{Store, list_all};
-use crate::tools::backup::{Result, archive::Archive, table::load_row};
 use crate::types::name::ContainerName;
 
 /// Erasures by their keys in a store.

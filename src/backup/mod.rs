@@ -61,10 +61,10 @@ pub use save::Copies;
 pub(crate) use schedule::Schedule;
 pub use selection::Selection;
 
+use crate::backup::archive::Archive;
 use crate::service::Service;
 use crate::storage::{frame::Damaged, placement, startup::PROBE_TIMEOUT};
 use crate::store::{self, ProbeError, Store, probe_with_workarounds};
-use crate::tools::backup::archive::Archive;
 use crate::types::{id::random_hex, name::ContainerName, time::Deadline};
 use crate::{engine, storage};
 

@@ -3,9 +3,9 @@
 //! A selection is a key or a key prefix among the generation's rows. It never includes a basin or bucket that was
 //! deleted during the backup run, because its rows may be incomplete.
 
+use crate::backup::{Result, archive::Archive, table::load_row};
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::Stage;
-use crate::tools::backup::{Result, archive::Archive, table::load_row};
 use crate::types::name::{ContainerName, StreamName};
 
 /// What is restored.

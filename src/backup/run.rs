@@ -14,18 +14,18 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::FuturesOrdered};
 
+use crate::backup::copier::{CopiedStream, Copier};
+use crate::backup::earlier::{EarlierGenerations, EarlierRow};
+use crate::backup::erasures::Erasures;
+use crate::backup::feed_backlog::load_backlog;
+use crate::backup::table::{self, TableWriter};
+use crate::backup::{Error, Findings, Result, archive::missing};
 use crate::engine::Engine;
+use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
 use crate::storage::format::subscription::Subscription;
 use crate::storage::{self, cas::header::Document, key, subscriptions};
 use crate::store::{Listed, list_all};
-use crate::tools::backup::copier::{CopiedStream, Copier};
-use crate::tools::backup::earlier::{EarlierGenerations, EarlierRow};
-use crate::tools::backup::erasures::Erasures;
-use crate::tools::backup::feed_backlog::load_backlog;
-use crate::tools::backup::table::{self, TableWriter};
-use crate::tools::backup::{Error, Findings, Result, archive::missing};
-use crate::tools::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{access::IssuedToken, error::describe, time::rfc3339};
 

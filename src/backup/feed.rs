@@ -8,20 +8,20 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use crate::backup::job::Job;
+use crate::backup::restorer::Restorer;
+use crate::backup::subscriptions::{FeedStart, SavedSubscriptions};
+use crate::backup::table::container_in;
+use crate::backup::{Error, Mode, Restored, Result};
 use crate::engine::{ManifestVersion, Stream};
 use crate::service::feed::{FormerFeed, Predecessor, UncollectedChanges};
+use crate::service::walk::Container;
 use crate::service::{DurableError, ServiceError};
 use crate::storage::feed_role::{Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name};
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row};
 use crate::storage::format::feed_backlog::SavedBacklog;
 use crate::storage::format::feed_position::{is_complete, with_completeness};
 use crate::storage::format::manifest::Manifest;
-use crate::tools::backup::job::Job;
-use crate::tools::backup::restorer::Restorer;
-use crate::tools::backup::subscriptions::{FeedStart, SavedSubscriptions};
-use crate::tools::backup::table::container_in;
-use crate::tools::backup::{Error, Mode, Restored, Result};
-use crate::tools::walk::Container;
 use crate::types::{feed::FeedState, name::ContainerName, record::ReadLimits};
 
 /// A manifest without the fields that track how far its feed has collected it. Those fields would make the stream's row
