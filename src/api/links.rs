@@ -15,7 +15,7 @@ use crate::api::http::link::{Claims, sign};
 use crate::api::http::{auth::bearer, body, respond::json};
 use crate::api::state::Api;
 use crate::types::access::Operation;
-use crate::types::capped::is_too_many;
+use crate::types::capped::{ParseFailure, classify_failure};
 use crate::types::config::Patch;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
@@ -68,11 +68,10 @@ pub(crate) async fn create(
         prefix,
         query,
         expires_in,
-    } = parse_json(&bytes).map_err(|error| {
-        let code = if is_too_many(&error) {
-            Code::Invalid
-        } else {
-            Code::BadJson
+    } = classify_failure(|| parse_json(&bytes)).map_err(|(failure, error)| {
+        let code = match failure {
+            ParseFailure::OverLimit => Code::Invalid,
+            ParseFailure::Malformed => Code::BadJson,
         };
         HttpError::new(code, format!("body: {error}"))
     })?;

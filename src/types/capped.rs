@@ -5,27 +5,47 @@
 //! itself, so its caller must check the count, or would drop the further elements silently.
 
 use std::collections::BTreeMap;
-use std::{fmt, marker::PhantomData};
+use std::{cell::Cell, fmt, marker::PhantomData};
 
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use crate::types::error::Invalid;
 use crate::types::limits::REQUEST_ELEMENTS_MAX;
 
-/// Start of the message for an exceeded limit. No message of the parser itself begins like this.
-const TOO_MANY: &str = "too many ";
+thread_local! {
+    /// Whether the parser that runs on this thread has met a limit. An error of serde can carry nothing but a text.
+    static IS_OVER_LIMIT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Why a request could not be parsed. The two causes have different status codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ParseFailure {
+    /// The JSON is invalid, or has the wrong form.
+    Malformed,
+    /// A list or object has more elements than its limit allows.
+    OverLimit,
+}
 
 /// The error of a parser for more than `max` of `what` in `owner`.
 pub(crate) fn too_many<E: Error>(owner: &str, max: usize, what: &str) -> E {
+    IS_OVER_LIMIT.set(true);
     E::custom(format_args!(
-        "{TOO_MANY}{what}: {owner} may have at most {max} {what}"
+        "too many {what}: {owner} may have at most {max} {what}"
     ))
 }
 
-/// Whether a parser has failed at a limit, and not at malformed JSON.
-pub(crate) fn is_too_many(Invalid(why): &Invalid) -> bool {
-    why.starts_with(TOO_MANY)
+/// Runs a parser, and adds to its error whether [`too_many`] has caused it.
+pub(crate) fn classify_failure<T, E>(
+    parse: impl FnOnce() -> Result<T, E>,
+) -> Result<T, (ParseFailure, E)> {
+    IS_OVER_LIMIT.set(false);
+    parse().map_err(|error| {
+        if IS_OVER_LIMIT.get() {
+            (ParseFailure::OverLimit, error)
+        } else {
+            (ParseFailure::Malformed, error)
+        }
+    })
 }
 
 /// A list whose elements after the first `MAX` are counted but not kept.

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::object::{Object, parse};
-use crate::types::capped::{CappedList, is_too_many};
+use crate::types::capped::{CappedList, ParseFailure, classify_failure};
 use crate::types::due::DueTime;
 use crate::types::erasure::Erase;
 use crate::types::error::Invalid;
@@ -155,8 +155,8 @@ pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, Option<Condit
 
 /// Parses the parameter `query`.
 pub(super) fn parse_query(json: &str) -> Result<Query> {
-    let given = parse_json(json.as_bytes()).map_err(|why| {
-        if is_too_many(&why) {
+    let given = classify_failure(|| parse_json(json.as_bytes())).map_err(|(failure, why)| {
+        if failure == ParseFailure::OverLimit {
             return Error::invalid(format!("query parameter `query`: {why}"));
         }
         Error::new(

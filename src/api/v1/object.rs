@@ -19,7 +19,7 @@ use serde_json::value::RawValue;
 
 use crate::api::http::{foreign_names::Advice, uri::echo};
 use crate::api::v1::error::{Code, Error, Result};
-use crate::types::capped::is_too_many;
+use crate::types::capped::{ParseFailure, classify_failure};
 use crate::types::spelling::{correction, is_one_of};
 use crate::types::text::{explain_json, without_bom};
 
@@ -80,8 +80,8 @@ pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
     let json =
         without_bom(json).map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
     let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let parsed = serde_path_to_error::deserialize(&mut deserializer);
-    let Object(value) = parsed.map_err(|error| bad_json(json, &error))?;
+    let parsed = classify_failure(|| serde_path_to_error::deserialize(&mut deserializer));
+    let Object(value) = parsed.map_err(|(failure, error)| bad_json(json, failure, &error))?;
     deserializer.end().map_err(|error| {
         let why = explain_json(json, &error);
         Error::new(Code::BadJson, format!("body: {why}"))
@@ -90,7 +90,11 @@ pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
 }
 
 /// The error for a body that cannot be parsed, with the path of the field.
-fn bad_json(json: &[u8], error: &serde_path_to_error::Error<serde_json::Error>) -> Error {
+fn bad_json(
+    json: &[u8],
+    failure: ParseFailure,
+    error: &serde_path_to_error::Error<serde_json::Error>,
+) -> Error {
     let path = error.path().to_string();
     // `?` stands for a name that could not be read.
     let path = path.trim_end_matches(['?', '.']);
@@ -100,7 +104,7 @@ fn bad_json(json: &[u8], error: &serde_path_to_error::Error<serde_json::Error>) 
     } else {
         format!("`{path}`: {why}")
     };
-    if is_too_many(&why) {
+    if failure == ParseFailure::OverLimit {
         return Error::invalid(message);
     }
     let has_wrong_value = error.inner().is_data();
