@@ -1,8 +1,11 @@
 //! Reads the messages of a Durable Stream, and waits for more.
 //!
-//! Unlike a read of the S2 API, a read never skips messages that were trimmed: it fails with [`Error::Trimmed`], because
+//! Unlike a read of the S2 API, a read does not skip messages that were trimmed: it fails with [`Error::Trimmed`], because
 //! the client may need the snapshot that replaces them. If an error occurs after some messages, the call returns those
-//! messages, and the next call meets the error. A reader of a feed collects pending changes before it reports the end.
+//! messages, and the next call meets the error.
+//!
+//! A feed has no snapshot, so a read from its start begins at the oldest event that has not expired. A read from an expired
+//! offset fails there, too. A reader of a feed collects pending changes before it reports the end.
 
 use std::time::Duration;
 
