@@ -30,7 +30,7 @@ use crate::types::{error::describe, id::Incarnation, name::ContainerName};
 const TURN: Duration = Duration::from_secs(20);
 /// Pause after the store has not answered.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-/// Longest time for which a request or a sweep waits for the queue.
+/// Longest time for which a request or a sweep waits for the queue. It leaves time for the hedged request of [`send_message`].
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Basins and buckets that are loaded at the same time.
 const LOADS_AT_ONCE: usize = 32;

@@ -28,6 +28,8 @@ pub(crate) const DEFAULT_REGION: &str = "us-east-1";
 /// Timeout of a call, including retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Shorter than the idle timeout of S3. If S3 closes a connection during a write, the outcome of the write is unknown.
+pub(super) const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The TLS stack of the whole process.
 const TLS: tls::Provider = tls::Provider::Rustls(tls::rustls_provider::CryptoMode::Ring);
 
@@ -167,9 +169,11 @@ fn http_client() -> SharedHttpClient {
 }
 
 /// Client that follows `HTTPS_PROXY` and `NO_PROXY`, like the one for objects.
-fn proxied_http_client() -> SharedHttpClient {
+pub(super) fn proxied_http_client() -> SharedHttpClient {
     aws_smithy_http_client::Builder::new().build_with_connector_fn(|settings, components| {
-        let mut connector = Connector::builder().proxy_config(ProxyConfig::from_env());
+        let mut connector = Connector::builder()
+            .proxy_config(ProxyConfig::from_env())
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT);
         connector.set_connector_settings(settings.cloned());
         connector.set_sleep_impl(components.and_then(|components| components.sleep_impl()));
         connector.tls_provider(TLS).build()

@@ -3,12 +3,15 @@
 //! The errors of the libraries quote raw XML and long chains of causes. These functions turn the common cases into
 //! advice, such as a missing permission or the right region. They only choose the text, and pass on what they do not
 //! recognise. `classify.rs` decides whether a write may have happened.
+//!
+//! The texts can name accounts, roles and keys. They are for the operator, and must not reach a client of the API.
 
 use std::error::Error;
 
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use object_store::client::{HttpError, HttpErrorKind};
 
+use crate::runtime::crypto::explain_connection_error;
 use crate::store::{Operation, Source, credentials::NoCredentials};
 use crate::types::error::root_cause;
 
@@ -40,10 +43,9 @@ pub(crate) fn explain_refusal(
         }
         (_, Some(region)) => format!("{bucket} is in the region {region}: set AWS_REGION={region}"),
         ("AccessDenied", _) => {
-            format!(
-                "access to {bucket} was denied: the credentials need the permission {}",
-                permission(operation)
-            )
+            let message =
+                xml_element(&text, "Message").map(|message| message.replace("&quot;", "\""));
+            explain_denial(bucket, message.as_deref(), permission(operation))
         }
         ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => format!(
             "{bucket} does not accept the credentials: check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the \
@@ -58,6 +60,18 @@ pub(crate) fn explain_refusal(
     }))
 }
 
+/// Explains `AccessDenied` for a request that needs `permission`. Only the store's `message` tells whether that
+/// permission is missing, or a bucket policy or KMS key is the cause.
+pub(crate) fn explain_denial(bucket: &str, message: Option<&str>, permission: &str) -> String {
+    let advice = format!("the credentials need the permission {permission}");
+    match message {
+        Some(message) => format!(
+            "access to {bucket} was denied with the reason `{message}`; if that names no other cause, {advice}"
+        ),
+        None => format!("access to {bucket} was denied: {advice}"),
+    }
+}
+
 /// Returns the reason why there was no usable response.
 pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Source {
     let mut cause = error.source();
@@ -70,7 +84,7 @@ pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Sourc
             let server = origin(&text).unwrap_or("the server");
             return Box::new(Reason(format!(
                 "cannot connect to {server} for {bucket}: {}",
-                root_cause(found)
+                explain_connection_error(found)
             )));
         }
         cause = found.source();
@@ -95,7 +109,10 @@ where
             )
         }
         (None, Some(status)) => format!("{server} answered with status {status}"),
-        (None, None) => format!("no response from {server}: {}", root_cause(error)),
+        (None, None) => format!(
+            "no response from {server}: {}",
+            explain_connection_error(error)
+        ),
     }
 }
 

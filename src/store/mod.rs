@@ -15,6 +15,7 @@
 //! | `bounded` | wrapper that limits concurrent requests |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
+//! | `encryption` | server-side encryption that writes to a bucket request |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `limiter` | fewer requests while S3 throttles |
@@ -23,6 +24,7 @@
 //! | `partition` | domains of the regions of AWS |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
+//! | `queue` | Amazon SQS |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
 //! | `renewing` | new connections and sessions after a freeze |
 //! | `response` | responses of S3 whose status does not tell the outcome |
@@ -37,6 +39,7 @@ mod classify;
 mod copied;
 mod credentials;
 mod delegate;
+mod encryption;
 mod explain;
 mod express;
 mod limiter;
@@ -68,7 +71,7 @@ pub(crate) use bounded::BoundedStore;
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use credentials::{CredentialCache, credentials_expired};
 pub(crate) use delegate::delegate;
-pub(crate) use explain::{explain_sdk_error, xml_element};
+pub(crate) use explain::{explain_denial, explain_sdk_error, xml_element};
 pub use express::WithExpress;
 pub use local::LocalStore;
 pub(crate) use local::Purpose;

@@ -3,20 +3,39 @@
 //! Subscriptions can deliver events to a queue, and functions use delayed messages to schedule deliveries. SQS can
 //! accept a part of a batch, so a failure names the first message that is not confirmed. That message and later ones
 //! may have arrived all the same, so a retry can cause duplicates.
+//!
+//! An append waits for the message that schedules its delivery, so those messages share their connections, and save a
+//! TLS handshake each. A reused connection can be dead, and the remedy is a quick duplicate. That is harmless for such a
+//! message, but not for a batch of events, which therefore gets a new connection.
+
+use std::convert::Infallible;
+use std::sync::LazyLock;
 
 use aws_sdk_sqs::error::ProvideErrorMetadata;
 use aws_sdk_sqs::types::SendMessageBatchRequestEntry;
 use aws_sdk_sqs::{Client, config};
+use aws_types::sdk_config::SharedHttpClient;
 
+use crate::runtime::freeze::RenewableClient;
 use crate::store::Source;
-use crate::store::aws::{endpoint, service_config};
+use crate::store::aws::{endpoint, proxied_http_client, service_config};
 use crate::store::explain::explain_sdk_error;
+use crate::store::renewing::SILENCE_MAX;
+use crate::types::time::Clock;
 
 /// Codes with which SQS refuses the content or size of a message. It also blames the sender for throttling and for missing
 /// permissions, which say nothing about the message.
 const INVALID_MESSAGE: [&str; 2] = ["InvalidMessageContents", "InvalidParameterValue"];
 /// The header with the trace of AWS X-Ray, which SQS hands on to the reader of a message.
 const TRACE_HEADER: &str = "x-amzn-trace-id";
+
+/// The connection pool of [`send_message`]. It is replaced after a long freeze, and when a message gets no response.
+static POOL: LazyLock<RenewableClient<SharedHttpClient, Infallible>> = LazyLock::new(|| {
+    let Ok(pool) = RenewableClient::new(Clock::system(), || {
+        Ok::<_, Infallible>(proxied_http_client())
+    });
+    pool
+});
 
 /// The URL of a queue that is given by its URL or ARN.
 pub(crate) fn queue_url(text: &str) -> Option<String> {
@@ -61,16 +80,21 @@ pub(crate) struct SendFailure {
     pub(crate) is_invalid: bool,
 }
 
-/// A short-lived client of one queue. It has its own connections, so it also works after the process was frozen.
+/// A short-lived client of one queue. It keeps the credentials that were current at its creation.
 pub(crate) struct QueueClient<'a> {
     client: Client,
     url: &'a str,
 }
 
 impl<'a> QueueClient<'a> {
+    /// Creates a client with its own connections.
     pub(crate) async fn new(url: &'a str) -> Result<Self, Source> {
+        Self::with_pool(url, &proxied_http_client()).await
+    }
+
+    async fn with_pool(url: &'a str, pool: &SharedHttpClient) -> Result<Self, Source> {
         let shared = service_config(None).await?;
-        let mut config = config::Builder::from(&shared);
+        let mut config = config::Builder::from(&shared).http_client(pool.clone());
         config.set_endpoint_url(endpoint(&shared, "sqs"));
         if let Some((region, _)) = url
             .strip_prefix("https://sqs.")
@@ -82,6 +106,14 @@ impl<'a> QueueClient<'a> {
             client: Client::from_conf(config.build()),
             url,
         })
+    }
+
+    async fn send(&self, body: &str, delay_secs: u16) -> Result<(), Source> {
+        let request = self.client.send_message().queue_url(self.url);
+        let request = request.message_body(body).delay_seconds(delay_secs.into());
+        let sent = Box::pin(request.send()).await;
+        sent.map_err(|error| explain_sdk_error("SQS", &error))?;
+        Ok(())
     }
 
     /// Sends up to ten messages with one request.
@@ -144,20 +176,23 @@ impl<'a> QueueClient<'a> {
 }
 
 /// Sends a message that the queue with this URL hands out after a delay.
+///
+/// If there is no response within [`SILENCE_MAX`], a hedged request sends the message again on a new connection. The first
+/// request continues, because SQS may only be slow. So the message can arrive twice.
 pub(crate) async fn send_message(queue: &str, body: String, delay_secs: u16) -> Result<(), Source> {
-    let request = QueueClient::new(queue)
-        .await?
-        .client
-        .send_message()
-        .queue_url(queue);
-    let sent = Box::pin(
-        request
-            .message_body(body)
-            .delay_seconds(delay_secs.into())
-            .send(),
-    )
-    .await;
-    Ok(sent
-        .map(drop)
-        .map_err(|error| explain_sdk_error("SQS", &error))?)
+    let Ok(pool) = POOL.current();
+    let client = Box::pin(QueueClient::with_pool(queue, &pool)).await?;
+    let hedged = async {
+        tokio::time::sleep(SILENCE_MAX).await;
+        // Connections usually die together.
+        POOL.discard(&pool);
+        let Ok(pool) = POOL.current();
+        let client = Box::pin(QueueClient::with_pool(queue, &pool)).await?;
+        client.send(&body, delay_secs).await
+    };
+    tokio::select! {
+        biased;
+        sent = client.send(&body, delay_secs) => sent,
+        sent = hedged => sent,
+    }
 }

@@ -19,7 +19,7 @@ use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};
 
 /// If a request ends without a response after this time, its connection counts as dead.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Pool of connections that is emptied after a freeze, and when one of them is dead.
 ///

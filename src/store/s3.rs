@@ -20,7 +20,8 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Build
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
-use crate::store::aws::{DEFAULT_REGION, endpoint};
+use crate::store::aws::{DEFAULT_REGION, POOL_IDLE_TIMEOUT, endpoint};
+use crate::store::encryption::ServerSideEncryption;
 use crate::store::partition::Partition;
 use crate::store::renewing::{Connections, Sessions};
 use crate::store::response::{RequestKind, correct};
@@ -31,8 +32,6 @@ use crate::types::time::{Clock, http_date_ms};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one attempt. Long enough to transfer the largest chunk over a slow connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Shorter than the idle timeout of S3. If S3 closes a connection during a write, the outcome of the write is unknown.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Retries of one request.
 const RETRIES_MAX: usize = 6;
 /// No retry starts later than this after the first attempt.
@@ -141,9 +140,10 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<(), Invalid> {
 }
 
 /// Creates a store for a bucket. Sends no request, so the bucket may not exist.
-pub(crate) fn s3(
+pub(super) fn s3(
     bucket: &str,
     prefix: &str,
+    encryption: Option<&ServerSideEncryption>,
     options: &S3Options,
 ) -> Result<Arc<dyn Store>, Invalid> {
     install_tls_provider();
@@ -157,7 +157,7 @@ pub(crate) fn s3(
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_timeout(REQUEST_TIMEOUT)
         .with_pool_idle_timeout(POOL_IDLE_TIMEOUT);
-    let builder = options
+    let mut builder = options
         .builder(bucket)?
         .with_credentials(Arc::new(CredentialCache::new(provider, Clock::system())))
         .with_http_connector(SharedConnector {
@@ -167,6 +167,9 @@ pub(crate) fn s3(
         // Some S3-compatible services do not support bulk deletes.
         .with_disable_bulk_delete(true)
         .with_client_options(client);
+    if let Some(encryption) = encryption {
+        builder = encryption.configure(builder);
+    }
     let clock = options.clock.clone().unwrap_or_else(Clock::system);
     build_store(builder, bucket, prefix, clock)
 }

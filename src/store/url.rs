@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr, sync::Arc};
 
+use crate::store::encryption::ServerSideEncryption;
 use crate::store::s3::{DIRECTORY_BUCKET_SUFFIX, S3Options, s3};
 use crate::store::{
     Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory, place::real_path,
@@ -18,6 +19,9 @@ const BUCKET_BYTES: std::ops::RangeInclusive<usize> = 3..=63;
 
 /// URL of a store: `s3://bucket[/prefix]`, `http://host[:port]/bucket[/prefix]` for an S3-compatible server, `file:///folder` or
 /// `memory:`.
+///
+/// The URL of a bucket can request server-side encryption with `?sse=AES256` or `?sse=aws:kms[&sse-kms-key-id=KEY]`.
+/// `Display` leaves this query out, because stores and backups recognise each other by that text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreUrl(Location);
 
@@ -29,6 +33,7 @@ enum Location {
         endpoint: Option<String>,
         bucket: String,
         prefix: String,
+        encryption: Option<ServerSideEncryption>,
     },
     File(PathBuf),
     Memory,
@@ -51,12 +56,17 @@ impl StoreUrl {
             .is_some_and(|(bucket, _)| bucket.ends_with(DIRECTORY_BUCKET_SUFFIX))
     }
 
+    /// Whether two URLs are equal, apart from the encryption that they request.
+    pub(crate) fn has_location_of(&self, other: &Self) -> bool {
+        self == other || self.to_string() == other.to_string()
+    }
+
     pub(crate) fn is_folder(&self) -> bool {
         matches!(self.0, Location::File(_))
     }
 
     /// Folder of a `file://` URL.
-    pub(super) fn folder(&self) -> Option<&Path> {
+    pub(crate) fn folder(&self) -> Option<&Path> {
         let Location::File(folder) = &self.0 else {
             return None;
         };
@@ -133,6 +143,10 @@ impl FromStr for StoreUrl {
                 )));
             }
         };
+        let (rest, encryption) = match rest.split_once('?') {
+            Some((rest, query)) => (rest, Some(query.parse()?)),
+            None => (rest, None),
+        };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if !is_bucket(bucket) {
             return Err(Invalid(format!(
@@ -155,6 +169,7 @@ impl FromStr for StoreUrl {
             endpoint,
             bucket: bucket.to_owned(),
             prefix,
+            encryption,
         }))
     }
 }
@@ -166,6 +181,7 @@ impl fmt::Display for StoreUrl {
                 endpoint,
                 bucket,
                 prefix,
+                ..
             } => {
                 let server = endpoint.as_ref().map_or("s3:/", String::as_str);
                 f.write_str(format!("{server}/{bucket}/{prefix}").trim_end_matches('/'))
@@ -186,7 +202,12 @@ pub fn open(url: &StoreUrl, options: &S3Options) -> Result<Arc<dyn Store>, Inval
     let store: Arc<dyn Store> = match &url.0 {
         Location::Memory => return Ok(memory()),
         Location::File(folder) => Arc::new(LocalStore::new(folder)),
-        Location::S3 { bucket, prefix, .. } => s3(bucket, prefix, &url.options(options))?,
+        Location::S3 {
+            bucket,
+            prefix,
+            encryption,
+            ..
+        } => s3(bucket, prefix, encryption.as_ref(), &url.options(options))?,
     };
     Ok(MaybeCopied::wrap(store, url))
 }

@@ -20,6 +20,7 @@ mod retention;
 mod serve;
 mod settings;
 mod setup;
+mod store_access;
 mod sweep_and_inspect;
 mod templates;
 mod transfer;

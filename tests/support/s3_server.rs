@@ -63,20 +63,34 @@ impl Object {
     }
 }
 
+/// Names and values of headers.
+pub type Headers = &'static [(&'static str, &'static str)];
+
 #[derive(Clone)]
 struct Server {
+    demanded: Headers,
     ignored: Ignored,
     buckets: Arc<Mutex<HashMap<String, Bucket>>>,
 }
 
 /// Starts a server on a free port of loopback. It runs until the test process ends. Returns `host:port`.
 pub fn start(ignored: Ignored) -> String {
+    start_with(ignored, &[])
+}
+
+/// Like [`start`], with a bucket policy that denies writes of objects without these headers.
+pub fn start_demanding(headers: Headers) -> String {
+    start_with(Ignored::Nothing, headers)
+}
+
+fn start_with(ignored: Ignored, demanded: Headers) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let address = listener.local_addr().expect("bound").to_string();
     listener
         .set_nonblocking(true)
         .expect("a listener can be set to non-blocking");
     let server = Server {
+        demanded,
         ignored,
         buckets: Arc::default(),
     };
@@ -132,7 +146,12 @@ async fn respond(
         return error(StatusCode::NOT_FOUND, "NoSuchBucket");
     };
     if !key.is_empty() {
+        let is_sent =
+            |(name, value): &(&str, &str)| headers.get(*name).is_some_and(|sent| sent == value);
         return match method {
+            Method::PUT if !server.demanded.iter().all(is_sent) => {
+                error(StatusCode::FORBIDDEN, "AccessDenied")
+            }
             Method::PUT => bucket.write(server.ignored, key, &headers, body),
             Method::DELETE => {
                 bucket.objects.remove(key);

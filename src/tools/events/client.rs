@@ -12,9 +12,9 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
 use crate::config::tools::events::{EventsConfig, StreamArgs, Target};
+use crate::runtime::crypto::explain_connection_error;
 use crate::storage::cas::backoff::Backoff;
 use crate::tools::events::output::note;
-use crate::types::error::root_cause;
 use crate::types::time::{Deadline, monotonic};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -204,7 +204,11 @@ impl<'a> Client<'a> {
             "no complete answer from"
         };
         Failure {
-            message: format!("{what} {}: {}", self.config.url, root_cause(error)),
+            message: format!(
+                "{what} {}: {}",
+                self.config.url,
+                explain_connection_error(error)
+            ),
             is_temporary: self.has_connected,
             is_indefinite: !error.is_connect(),
             cut_after: None,

@@ -22,7 +22,8 @@ use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
 use crate::store::{
-    DEFAULT_REGION, Source, check_endpoint, explain_sdk_error, root_element, service_config,
+    DEFAULT_REGION, Source, check_endpoint, explain_denial, explain_sdk_error, root_element,
+    service_config,
 };
 use crate::tools::setup::plan::{Encryption, Target, Versioning};
 use crate::tools::setup::rule::{Rule, unknown_element};
@@ -249,8 +250,13 @@ impl Client {
         Err(
             match (error.code().unwrap_or_default(), response.status().as_u16()) {
                 ("NotImplemented" | "MethodNotAllowed", _) | (_, 405 | 501) => Failure::Unsupported,
+                ("AccessDenied", 403) => Failure::Other(explain_denial(
+                    &format!("`{bucket}`"),
+                    error.message(),
+                    &self.target.permission(action),
+                )),
                 // The response to a HEAD request has no error code.
-                ("AccessDenied" | "", 403) => Failure::Other(format!(
+                ("", 403) => Failure::Other(format!(
                     "access denied: this step needs valid credentials with the permission {}",
                     self.target.permission(action)
                 )),

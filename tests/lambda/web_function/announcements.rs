@@ -11,9 +11,11 @@ use tokio::net::TcpListener;
 use super::{BASIN, Bucket, Environment, one_record};
 use crate::support::client::{WITHIN, eventually};
 use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
+use crate::support::relay::Relay;
 
-/// A stand-in for SQS behind a proxy that injects faults.
+/// A stand-in for SQS behind a proxy that injects faults into requests, and a relay that breaks connections.
 struct Queue {
+    relay: Relay,
     proxy: FaultProxy,
     messages: Arc<Mutex<Vec<Value>>>,
 }
@@ -32,7 +34,12 @@ impl Queue {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = FaultProxy::before(&listener.local_addr().unwrap().to_string()).await;
         tokio::spawn(async move { axum::serve(listener, app).await });
-        Self { proxy, messages }
+        let relay = Relay::before(&proxy.address);
+        Self {
+            relay,
+            proxy,
+            messages,
+        }
     }
 
     /// Removes the messages, and returns their delays in seconds.
@@ -55,7 +62,7 @@ impl Queue {
 /// An environment in which a subscription follows the stream `s`, and the empty queue.
 async fn subscribed(bucket: &Bucket) -> (Environment, Queue) {
     let queue = Queue::start().await;
-    let endpoint = format!("http://{}", queue.proxy.address);
+    let endpoint = queue.relay.url.clone();
     let receiver = format!("{endpoint}/1/mail");
     let variables = [
         ("AWS_ENDPOINT_URL_SQS", endpoint.as_str()),
@@ -116,6 +123,31 @@ async fn a_failed_message_is_logged_and_the_next_append_sends_another_one() {
     environment.has_logged("the next sweep tries again").await;
     environment.client.append_bodies("s", &["y"]).await;
     assert_eq!(queue.take_delays(), [0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_reuses_the_connection_of_the_previous_one() {
+    let bucket = Bucket::new().await;
+    let (environment, queue) = subscribed(&bucket).await;
+    // A new connection would reach this other queue.
+    let other = Queue::start().await;
+    queue.relay.turn_to(&other.proxy.address);
+    environment.client.append_bodies("s", &["x"]).await;
+    eventually("a message arrives", async || queue.take_delays() == [0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_survives_a_connection_that_is_closed_or_hangs() {
+    for break_connections in [Relay::cut, Relay::swallow] {
+        let bucket = Bucket::new().await;
+        let (environment, queue) = subscribed(&bucket).await;
+        break_connections(&queue.relay);
+        environment.client.append_bodies("s", &["x"]).await;
+        eventually("a message arrives", async || {
+            queue.take_delays().contains(&0)
+        })
+        .await;
+    }
 }
 
 /// Sends an append, and disconnects while its commit waits in the proxy.
