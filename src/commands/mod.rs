@@ -55,7 +55,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 /// Runs the command that the arguments and variables of this process select.
 #[must_use]
 pub fn main() -> ExitCode {
-    if let Err(why) = environment::trim_line_ends() {
+    if let Err(why) = environment::clean() {
         return usage(&UsageError::Values(vec![why]));
     }
     let config = match Invocation::from_process() {

@@ -116,7 +116,7 @@ pub(crate) struct CommonArgs {
 
     /// Faster store that takes the appends to streams of class express, before they move to the main store. Name a directory
     /// bucket of S3 Express One Zone, such as s3://NAME--x-s3/prefix. The value none refuses streams of this class
-    /// [default: the main store, where express streams are no faster than others]
+    /// [default: the main store, where express streams differ only by their shorter flush interval]
     #[arg(long, env = "LEAT_EXPRESS_STORE", value_name = "URL")]
     #[arg(help_heading = "Store", display_order = 1)]
     pub(crate) express_store: Option<String>,

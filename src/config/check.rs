@@ -121,7 +121,7 @@ impl<'a> Checker<'a> {
             Some(url) => {
                 let url = self.store(names[1], url);
                 // Two `memory:` URLs open two separate stores.
-                if url == main && url.to_string() != "memory:" {
+                if url.has_location_of(&main) && url.to_string() != "memory:" {
                     let [main, express] = names.map(|name| name.split(' ').next().unwrap_or(name));
                     self.problem(format!("{express} is the same as {main}: leave it out"));
                 }
@@ -142,10 +142,7 @@ impl<'a> Checker<'a> {
         args: ServiceArgs,
         default_auth: Option<AuthConfig>,
     ) -> ServiceConfig {
-        let token = self.token(
-            args.root_token_file.as_deref(),
-            args.root_token_secret.as_deref(),
-        );
+        let token = self.token(&args);
         let config = ServiceConfig {
             location: self.location(&args.location),
             options: self.service_options(&args),
@@ -197,17 +194,25 @@ impl<'a> Checker<'a> {
     }
 
     /// Where the root token comes from.
-    fn token(&mut self, file: Option<&str>, secret: Option<&str>) -> Option<AuthConfig> {
+    fn token(&mut self, args: &ServiceArgs) -> Option<AuthConfig> {
         // The token has no flag, because other users of the machine can see the command line.
         let text = (self.lookup)("LEAT_ROOT_TOKEN");
-        if [text.as_deref(), file, secret].iter().flatten().count() > 1 {
+        let mut sources =
+            [&text, &args.root_token_file, &args.root_token_secret].map(Option::as_deref);
+        // An empty source counts as unset only if another setting decides who may send requests.
+        let has_token = sources.iter().flatten().any(|source| !source.is_empty());
+        if has_token || args.auth.as_deref() == Some("none") {
+            sources = sources.map(|source| source.filter(|source| !source.is_empty()));
+        }
+        let [text, file, secret] = sources;
+        if sources.iter().flatten().count() > 1 && has_token {
             self.problem(
                 "more than one root token is set: use only one of LEAT_ROOT_TOKEN, --root-token-file and \
                  --root-token-secret",
             );
         }
         if let Some(text) = text {
-            return match RootToken::new(&text) {
+            return match RootToken::new(text) {
                 Ok(token) => Some(AuthConfig::Token(token)),
                 Err(error) => {
                     self.problem(format!("LEAT_ROOT_TOKEN: {error}"));
@@ -231,7 +236,7 @@ impl<'a> Checker<'a> {
         default_auth: Option<AuthConfig>,
     ) -> AuthConfig {
         match (mode, token) {
-            (None | Some("token"), Some(token)) => return token,
+            (None | Some("" | "token"), Some(token)) => return token,
             (Some("none"), None) => return AuthConfig::Open,
             (Some("none"), Some(_)) => {
                 self.problem(
@@ -511,7 +516,9 @@ impl<'a> Checker<'a> {
         } else {
             url
         };
-        let refused = if url
+        let refused = if url.is_empty() {
+            "the value is empty: name a store, or remove the setting".to_owned()
+        } else if url
             .strip_prefix("s3://")
             .is_some_and(|rest| rest.contains('@'))
         {
@@ -519,7 +526,7 @@ impl<'a> Checker<'a> {
             "the URL contains credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead"
                 .to_owned()
         } else {
-            match url.parse() {
+            match url.parse().and_then(check_new_folder) {
                 Ok(url) => return url,
                 Err(Invalid(why))
                     if url.starts_with(char::is_alphanumeric) && !url.contains(':') =>
@@ -566,6 +573,30 @@ impl<'a> Checker<'a> {
             }
         }
     }
+}
+
+/// Refuses a folder that does not exist, if its name ends with white space or has a comment. `docker run --env-file`
+/// makes both a part of the value, and Leat would start on an empty store. Trimming the name could select a wrong store, too.
+fn check_new_folder(url: StoreUrl) -> Result<StoreUrl, Invalid> {
+    let Some(folder) = url.folder() else {
+        return Ok(url);
+    };
+    let has_stray_text = folder
+        .ancestors()
+        .take_while(|folder| matches!(folder.try_exists(), Ok(false)))
+        .filter_map(|folder| folder.file_name()?.to_str())
+        .any(|name| {
+            name.split('#')
+                .any(|part| part.ends_with(char::is_whitespace))
+        });
+    if has_stray_text {
+        return Err(Invalid(format!(
+            "the folder `{}` does not exist, and a name in it ends with white space or a `#` comment: remove that from the \
+             setting, or create the folder yourself if the name is right",
+            folder.display()
+        )));
+    }
+    Ok(url)
 }
 
 /// What follows `http://` or `https://`; `None` if a text begins with neither.

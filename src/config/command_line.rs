@@ -25,6 +25,9 @@ Examples:
   Accept HTTPS requests from other machines:
     LEAT_ROOT_TOKEN=... leat --listen 0.0.0.0:443 --tls-cert cert.pem --tls-key key.pem
 
+The `s2` command line manages basins, streams and access tokens. Set S2_ACCOUNT_ENDPOINT and
+S2_BASIN_ENDPOINT to the address of the server, and S2_ACCESS_TOKEN to your token.
+
 For an s3:// store, Leat finds credentials, region and endpoint like the AWS command line: in the
 variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, in the profile
 AWS_PROFILE, or in the role of the machine or container.";

@@ -1,7 +1,8 @@
-//! Finds mistakes in the environment of the process: line ends and misspelled names.
+//! Finds mistakes in the environment of the process: line ends, empty variables and misspelled names.
 //!
-//! Both are hard to see. A trailing newline changes a secret or a path, so the program re-executes itself without it. A
-//! misspelled variable silently leaves a default in effect, so it gets a warning.
+//! All are hard to see. A trailing newline changes a secret or a path, and Docker Compose passes a variable that is not
+//! set as an empty one. So the program re-executes itself without either.
+//! A misspelled variable silently leaves a default in effect, so it gets a warning.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt as _;
@@ -34,30 +35,68 @@ const WITHOUT_FLAG: [&str; 8] = [
     web_function::TIMEOUT,
     web_function::NAME,
 ];
+/// Variables whose absence can select another store, or turn off TLS or authentication. An empty value may be a secret
+/// or an address that failed to load, so it stays for `check.rs` to judge.
+const KEPT_IF_EMPTY: [&str; 11] = [
+    "LEAT_STORE",
+    "LEAT_EXPRESS_STORE",
+    "LEAT_BACKUP",
+    "LEAT_BACKUP_PROFILE",
+    "LEAT_URL",
+    "LEAT_TLS_CERT",
+    "LEAT_TLS_KEY",
+    "LEAT_AUTH",
+    "LEAT_ROOT_TOKEN",
+    "LEAT_ROOT_TOKEN_FILE",
+    "LEAT_ROOT_TOKEN_SECRET",
+];
 
-/// Removes line ends from the end of arguments and variables. Files from Windows and secrets made with `echo` leave them.
+/// Removes empty optional variables, and line ends from the end of arguments and variables. Files from Windows and secrets
+/// made with `echo` leave such line ends.
 ///
 /// If there are any, the program starts again in the same process, and this function does not return. The AWS SDK reads
 /// variables by itself, and safe Rust cannot change those of a running program.
-pub(crate) fn trim_line_ends() -> Result<(), String> {
+pub(crate) fn clean() -> Result<(), String> {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let mut args = given.clone();
     // After `--` there may be the name of a stream, which can end with anything.
     for arg in args.iter_mut().take_while(|arg| *arg != "--") {
         *arg = trimmed(arg)?;
     }
-    let mut variables = Vec::new();
-    for (name, value) in env::vars_os().filter(|(name, _)| is_setting(name)) {
-        variables.extend(Some((name, trimmed(&value)?)).filter(|(_, trimmed)| *trimmed != value));
+    let mut changed = Vec::new();
+    let mut empty = Vec::new();
+    for (name, given) in env::vars_os().filter(|(name, _)| is_setting(name)) {
+        let value = trimmed(&given)?;
+        if value.is_empty() && is_unset_if_empty(&name) {
+            empty.push(name);
+        } else if value != given {
+            changed.push((name, value));
+        }
     }
-    if args == given && variables.is_empty() {
+    let has_line_ends = args != given || !changed.is_empty();
+    if !has_line_ends && empty.is_empty() {
         return Ok(());
     }
-    let (Ok(error) | Err(error)) =
-        env::current_exe().map(|program| Command::new(program).args(args).envs(variables).exec());
+    let (Ok(error) | Err(error)) = env::current_exe().map(|program| {
+        let mut command = Command::new(program);
+        for name in empty {
+            command.env_remove(name);
+        }
+        command.args(args).envs(changed).exec()
+    });
+    if !has_line_ends {
+        // Some settings can be empty, and `check.rs` reports the others.
+        return Ok(());
+    }
     Err(format!(
         "a setting ends with a line end, and Leat cannot start again without it: {error}"
     ))
+}
+
+/// Whether a variable counts as unset if it is empty. The libraries for AWS and proxies have their own rules.
+fn is_unset_if_empty(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    (name.starts_with("LEAT_") || name.starts_with("SSL_CERT_")) && !KEPT_IF_EMPTY.contains(&&*name)
 }
 
 fn is_setting(name: &OsStr) -> bool {

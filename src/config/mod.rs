@@ -1,7 +1,8 @@
 //! Configuration from flags and environment variables, checked before anything starts.
 //!
 //! No other module reads the environment. If a setting has a flag and a variable, the flag wins. All invalid values are
-//! reported together. An empty value is invalid: `--store "$UNSET"` must not select the default store.
+//! reported together. An empty flag is invalid: `--store "$UNSET"` must not select the default store.
+//! `environment.rs` says which empty variables count as unset.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -278,10 +278,10 @@ pub(crate) fn describe(Stores { main, express }: &Stores, is_new: bool) -> Strin
     let main_url = format!("{main}{}", if is_new { " (new, empty)" } else { "" });
     match express {
         ExpressStore::Separate(express) => format!("{main_url}\nexpress: {express}"),
-        // Only a bucket gets this note. In a folder or in memory, both storage classes are equally fast.
+        // Only a bucket gets this note. In a folder or in memory, an express store would gain nothing.
         ExpressStore::Main if main.bucket().is_some() => {
             format!(
-                "{main_url}\nexpress: streams of this class are not faster, because --express-store is not set"
+                "{main_url}\nexpress: streams of this class only have a shorter flush interval, because --express-store is not set"
             )
         }
         ExpressStore::Main | ExpressStore::Refused => main_url,

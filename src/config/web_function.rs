@@ -56,11 +56,6 @@ pub(super) fn check(
         ));
     }
     let name = lookup(NAME).unwrap_or_else(|| NAME_DEFAULT.to_owned());
-    if name.is_empty() {
-        checker.problem(format!(
-            "{NAME} is empty; it must be the name of the function, or not set"
-        ));
-    }
     let timeout_secs = lookup(TIMEOUT).map_or(TIMEOUT_SECS_DEFAULT, |text| {
         checker.number(TIMEOUT, &text, TIMEOUT_SECS)
     });

@@ -1,4 +1,4 @@
-//! Settings as people write them: with line ends, typing errors and relative paths.
+//! Settings as people write them: with line ends, empty values, typing errors and relative paths.
 
 use crate::support::process::request;
 use crate::support::s3_server::{self, Ignored};
@@ -96,6 +96,90 @@ async fn a_store_whose_name_ends_with_a_line_end_is_not_replaced_by_an_empty_one
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).contains("rename it"), "{}", stderr(&output));
     assert!(!folder.path().join("data").exists());
+}
+
+#[tokio::test]
+async fn a_folder_whose_name_ends_with_a_space_or_comment_is_used_but_not_created() {
+    let folder = folder_with_store("old #1 ").await;
+    let path = |name: &str| format!("{}/{name}", folder.path().display());
+    for name in [
+        "new ",
+        "new\t",
+        "new/ ",
+        "new  # the volume",
+        "new #see a/b",
+    ] {
+        for (command, variable) in [
+            ("setup", "LEAT_STORE"),
+            ("setup", "LEAT_EXPRESS_STORE"),
+            ("backup", "LEAT_BACKUP"),
+        ] {
+            let all = variables([("LEAT_STORE", "memory:"), (variable, &path(name))]);
+            let log = stderr(&leat(&[command], &all));
+            assert!(
+                log.contains("create the folder yourself"),
+                "{variable}={name}: {log}"
+            );
+        }
+    }
+    assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+    assert!(stdout(&leat(&["inspect", "--store", &path("old #1 ")], &[])).contains("known-basin"));
+    for name in ["my data", "c#", "old #1 /inner"] {
+        assert!(
+            leat(&["setup", "--store", &path(name)], &[])
+                .status
+                .success(),
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn empty_optional_variables_count_as_unset() {
+    let help = stdout(&leat(&["serve", "--help"], &[]));
+    let names = help.split([' ', '=', '\n']).filter(|word| {
+        word.starts_with("LEAT_") && !word.contains("_STORE") && !word.contains("_TLS_")
+    });
+    let mut all = Vec::from_iter(names.map(|name| (name.to_owned(), String::new())));
+    assert!(all.len() > 20, "{help}");
+    all.extend(variables([
+        ("LEAT_LOG", "\r"),
+        ("LEAT_ROOT_TOKEN", "0123456789abcdef"),
+    ]));
+    let server = ServerOptions::on("memory:").variables(&all).start();
+    let client = Client::on(&server, "some-basin");
+    client.without_token().get("/basins").send().await.is(401);
+    client
+        .with_token("0123456789abcdef")
+        .get("/basins")
+        .send()
+        .await
+        .is(200);
+}
+
+#[test]
+fn an_empty_variable_never_turns_off_authentication_or_tls_or_selects_another_store() {
+    // The invalid flag ends the process, even if the variable is accepted.
+    const SERVE: &str = "serve --journal=invalid";
+    for (line, name) in [
+        (SERVE, "LEAT_STORE"),
+        (SERVE, "LEAT_EXPRESS_STORE"),
+        (SERVE, "LEAT_TLS_CERT"),
+        (SERVE, "LEAT_TLS_KEY"),
+        (SERVE, "LEAT_AUTH"),
+        (SERVE, "LEAT_ROOT_TOKEN"),
+        (SERVE, "LEAT_ROOT_TOKEN_FILE"),
+        (SERVE, "LEAT_ROOT_TOKEN_SECRET"),
+        ("generations", "LEAT_BACKUP"),
+        // An erasure without a query is invalid, too.
+        ("events erase demo-basin s", "LEAT_URL"),
+    ] {
+        let log = stderr(&leat(
+            &Vec::from_iter(line.split(' ')),
+            &variables([(name, "")]),
+        ));
+        assert!(log.contains(name), "{name}: {log}");
+    }
 }
 
 #[test]

@@ -55,7 +55,6 @@ async fn wrong_settings_are_reported_together() {
     let wrong = [
         ("AWS_LAMBDA_HTTP_ENDPOINT", ""),
         ("LEAT_WEB_TIMEOUT_SECS", "30000"),
-        ("LEAT_WEB_FUNCTION_NAME", ""),
         ("LEAT_ROLE", "sweep"),
         ("LEAT_DELIVERY_QUEUE", "its-name"),
     ];
