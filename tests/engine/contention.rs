@@ -58,7 +58,16 @@ struct Measured {
 
 /// Runs a test in simulated time, on a store with latencies.
 pub(crate) fn simulate<T>(class: Class, test: impl AsyncFnOnce(Cluster) -> T) -> T {
-    crate::simulated_time::run(async {
+    simulate_with_seed(1, class, test)
+}
+
+/// Runs a test like [`simulate`], with other random choices for each seed.
+pub(crate) fn simulate_with_seed<T>(
+    seed: u64,
+    class: Class,
+    test: impl AsyncFnOnce(Cluster) -> T,
+) -> T {
+    crate::simulated_time::run_with_seed(seed, async {
         let cluster = Cluster::timed();
         let cluster = if class == EXPRESS {
             cluster.with_express()

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Process, basin, name, target};
-use crate::contention::simulate;
+use crate::contention::{simulate, simulate_with_seed};
 use crate::simulated::{STANDARD, Simulated};
 
 /// Time in which the processes find each other, before a measurement begins.
@@ -291,7 +291,15 @@ fn all_processes_change_between_turns_and_the_inbox_together() {
 
 #[test]
 fn a_far_process_can_change_a_stream_whose_writers_take_turns() {
-    simulate(STANDARD, async |cluster| {
+    // With these seeds, the pauses that the first hint asks for never overlap for long enough.
+    for seed in [3, 13, 14] {
+        change_from_afar(seed);
+    }
+}
+
+/// Changes the retention three times from a far process, while four near ones append without a pause.
+fn change_from_afar(seed: u64) {
+    simulate_with_seed(seed, STANDARD, async |cluster| {
         let near = &Shop::open(&cluster, 4).await.processes;
         let far = far_process(&cluster, Duration::from_millis(60));
         let change = async {

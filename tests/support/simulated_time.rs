@@ -27,14 +27,20 @@ impl Machine for Paused {
 
 /// Runs a test in simulated time.
 pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .start_paused(true)
-        .build();
+    run_with_seed(1, test)
+}
+
+/// Runs a test in simulated time, with the random choices that follow from a seed.
+pub(crate) fn run_with_seed<T>(seed: u64, test: impl Future<Output = T>) -> T {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    // Otherwise, `select!` and `watch` choose another order in each run.
+    #[cfg(tokio_unstable)]
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+    let runtime = builder.enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime");
     let start = runtime.block_on(async { Instant::now() });
     simulate(
-        Arc::new(Paused(start, Mutex::new(fastrand::Rng::with_seed(1)))),
+        Arc::new(Paused(start, Mutex::new(fastrand::Rng::with_seed(seed)))),
         || runtime.block_on(test),
     )
 }

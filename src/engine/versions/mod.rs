@@ -412,11 +412,10 @@ impl Versions {
                 Attempt::Conflict => conflicts += 1,
             }
             if conflicts % CONFLICTS_BEFORE_HINT == 0 {
-                send_hint(
-                    &self.shared,
-                    &base.doc,
-                    Hint::Pause(self.latency().estimate() * 3),
-                );
+                // Several writers read a hint at different times, so short pauses may not overlap. Each hint asks for more.
+                let hints = conflicts / CONFLICTS_BEFORE_HINT;
+                let pause = self.latency().estimate() * 3 * hints;
+                send_hint(&self.shared, &base.doc, Hint::Pause(pause));
             }
         }
     }
