@@ -127,7 +127,7 @@ impl<D: Document> Put<'_, D> {
         let mut resends = 0u32;
         let mut last_error = None;
         // Whether the store has answered the only PUT with a conflict.
-        let mut is_refused = false;
+        let mut has_conflict = false;
         loop {
             let is_only_send = resends == 0;
             match self.next_answer(&mut sends).await {
@@ -137,7 +137,7 @@ impl<D: Document> Put<'_, D> {
                 }
                 Some(Err(error)) => {
                     // After a second send, a conflict may be the answer to our own first one.
-                    is_refused |= is_only_send && matches!(error, store::Error::Conflict { .. });
+                    has_conflict |= is_only_send && matches!(error, store::Error::Conflict { .. });
                     if matches!(error, store::Error::Indefinite { .. }) {
                         // The store may be overloaded: do not add to that.
                         backoff.pause().await;
@@ -149,7 +149,7 @@ impl<D: Document> Put<'_, D> {
             if deadline.has_passed() {
                 return Err(self.indefinite("no clear answer before the deadline", last_error));
             }
-            match self.resolve(is_refused).await {
+            match self.resolve(has_conflict).await {
                 Ok(Resolution::Committed(etag)) => return Ok(Outcome::Committed(etag)),
                 Ok(Resolution::Conflict(current)) => return Ok(Outcome::Conflict(current)),
                 Ok(Resolution::Unknown(why)) => return Err(self.indefinite(why, last_error)),
@@ -165,7 +165,7 @@ impl<D: Document> Put<'_, D> {
                         );
                     }
                     if sends.len() < SENDS_AT_ONCE_MAX {
-                        is_refused = false;
+                        has_conflict = false;
                         sends.push(self.send());
                     }
                 }
@@ -203,7 +203,7 @@ impl<D: Document> Put<'_, D> {
 
     /// Loads the current version and applies the rules. Even if the store has answered the only PUT with a conflict, our
     /// commit id may be there: a proxy may have sent the PUT twice.
-    async fn resolve(&self, is_refused: bool) -> Result<Resolution<D>, store::Error> {
+    async fn resolve(&self, has_conflict: bool) -> Result<Resolution<D>, store::Error> {
         let remaining = self.commit.deadline.remaining();
         let Ok(found) = tokio::time::timeout(remaining, self.store.get(&self.key)).await else {
             return Ok(Resolution::Unknown(
@@ -217,12 +217,12 @@ impl<D: Document> Put<'_, D> {
             });
         };
         Ok(match D::decode(&bytes, self.commit.id) {
-            Ok(doc) => self.resolve_by(Versioned { doc, etag }, is_refused),
+            Ok(doc) => self.resolve_by(Versioned { doc, etag }, has_conflict),
             Err(_) => Resolution::Unknown("the document cannot be read"),
         })
     }
 
-    fn resolve_by(&self, found: Versioned<D>, is_refused: bool) -> Resolution<D> {
+    fn resolve_by(&self, found: Versioned<D>, has_conflict: bool) -> Resolution<D> {
         let id = self.commit.next.header().commit_id();
         let current = found.doc.header();
         if current.contains(id) {
@@ -237,7 +237,7 @@ impl<D: Document> Put<'_, D> {
         let has_ended = |base: &DocumentHeader| {
             base.is_live() && (current.incarnation != base.incarnation || !current.is_live())
         };
-        if is_refused {
+        if has_conflict {
             Resolution::Conflict(found)
         } else if !current.covers_since(base_version) {
             Resolution::Unknown("too many commits have followed")
