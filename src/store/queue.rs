@@ -193,6 +193,6 @@ pub(crate) async fn send_message(queue: &str, body: String, delay_secs: u16) -> 
     tokio::select! {
         biased;
         sent = client.send(&body, delay_secs) => sent,
-        sent = hedged => sent,
+        Ok(()) = hedged => Ok(()),
     }
 }

@@ -55,7 +55,10 @@ impl Queue {
             );
             message["DelaySeconds"].as_u64().unwrap()
         };
-        messages.iter().map(delay).collect()
+        let mut delays: Vec<_> = messages.iter().map(delay).collect();
+        // A message is sent twice if its response takes a second, as it can on a busy machine.
+        delays.dedup();
+        delays
     }
 }
 
