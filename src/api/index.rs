@@ -43,7 +43,7 @@ pub(crate) async fn show(State(api): State<Api>, Parts { uri, headers, .. }: Par
          {note}\
          S2 API            {origin}/v1\n\
          \x20 example         curl {origin}/v1/basins{token}\n\
-         \x20 documentation   docs/s2-api.md\n\
+         \x20 documentation   docs/streams.md and docs/s2-api.md\n\
          \n\
          Events            {origin}/v1/streams/{{stream}}/events\n\
          \x20 documentation   docs/events.md\n\
