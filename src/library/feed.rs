@@ -94,7 +94,8 @@ impl Feed {
 
     /// Reads the events whose records match a query, up to the [end](Self::end). The filter of this handle applies, too.
     ///
-    /// Expired events are left out without an error. To notice that, compare [`Matches::oldest`] with your position.
+    /// The read fails if events [`after`](EventRead::after) its position have expired. Without a position, it leaves expired events
+    /// out, and [`Matches::oldest`] is then above 0.
     ///
     /// ```
     /// # use leat::{BasinConfig, FeedConfig, Leat, QueryItem, Record};
@@ -168,7 +169,10 @@ fn replaced() -> Error {
     Error::Invalid(why.to_owned())
 }
 
-/// A change of a stream, with the copy of its record if it has one.
+/// A change in a [`Feed`]; an application's own event is a [`DomainEvent`](crate::typed::DomainEvent), and is read as a
+/// [`RecordedEvent`](crate::typed::RecordedEvent).
+///
+/// It says what has happened to a stream, and has the copy of the record if there is one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
@@ -197,7 +201,7 @@ pub enum FeedError {
     Read(#[from] Error),
 }
 
-/// Events in the order of their feed.
+/// A reader of the changes in a [`Feed`], in their order; typed events come from an [`EventReader`](crate::typed::EventReader).
 #[derive(Debug)]
 pub struct Events {
     records: Records,

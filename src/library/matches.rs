@@ -28,7 +28,9 @@ pub(super) enum AtEnd {
     Wait,
 }
 
-/// The events of a stream or feed that match a query. They are loaded in pages.
+/// A reader of untyped events; typed events come from an [`EventReader`](crate::typed::EventReader).
+///
+/// It returns the events of a stream or feed that match a query, and loads them in pages.
 #[derive(Debug)]
 pub struct Matches {
     leat: Leat,

@@ -12,9 +12,9 @@ use futures::future::poll_immediate;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The items of a read as a [`futures::Stream`]. It ends after its first error.
+/// An untyped read as a [`futures::Stream`]; typed events come from an [`EventReader`](crate::typed::EventReader).
 ///
-/// It blocks no other call while it is not polled. Dropping it cancels the read.
+/// It ends after its first error, and blocks no other call while it is not polled. Dropping it cancels the read.
 #[must_use = "a stream does nothing unless it is polled"]
 pub struct ReadStream<T, E>(BoxStream<'static, Result<T, E>>);
 

@@ -118,7 +118,9 @@ impl Erase {
     }
 }
 
-/// How far an erasure has got. In a dry run, the numbers say what it would erase.
+/// How far an erasure has got; a typed read shows an erased event as an [`ErasedEvent`](crate::typed::ErasedEvent).
+///
+/// In a dry run, the numbers say what it would erase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Erased {

@@ -27,7 +27,8 @@ use crate::types::state::{Edition, SavedState, StateName};
 /// Name of the header that marks an erased record. Its value is `true`.
 pub(crate) const ERASED: &str = "leat-erased";
 
-/// An event to append.
+/// An untyped event to append; typed calls take a [`DomainEvent`](crate::typed::DomainEvent) or an
+/// [`EventDraft`](crate::typed::EventDraft).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewEvent {
@@ -80,7 +81,7 @@ impl NewEvent {
         self
     }
 
-    /// Sets the version of the data, by which the clients for TypeScript and Python upcast it. Without it, they assume 1.
+    /// Sets the version of the data, by which typed readers in all languages upcast it. Without it, they assume 1.
     ///
     /// # Panics
     ///
@@ -168,7 +169,9 @@ impl TryFrom<NewEvent> for Record {
     }
 }
 
-/// An event of a stream or feed. A type, tag or id that is not UTF-8 has replacement characters.
+/// An untyped event as a stream or feed stores it; typed calls return a [`RecordedEvent`](crate::typed::RecordedEvent).
+///
+/// A type, tag or id that is not UTF-8 has replacement characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredEvent {
@@ -370,7 +373,7 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: if this request repeats it in another form, the events are stored; only other events need other ids"
+        "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: if this request repeats it in another form, such as an array in another order, the events are stored; only other events need other ids"
     )]
     IdInUse {
         /// Position of the event with that id.

@@ -112,7 +112,8 @@ pub struct FeedInfo {
     pub incarnation: Incarnation,
 }
 
-/// What has happened to a stream.
+/// The kind of a change in a feed; the types of an application's own events are the variants of a
+/// [`DomainEvent`](crate::typed::DomainEvent).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {
@@ -174,7 +175,8 @@ impl FromStr for EventKind {
     }
 }
 
-/// An event of a feed, without the content of its record.
+/// A change in a feed, without the content of its record; an application's own event is read as a
+/// [`RecordedEvent`](crate::typed::RecordedEvent).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FeedEvent {

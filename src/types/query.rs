@@ -348,6 +348,8 @@ impl From<QueryItem> for Query {
     }
 }
 
+/// **An empty list of items matches every event.** To decide on a list that may be empty, collect an
+/// [`EventModel`](crate::typed::EventModel) for each entry instead.
 impl FromIterator<QueryItem> for Query {
     fn from_iter<I: IntoIterator<Item = QueryItem>>(items: I) -> Self {
         Self(items.into_iter().collect())

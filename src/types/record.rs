@@ -41,7 +41,7 @@ impl Header {
     }
 }
 
-/// Record to append.
+/// A plain record to append, with headers and a body; a typed event is a [`DomainEvent`](crate::typed::DomainEvent).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Record {
     /// Timestamp chosen by the client. The stream's [`Timestamping`](crate::types::config::Timestamping) decides
@@ -56,7 +56,8 @@ pub struct Record {
     pub body: Bytes,
 }
 
-/// Record of a stream, with its sequence number and timestamp.
+/// A plain record of a stream, with its sequence number and timestamp; typed calls return a
+/// [`RecordedEvent`](crate::typed::RecordedEvent).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct SequencedRecord {
     /// Sequence number. The first record of a stream has 0, each following record one more.
@@ -392,7 +393,7 @@ pub struct StreamPosition {
     pub timestamp: u64,
 }
 
-/// Result of a successful append.
+/// The result of an append of plain records; appends of events return [`Appended`](crate::Appended).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct AppendAck {
     /// Position of the first record of the batch.

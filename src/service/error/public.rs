@@ -12,10 +12,14 @@ use crate::types::encryption::Cipher;
 use crate::types::record::StreamPosition;
 use crate::{storage, store};
 
-/// The result of an operation on a basin, a stream or a feed.
+/// The result of an operation on a basin, a feed or an untyped stream; typed calls fail with an
+/// [`EventError`](crate::typed::EventError).
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why an operation failed. Every variant except [`Error::Indefinite`] promises that nothing was written.
+/// Why an operation on a basin, a feed or an untyped stream failed; typed calls return an
+/// [`EventError`](crate::typed::EventError).
+///
+/// Every variant except [`Error::Indefinite`] promises that nothing was written.
 ///
 /// Only the change of a feed and the build of an event index, which take many commits, can have begun. A retry continues them.
 #[derive(Clone, Debug, thiserror::Error)]
