@@ -28,7 +28,7 @@
 //! }
 //!
 //! fn is_taken(seat: u32) -> EventModel<bool, SeatEvent> {
-//!     EventModel::new("is-taken-1", Query::tag(format!("seat:{seat}")), false, |is_taken, event| {
+//!     EventModel::fold("is-taken-1", Query::tag(format!("seat:{seat}")), false, |is_taken, event| {
 //!         *is_taken = matches!(event.data?, SeatEvent::Booked { .. });
 //!         Ok(())
 //!     })

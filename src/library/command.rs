@@ -12,7 +12,7 @@
 //! The append is atomic, so a crash stores all events of a command or none. A caller who does not know which can retry
 //! with a command id (`command_id.rs`). See `docs/design/clients.md`.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -22,8 +22,8 @@ use crate::library::command_id::{
     CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
 };
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::folding::{Bounds, FoldState, Folding};
-use crate::library::model::{Model, Provisional, matches};
+use crate::library::folding::{Bounds, FoldState, Folding, turn_key};
+use crate::library::model::{Model, Part, Provisional, matches};
 use crate::library::turns::{HOLD_TIME_MAX, Turn};
 use crate::service::Error;
 use crate::types::event::{Appended, Condition, Declined, NewEvent, StoredEvent};
@@ -38,6 +38,17 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 const FIRST_PAUSE_MS: u64 = 10;
 /// How stale a read may be after the command has waited for another one, which has just read or committed the stream.
 const AGE_AFTER_WAIT: Duration = Duration::from_secs(1);
+
+/// A tag that no event is meant to have. Queries have no other way to match nothing. An event with this tag would change no
+/// state, and only make a command decide again.
+const UNUSED_TAG: &str = "leat-no-event";
+
+/// What a command reads for an empty list of models. It still needs the head and the history of the stream, for the
+/// condition that protects its id.
+static PARTS_OF_EMPTY_LIST: LazyLock<Vec<Part>> = LazyLock::new(|| {
+    let model = Model::new("leat-empty-list", Query::tag(UNUSED_TAG), (), |(), _| {});
+    model.beginning_at_oldest().without_saved_state().parts
+});
 
 type Decision<E> = Result<Vec<NewEvent>, E>;
 
@@ -84,8 +95,14 @@ impl<'a, S> Command<'a, S> {
         id: Option<CommandId>,
     ) -> EventResult<Self> {
         let deadline = Deadline::after(RETRY_TIME_MAX);
-        let parts = model.parts.iter();
-        let foldings = parts.map(|part| Folding::new(stream, part, deadline));
+        let parts = if model.parts.is_empty() {
+            &*PARTS_OF_EMPTY_LIST
+        } else {
+            &model.parts
+        };
+        let foldings = parts
+            .iter()
+            .map(|part| Folding::new(stream, part, deadline));
         let items = model.parts.iter().flat_map(|part| part.query.items());
         Ok(Self {
             stream,
@@ -131,7 +148,8 @@ impl<'a, S> Command<'a, S> {
         &self,
         mut decide: impl FnMut(&S) -> Decision<E>,
     ) -> EventResult<Result<Option<Appended>, E>> {
-        let mut keys: Vec<_> = self.foldings.iter().map(Folding::turn_key).collect();
+        let parts = self.model.parts.iter();
+        let mut keys: Vec<_> = parts.map(|part| turn_key(self.stream, part)).collect();
         keys.sort();
         keys.dedup();
         let wait_deadline = Deadline::after(RETRY_TIME_MAX.saturating_sub(HOLD_TIME_MAX));
@@ -306,7 +324,7 @@ impl<'a, S> Command<'a, S> {
         }
         let state = self.model.state_of(&json_of(&parts))?;
         let Ok(decided) = decide(&state) else {
-            return Err(EventError::CommandIdInUse { position });
+            return Err(earlier.id_in_use());
         };
         let decided = self.with_own_tag(decided);
         if let Some(appended) = earlier.confirm_entities(&decided, self.now_ms()) {
@@ -347,6 +365,10 @@ impl<'a, S> Command<'a, S> {
         let _turn = items.iter().any(is_failed_by_own_events).then_some(turn);
         let is_tolerant = items.iter().any(|item| item.tolerate > 0);
         items.extend(self.id.as_ref().map(CommandId::item));
+        if items.is_empty() {
+            // A query without items would match every event.
+            items.push(QueryItem::tag(UNUSED_TAG));
+        }
         let condition = Condition::no_match(Query::from_iter(items))
             .after(parts.iter().map(|part| part.head).min().flatten())
             .in_history(parts.first().and_then(|part| part.history));

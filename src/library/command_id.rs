@@ -223,20 +223,34 @@ impl StoredCommand {
         decided: &[NewEvent],
         now_ms: u64,
     ) -> EventResult<Appended> {
-        let position = self.appended.first;
-        let mut pairs = decided.iter().zip(&self.events);
-        if decided.len() != self.events.len()
-            || !pairs.all(|(new, stored)| {
-                has_same_type_and_tags(new, stored) && has_same_data(new, stored)
-            })
-        {
-            return Err(EventError::CommandIdInUse { position });
+        if !self.has_events(decided, is_same_data) {
+            return Err(EventError::CommandIdInUse {
+                position: self.appended.first,
+                differs_only_in_order: self.has_events(decided, is_same_data_in_any_order),
+            });
         }
         if self.input == InputMatch::Same {
             self.warn_of_fired_timer(now_ms);
             return Ok(self.appended);
         }
         self.confirm_due_times(decided, now_ms)
+    }
+
+    /// Whether the decided events have the stored types and tags, and data that `is_same` accepts. An erased event matches any data.
+    fn has_events(&self, decided: &[NewEvent], is_same: fn(&[u8], &[u8]) -> bool) -> bool {
+        let is_stored = |(new, stored): (&NewEvent, &StoredEvent)| {
+            has_same_type_and_tags(new, stored)
+                && (stored.is_erased || is_same(&new.data, &stored.data))
+        };
+        decided.len() == self.events.len() && decided.iter().zip(&self.events).all(is_stored)
+    }
+
+    /// The error for a call that is no retry of this command.
+    pub(super) fn id_in_use(&self) -> EventError {
+        EventError::CommandIdInUse {
+            position: self.appended.first,
+            differs_only_in_order: false,
+        }
     }
 
     /// Compares the due times as an append with an id does. With another input, they must be equal.
@@ -247,7 +261,7 @@ impl StoredCommand {
             let new_due = new.due_at.map(rounded_up);
             let stored_due = stored.due_at.map(rounded_up);
             if self.input == InputMatch::Other && new_due != stored_due {
-                return Err(EventError::CommandIdInUse { position });
+                return Err(self.id_in_use());
             }
             due_times = due_times.max(DueComparison::of(
                 stored_due,
@@ -312,12 +326,33 @@ fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {
     stored.event_type.as_ref() == Some(&decided.event_type) && tags == stored_tags
 }
 
-/// Whether two events have equal data, as bytes or as JSON. An erased event matches any data.
-pub(super) fn has_same_data(decided: &NewEvent, stored: &StoredEvent) -> bool {
+/// Whether the data of two events is equal, as bytes or as JSON.
+pub(super) fn is_same_data(decided: &[u8], stored: &[u8]) -> bool {
     let json = |data: &[u8]| serde_json::from_slice::<Value>(data).ok();
-    stored.is_erased
-        || decided.data == stored.data
-        || json(&decided.data).is_some_and(|value| Some(value) == json(&stored.data))
+    decided == stored || json(decided).is_some_and(|value| Some(value) == json(stored))
+}
+
+/// Like [`is_same_data`], but ignores the order of arrays. It only chooses the advice of an error, because that order can
+/// be all that tells two commands apart.
+fn is_same_data_in_any_order(decided: &[u8], stored: &[u8]) -> bool {
+    let sorted = |data: &[u8]| {
+        let mut value: Value = serde_json::from_slice(data).ok()?;
+        value.sort_all_objects();
+        sort_arrays(&mut value);
+        Some(value)
+    };
+    decided == stored || sorted(decided).is_some_and(|value| Some(value) == sorted(stored))
+}
+
+fn sort_arrays(value: &mut Value) {
+    match value {
+        Value::Array(items) => {
+            items.iter_mut().for_each(sort_arrays);
+            items.sort_by_cached_key(Value::to_string);
+        }
+        Value::Object(fields) => fields.values_mut().for_each(sort_arrays),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
 }
 
 /// Removes the client's own metadata from an event that was read, and remembers the command tag that it names. Any

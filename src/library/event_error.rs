@@ -8,6 +8,9 @@ use crate::types::event::Declined;
 
 pub(super) type EventResult<T> = Result<T, EventError>;
 
+const ADVICE_FOR_OTHER_EVENTS: &str = "give each command its own id, and let a retry decide the same events; with an equal input, it must only read and decide the same entities, so derive their ids from the request";
+const ADVICE_FOR_ORDER: &str = "only the order of an array differs, so if this call is a retry, its events are stored; use a `BTreeSet` in place of a `HashSet`, or sort the array";
+
 /// Why a call of an [`EventStream`](crate::typed::EventStream) has failed. Nothing was stored, unless the error
 /// [is indefinite](Self::is_indefinite).
 ///
@@ -115,12 +118,15 @@ pub enum EventError {
     },
     /// Another command has stored other events under the id of this command.
     #[error(
-        "the command at position {position} has this command id, but other events: give each command its own id, and let a retry decide the same events; with an equal input, it must only read and decide the same entities, so derive their ids from the request"
+        "the command at position {position} has this command id, but other events: {}",
+        if *differs_only_in_order { ADVICE_FOR_ORDER } else { ADVICE_FOR_OTHER_EVENTS }
     )]
     #[non_exhaustive]
     CommandIdInUse {
         /// The position of the other command's first event.
         position: u64,
+        /// Whether the events differ only in the order of arrays in their data, as those of two equal `HashSet`s do.
+        differs_only_in_order: bool,
     },
     /// An append condition has failed, an event's id is in use, or a position does not fit the stream.
     #[error(transparent)]

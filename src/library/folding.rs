@@ -16,12 +16,14 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::FutureExt;
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use serde::Serialize;
 
 use crate::config::library::executable_version;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::{Beginning, Part};
+use crate::library::warnings::WarnedSubjects;
 use crate::library::{Stream, invalid};
 use crate::service::Error;
 use crate::storage::key::long_hash;
@@ -40,6 +42,8 @@ const SAVE_AFTER_PAGES: usize = 5;
 const SAVE_AFTER_TIME: Duration = Duration::from_secs(5);
 /// The memory limit of the cache of states.
 const CACHE_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The largest state that is sure to be cached. The cache admits no entry above 97 % of its limit.
+const CACHED_STATE_BYTES_MAX: usize = 31 * 1024 * 1024;
 const CACHE_STATES: usize = 10_000;
 /// How many attempts start over when the edition changes, before the fold continues across editions. An erasure changes
 /// the edition with each of its commits.
@@ -92,7 +96,20 @@ pub(super) struct StateCache(Cache<FoldKey, FoldState, ByBytes>);
 
 impl Default for StateCache {
     fn default() -> Self {
-        Self(Cache::with_weighter(CACHE_STATES, CACHE_BYTES_MAX, ByBytes))
+        let options = OptionsBuilder::new()
+            .estimated_items_capacity(CACHE_STATES)
+            .weight_capacity(CACHE_BYTES_MAX)
+            // A state must fit into one shard, and the default divides the capacity into four shards for each core.
+            .shards(1)
+            .build()
+            .expect("all required options are set");
+        let hasher = DefaultHashBuilder::default();
+        Self(Cache::with_options(
+            options,
+            ByBytes,
+            hasher,
+            DefaultLifecycle::default(),
+        ))
     }
 }
 
@@ -170,12 +187,6 @@ impl<'a> Folding<'a> {
             name: StateName::new(name).map_err(invalid)?,
             deadline,
         })
-    }
-
-    /// The key under which commands queue in `turns.rs`. It leaves out the code version, which does not affect
-    /// conflicts.
-    pub(super) fn turn_key(&self) -> String {
-        key_of(self.stream, &self.part.name, self.part)
     }
 
     /// Folds the events that follow a cached state, a saved state, or the start of the stream.
@@ -387,6 +398,7 @@ impl<'a> Folding<'a> {
 
     /// Puts a state into the cache, and saves it if that spares other processes enough events.
     async fn keep(&self, mut folded: FoldState, bounds: Bounds) -> FoldState {
+        self.warn_if_not_kept(&folded);
         let (Some(edition), Some(head)) = (folded.edition, folded.head) else {
             return folded;
         };
@@ -407,6 +419,25 @@ impl<'a> Folding<'a> {
             );
         }
         folded
+    }
+
+    /// Warns once for each model and cause if a state cannot be cached or saved. Calls would otherwise be slow without a sign.
+    fn warn_if_not_kept(&self, folded: &FoldState) {
+        static WARNED: WarnedSubjects = WarnedSubjects::new();
+        let bytes = folded.json.len();
+        let message = if folded.edition.is_none() && folded.unsaved >= SAVE_AFTER_EVENTS {
+            "the stream has no event index, so each call folds all events of a model again: call `Stream::build_index`"
+        } else if bytes > CACHED_STATE_BYTES_MAX {
+            "a state is too large for the cache, so each call folds its events again: split the model by entity, or keep the data in a read model"
+        } else if bytes > STATE_BYTES_MAX && self.part.is_saved {
+            "a state is too large to be saved, so each process folds its events again: split the model by entity, or keep the data in a read model"
+        } else {
+            return;
+        };
+        let model = &self.part.name;
+        WARNED.once(&format!("{model} {message}"), || {
+            tracing::warn!(stream = %self.stream.target.name, model, bytes, "{message}");
+        });
     }
 
     fn cache(&self) -> &Cache<FoldKey, FoldState, ByBytes> {
@@ -438,6 +469,11 @@ fn cut_before(page: &mut EventPage, before: u64) {
         page.head = last;
         page.has_more = false;
     }
+}
+
+/// The key under which commands queue in `turns.rs`. It leaves out the code version, which does not affect conflicts.
+pub(super) fn turn_key(stream: &Stream, part: &Part) -> String {
+    key_of(stream, &part.name, part)
 }
 
 fn key_of(stream: &Stream, name: &str, part: &Part) -> FoldKey {

@@ -28,6 +28,7 @@ mod subscription;
 pub mod testing;
 mod turns;
 pub mod typed;
+mod warnings;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::library::command_id::{item_without_copied_tags, query_without_copied_tags, unmark};
 use crate::library::event_error::{EventError, EventResult};
+use crate::library::warnings::WarnedSubjects;
 use crate::types::event::{NewEvent, StoredEvent};
 use crate::types::query::{Query, QueryItem, Terms};
 
@@ -44,7 +45,7 @@ impl<S> Clone for Resource<S> {
 
 impl<S: 'static> Resource<S> {
     /// The same resource, for a larger state that contains this one.
-    fn within<T: 'static>(self, part: fn(&T) -> &S) -> Resource<T> {
+    fn within<T: 'static>(self, part: impl Fn(&T) -> &S + Send + Sync + 'static) -> Resource<T> {
         Resource {
             uses: self.uses,
             left: Arc::new(move |whole| (self.left)(part(whole))),
@@ -92,9 +93,9 @@ pub(super) struct Provisional {
     pub(super) timestamp: u64,
 }
 
-/// Folds the events that match a query into a state `S`, for [`Stream::state`](crate::Stream::state) and
-/// [`Stream::decide`](crate::Stream::decide).
+/// Folds untyped events into a state `S`; for an enum of events, use [`EventModel`](crate::typed::EventModel).
 ///
+/// [`Stream::state`](crate::Stream::state) and [`Stream::decide`](crate::Stream::decide) take such a model.
 /// Leat keeps the state in memory and saves it with the stream, so a command reads only the newest events.
 #[derive(Clone)]
 pub struct Model<S> {
@@ -122,7 +123,9 @@ where
     ///
     /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and have the same
     /// [code version](crate::Stream::with_code_version). **Put the values that `apply` captures into the name,** unless the query
-    /// has them. `apply` gets some events more than once. A state that does not survive the way through JSON is refused.
+    /// has them. [`EventModel::fold`](crate::typed::EventModel::fold) refuses captures at compile time.
+    ///
+    /// `apply` gets some events more than once. A state that does not survive the way through JSON is refused.
     #[track_caller]
     pub fn new(
         name: impl Into<String>,
@@ -130,13 +133,14 @@ where
         initial: S,
         apply: impl Fn(&mut S, &StoredEvent) + Send + Sync + 'static,
     ) -> Self {
-        let code = fingerprint(&initial, type_name_of_val(&apply));
+        let name = name.into();
+        let code = fingerprint(&name, &initial, type_name_of_val(&apply));
         let apply = move |state: &mut S, mut event: StoredEvent| {
             unmark(&mut event);
             apply(state, &event);
             Ok(())
         };
-        Self::of_fold(name.into(), &query.into(), code, initial, apply)
+        Self::of_fold(name, &query.into(), code, initial, apply)
     }
 
     /// A model with one fold, which can fail. `code` is the [`fingerprint`] of that fold.
@@ -203,6 +207,14 @@ impl<S: 'static> Model<S> {
         self
     }
 
+    /// Keeps the states only in the cache of this process.
+    pub(super) fn without_saved_state(mut self) -> Self {
+        for part in &mut self.parts {
+            part.is_saved = false;
+        }
+        self
+    }
+
     /// Lets only the events that match this query fail a decision, and those that use up a [counted](Self::counting) resource. A
     /// withdrawal need not fail because of a deposit.
     #[must_use]
@@ -258,6 +270,44 @@ impl<S: 'static> Model<S> {
             strict: [self.strict, other.strict].concat(),
             resources: own_resources.chain(other_resources).collect(),
             is_narrowed: self.is_narrowed || other.is_narrowed,
+        }
+    }
+}
+
+/// Combines a list of models for one decision, which gets their states in the same order. An empty list matches no event.
+impl<S: 'static> FromIterator<Model<S>> for Model<Vec<S>> {
+    fn from_iter<I: IntoIterator<Item = Model<S>>>(models: I) -> Self {
+        let mut parts = Vec::new();
+        let mut decoders = Vec::new();
+        let mut strict = Vec::new();
+        let mut resources = Vec::new();
+        let mut is_narrowed = false;
+        for (index, model) in models.into_iter().enumerate() {
+            decoders.push((model.parts.len(), model.decode));
+            parts.extend(model.parts);
+            strict.extend(model.strict);
+            for resource in model.resources {
+                resources.push(resource.within(move |states: &Vec<S>| {
+                    states.get(index).expect("each model has a state")
+                }));
+            }
+            is_narrowed |= model.is_narrowed;
+        }
+        let decode = move |mut parts: &[Arc<str>]| {
+            let mut states = Vec::new();
+            for (own_parts, decode) in &decoders {
+                let (own, others) = parts.split_at(*own_parts);
+                states.push(decode(own)?);
+                parts = others;
+            }
+            Ok(states)
+        };
+        Self {
+            parts,
+            decode: Arc::new(decode),
+            strict,
+            resources,
+            is_narrowed,
         }
     }
 }
@@ -381,11 +431,42 @@ fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
     }
 }
 
-/// Identifies a fold by the place that creates it, the type of its function, and its initial state.
+/// Identifies a fold by the place that creates it, the type of its function, and its initial state. Warns once for each
+/// place if the JSON of that state is unfit to identify it.
 #[track_caller]
-pub(super) fn fingerprint<S: Serialize>(initial: &S, function: &str) -> String {
+pub(super) fn fingerprint<S: PartialEq + Serialize + DeserializeOwned>(
+    model: &str,
+    initial: &S,
+    function: &str,
+) -> String {
+    static WARNED: WarnedSubjects = WarnedSubjects::new();
+    let place = Location::caller();
+    let json = sorted_json(initial);
+    if let Some(flaw) = flaw_of_initial(initial, &json) {
+        WARNED.once(
+            &place.to_string(),
+            || tracing::warn!(model, %place, "{flaw}"),
+        );
+    }
     let types = (type_name::<S>(), function);
-    format!("{} {types:?} {}", Location::caller(), sorted_json(initial))
+    format!("{place} {types:?} {json}")
+}
+
+/// The warning for an initial state that shares its JSON with other states, or whose equal copy has other JSON.
+fn flaw_of_initial<S: PartialEq + Serialize + DeserializeOwned>(
+    initial: &S,
+    json: &str,
+) -> Option<&'static str> {
+    let copy = serde_json::from_str::<S>(json).ok();
+    match copy.filter(|copy| copy == initial) {
+        None => Some(
+            "JSON loses a part of an initial state, so models that differ only in that part share a state: let serde write and read all of it",
+        ),
+        Some(copy) if sorted_json(&copy) != json => Some(
+            "an initial state has other JSON each time, so its model finds no cached or saved state, and folds all events again: use a `BTreeSet` in place of a `HashSet`",
+        ),
+        Some(_) => None,
+    }
 }
 
 /// The JSON of a state, whatever the order of a `HashMap` is. It is empty if the state has none, which its first fold reports.
@@ -415,7 +496,7 @@ pub(super) fn matches(item: &QueryItem, event: &NewEvent) -> bool {
 }
 
 /// Fails unless a state is the same after the way through JSON.
-fn to_faithful_json<S: PartialEq + Serialize + DeserializeOwned>(
+pub(super) fn to_faithful_json<S: PartialEq + Serialize + DeserializeOwned>(
     state: &S,
 ) -> serde_json::Result<String> {
     let json = serde_json::to_string(state)?;

@@ -28,7 +28,9 @@ use crate::types::record::{
     SequencedRecord, StreamPosition,
 };
 
-/// A stream of a basin: records with the sequence numbers 0, 1, 2, …
+/// A stream of plain records or untyped events; for an enum of events, use [`EventStream`](crate::typed::EventStream).
+///
+/// A stream belongs to a basin, and its records have the sequence numbers 0, 1, 2, …
 #[derive(Clone, Debug)]
 pub struct Stream {
     pub(super) leat: Leat,
@@ -440,7 +442,8 @@ impl Stream {
     }
 }
 
-/// Why an append of events has not succeeded.
+/// Why an untyped append or command has not succeeded; typed calls return [`EventError`] or
+/// [`CommandError`](crate::typed::CommandError).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
@@ -456,13 +459,15 @@ impl AppendError {
     fn of(error: EventError) -> Self {
         match error {
             EventError::Declined(declined) => Self::Declined(declined),
-            EventError::CommandIdInUse { position } => Declined::IdInUse { position }.into(),
+            EventError::CommandIdInUse { position, .. } => Declined::IdInUse { position }.into(),
             error => Self::Error(error.into_untyped()),
         }
     }
 }
 
-/// Records in the order of their sequence numbers. They are loaded in batches.
+/// A reader of plain records; typed events come from an [`EventReader`](crate::typed::EventReader).
+///
+/// The records have the order of their sequence numbers, and are loaded in batches.
 #[derive(Debug)]
 pub struct Records {
     leat: Leat,

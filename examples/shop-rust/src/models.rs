@@ -18,7 +18,7 @@ pub fn seats_of(show: &str) -> EventModel<Seats, ShopEvent> {
     let orders = of_show.clone().with_type("ordered");
     let supply = of_show.with_type("scheduled").with_type("cancelled");
     let query = Query::from(supply).or(orders.clone());
-    EventModel::new("seats-1", query, Seats::default(), |seats, event| {
+    EventModel::fold("seats-1", query, Seats::default(), |seats, event| {
         match event.data? {
             ShopEvent::Scheduled(show) => {
                 seats.free = show.seats;
@@ -47,7 +47,7 @@ pub fn buyer_of(customer: &str, show: &str) -> EventModel<Buyer, ShopEvent> {
         .with_type("ordered")
         .with_type("cancelled");
     let query = Query::from(registration_of(customer)).or(tickets);
-    EventModel::new("buyer-1", query, Buyer::default(), |buyer, event| {
+    EventModel::fold("buyer-1", query, Buyer::default(), |buyer, event| {
         match event.data {
             Ok(ShopEvent::Registered { .. }) => buyer.is_registered = true,
             Ok(ShopEvent::Ordered(_)) => buyer.tickets += 1,
@@ -77,7 +77,7 @@ pub fn order_of(order: &str) -> EventModel<Order, ShopEvent> {
         .with_type("paid")
         .with_type("mailed")
         .with_type("cancelled");
-    EventModel::new("order-1", query, Order::Unknown, |order, event| {
+    EventModel::fold("order-1", query, Order::Unknown, |order, event| {
         match event.data? {
             ShopEvent::Ordered(sale) => *order = Order::Ordered(sale),
             ShopEvent::Paid(sale) => *order = Order::Paid(sale),
@@ -92,7 +92,7 @@ pub fn order_of(order: &str) -> EventModel<Order, ShopEvent> {
 
 /// Whether an event matches the query. Erased events do not count.
 pub fn exists(query: impl Into<Query>) -> EventModel<bool, ShopEvent> {
-    EventModel::new("exists-1", query, false, |exists, event| {
+    EventModel::fold("exists-1", query, false, |exists, event| {
         *exists |= event.data.is_ok();
         Ok(())
     })

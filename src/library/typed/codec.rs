@@ -12,14 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use bytes::Bytes;
 
 use crate::library::command::TypedEvents;
-use crate::library::command_id::{has_same_data, take_command_id};
+use crate::library::command_id::{is_same_data, take_command_id};
 use crate::library::event_error::{ErasedEvent, EventError, EventResult, UnknownEvent};
 use crate::library::typed::declaration::Declaration;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
-use crate::library::typed::variants;
+use crate::library::typed::{checksum, variants};
+use crate::library::warnings::WarnedSubjects;
 use crate::types::event::{NewEvent, StoredEvent};
 use crate::types::event_version::VERSION;
 use crate::types::query::{Query, QueryItem};
@@ -86,6 +87,7 @@ impl<E: DomainEvent> Codec<E> {
             if let Some(declaration) = self.by_name.get(&name) {
                 stored_names.extend(declaration.stored_names.iter().cloned());
             } else if E::UNDECLARED.is_some() {
+                self.warn_of_undeclared_type(&name);
                 stored_names.insert(name);
             } else {
                 return Err(EventError::BadQuery {
@@ -101,6 +103,19 @@ impl<E: DomainEvent> Codec<E> {
         Ok(item)
     }
 
+    /// An undeclared type may belong to another program, so it stays queryable. But a misspelt type looks the same.
+    fn warn_of_undeclared_type(&self, event_type: &str) {
+        static WARNED: WarnedSubjects = WarnedSubjects::new();
+        WARNED.once(&format!("{} {event_type}", type_name::<E>()), || {
+            tracing::warn!(
+                event_type,
+                declared = ?self.by_name.keys(),
+                "a query names a type that `{}` does not declare, and matches none of its variants by that name: correct the spelling, or add a variant for the type",
+                type_name::<E>()
+            );
+        });
+    }
+
     /// The stored form of a new event. An event that no reader could decode is refused, because it would block its
     /// models for good.
     pub(super) fn encode(&self, draft: EventDraft<E>) -> EventResult<NewEvent> {
@@ -108,10 +123,10 @@ impl<E: DomainEvent> Codec<E> {
             message: format!("a new event was not stored: {why}"),
         };
         let (name, data) = variants::split(&draft.data).map_err(refused)?;
-        if let Err(why) = variants::join::<E>(&name, &data) {
-            return Err(refused(format!(
-                "`{name}` cannot be read back, because {why}"
-            )));
+        let read_back = variants::join::<E>(&name, &data)
+            .map_err(|why| refused(format!("`{name}` cannot be read back, because {why}")))?;
+        if checksum::has_changed(&draft.data, &read_back) {
+            warn_of_changed_event(type_name::<E>(), &name);
         }
         let declaration = self.by_name.get(&name).expect("serde reads this variant");
         let stored_name = declaration.stored_names.first().unwrap_or(&name);
@@ -210,18 +225,37 @@ impl<E: DomainEvent> Codec<E> {
         };
         decoded.map_err(|reason| EventError::bad_event(position, event_type, reason))
     }
+
+    /// The data of a stored event in the declared version, before serde has read it into a variant.
+    fn converted_data(&self, stored: &StoredEvent) -> Option<Bytes> {
+        let declaration = self.by_name.get(stored.event_type.as_ref()?)?;
+        declaration
+            .convert(stored.data.clone(), stored.version()?)
+            .ok()
+    }
+}
+
+/// Warns once for each type that readers get another event than the application has appended.
+fn warn_of_changed_event(enum_name: &str, event_type: &str) {
+    static WARNED: WarnedSubjects = WarnedSubjects::new();
+    WARNED.once(&format!("{enum_name} {event_type}"), || {
+        tracing::warn!(
+            event_type,
+            "a new event of `{enum_name}` is read back from its JSON as another one, as when `Some(None)` or `Some(f64::NAN)` is written as null and read as `None`: give such a field an enum with a named variant for each case, and let serde read all that it writes"
+        );
+    });
 }
 
 /// Warns once for each type that a stored event lacks a tag which it would get now.
 fn warn_of_missing_tag(event_type: &str, position: u64) {
-    static REPORTED_TYPES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if REPORTED_TYPES.lock().insert(event_type.to_owned()) {
+    static WARNED: WarnedSubjects = WarnedSubjects::new();
+    WARNED.once(event_type, || {
         tracing::warn!(
             event_type,
             position,
             "an event lacks a tag that its type now gets: stored tags never change, so queries by that tag miss it"
         );
-    }
+    });
 }
 
 impl<E: DomainEvent> TypedEvents for Codec<E> {
@@ -236,9 +270,14 @@ impl<E: DomainEvent> TypedEvents for Codec<E> {
             includes(&stored.tags, &decided.tags) || includes(&decided.tags, &stored.tags)
         } else {
             let current = self.encode(self.decode_data(stored)?.into())?;
-            stored.data = current.data;
+            // Encoding the event again fills in new defaults, but also reorders a `HashSet`. So the data counts as it is
+            // stored if that is equal already.
+            let converted = self.converted_data(stored);
+            stored.data = converted
+                .filter(|data| is_same_data(&decided.data, data))
+                .unwrap_or(current.data);
             // With equal data, only the tags that the decision has added itself must be among the stored ones.
-            has_same_data(decided, stored)
+            is_same_data(&decided.data, &stored.data)
                 && !current.tags.is_empty()
                 && includes(&[current.tags, stored.tags.clone()].concat(), &decided.tags)
         };

@@ -13,6 +13,9 @@ use crate::types::{event::StoredEvent, record::Header};
 /// The name that serde gives a variant is the event's type, and the variant's content is the event's data in JSON. So
 /// the enum needs serde's default representation, without `tag`, `untagged`, `other` or an `alias` of a variant.
 ///
+/// Readers get what serde reads from that JSON. If that is another event, as when `Some(None)` becomes `None`, the append
+/// logs a warning once. Use a `BTreeSet` for a set, because a retry must have its arrays in the stored order.
+///
 /// ```
 /// use leat::typed::DomainEvent;
 /// use serde::{Deserialize, Serialize};
@@ -44,7 +47,8 @@ use crate::types::{event::StoredEvent, record::Header};
 )]
 pub trait DomainEvent: Serialize + DeserializeOwned + Send + 'static {
     /// The variant that receives stored events of undeclared types, such as those of a later release or of another
-    /// program. Without one, reading such an event fails, and so does a query that names an undeclared type.
+    /// program. Without one, reading such an event fails, and so does a query that names an undeclared type. With one,
+    /// such a query logs a warning once, because a misspelt type would match nothing.
     ///
     /// ```
     /// # use leat::{StoredEvent, typed::DomainEvent};

@@ -14,6 +14,7 @@
 // Models, commands and readers work on the stored form, and are those of the calls without types. `codec.rs` converts
 // events and queries at the boundary.
 
+mod checksum;
 mod codec;
 mod declaration;
 mod event;

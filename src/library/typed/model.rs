@@ -3,7 +3,7 @@
 //! The constructors return no `Result`, so that an application's functions for models stay short. A wrong query or
 //! declaration is kept, and fails each call that uses the model.
 
-use std::any::type_name_of_val;
+use std::any::{TypeId, type_name_of_val};
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::model::{Model, fingerprint};
+use crate::library::model::{Model, fingerprint, to_faithful_json};
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, RecordedEvent};
 use crate::types::query::{Query, QueryItem};
@@ -27,7 +27,7 @@ use crate::types::query::{Query, QueryItem};
 /// # impl DomainEvent for BankEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
 /// fn balance_of(wallet: &str) -> EventModel<u64, BankEvent> {
 ///     let query = leat::Query::tag(format!("wallet:{wallet}"));
-///     EventModel::new("balance-1", query, 0, |balance, event| {
+///     EventModel::fold("balance-1", query, 0, |balance, event| {
 ///         match event.data? {
 ///             BankEvent::Deposited { cents } => *balance += cents,
 ///             BankEvent::Withdrawn { cents } => *balance -= cents,
@@ -35,6 +35,9 @@ use crate::types::query::{Query, QueryItem};
 ///         Ok(())
 ///     })
 /// }
+///
+/// // A list of models is a model, too. Its state has their states in the same order.
+/// let balances: EventModel<Vec<u64>, _> = ["savings", "travel"].into_iter().map(balance_of).collect();
 /// ```
 #[must_use]
 pub struct EventModel<S, E>(EventResult<(Model<S>, Arc<Codec<E>>)>);
@@ -42,10 +45,75 @@ pub struct EventModel<S, E>(EventResult<(Model<S>, Arc<Codec<E>>)>);
 impl<S, E: DomainEvent> EventModel<S, E> {
     /// A model that begins with `initial`, and passes each event that matches the query to `apply`.
     ///
-    /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and
-    /// have the same [code version](crate::typed::EventStream::with_code_version). **Put the values that `apply`
-    /// captures into the name,** unless the query has them. `apply` can get an event more than once, so it should change
-    /// nothing but the state. A state that does not survive a JSON round trip is refused.
+    /// Models share a state only if they have the same name, query, `initial` and function, and the same
+    /// [code version](crate::typed::EventStream::with_code_version). `apply` can get an event more than once, so it should
+    /// use nothing but its arguments. A state that does not survive a JSON round trip is refused.
+    ///
+    /// Leat cannot see what a closure captures, so `apply` must capture nothing. Put a parameter into the query or into
+    /// `initial`:
+    ///
+    /// ```
+    /// # use leat::{Query, typed::{DomainEvent, EventModel}};
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # enum PageEvent { Visited }
+    /// # impl DomainEvent for PageEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
+    /// fn visits_since(start: u64) -> EventModel<(u64, u64), PageEvent> {
+    ///     EventModel::fold("visits-1", Query::all(), (start, 0), |(start, visits), event| {
+    ///         *visits += u64::from(event.timestamp >= *start);
+    ///         Ok(())
+    ///     })
+    /// }
+    /// # let _ = visits_since(15);
+    /// ```
+    ///
+    /// A closure that captures a value fails `cargo build`, although `cargo check` accepts it. So does a function pointer.
+    ///
+    /// ```compile_fail,E0080
+    /// # use leat::{Query, typed::{DomainEvent, EventModel}};
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # enum PageEvent { Visited }
+    /// # impl DomainEvent for PageEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
+    /// fn visits_since(start: u64) -> EventModel<u64, PageEvent> {
+    ///     EventModel::fold("visits-1", Query::all(), 0, move |visits, event| {
+    ///         *visits += u64::from(event.timestamp >= start);
+    ///         Ok(())
+    ///     })
+    /// }
+    /// # let _ = visits_since(15);
+    /// ```
+    #[track_caller]
+    pub fn fold<F>(name: impl Into<String>, query: impl Into<Query>, initial: S, apply: F) -> Self
+    where
+        S: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static,
+        F: Fn(&mut S, RecordedEvent<E>) -> Result<(), EventError> + Send + Sync + 'static,
+    {
+        const {
+            assert!(
+                size_of::<F>() == 0,
+                "the function of a model must not capture values or be a function pointer, because models that differ only in those would share a state: put the values into the query or the initial state"
+            );
+        }
+        let name = name.into();
+        // A parameter that JSON loses would be as invisible as a captured one.
+        if let Err(why) = to_faithful_json(&initial) {
+            let message = format!(
+                "the initial state of `{name}` does not survive the way through JSON: {why}"
+            );
+            return Self(Err(EventError::BadModel { message }));
+        }
+        Self::new(name, query, initial, apply).map(|mut model, _| {
+            // All closures of one function have the same type name, and a helper can pass them on from one place.
+            for part in &mut model.parts {
+                part.code += &format!(" {:?}", TypeId::of::<F>());
+            }
+            Ok(model)
+        })
+    }
+
+    /// Like [`fold`](Self::fold), which you should prefer, but `apply` may capture values.
+    ///
+    /// The place of this call stands for the function. So two models that differ only in a captured value share a state,
+    /// and one of them is wrong. **Put the values that `apply` captures into the name,** unless the query has them.
     #[track_caller]
     pub fn new(
         name: impl Into<String>,
@@ -56,12 +124,13 @@ impl<S, E: DomainEvent> EventModel<S, E> {
     where
         S: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static,
     {
-        let code = fingerprint(&initial, type_name_of_val(&apply));
+        let name = name.into();
+        let code = fingerprint(&name, &initial, type_name_of_val(&apply));
         Self::build(|codec| {
             let code = code + &codec.fingerprint();
             let query = codec.expand(&query.into())?;
             let apply = move |state: &mut S, stored| apply(state, codec.decode(stored)?);
-            Ok(Model::of_fold(name.into(), &query, code, initial, apply))
+            Ok(Model::of_fold(name, &query, code, initial, apply))
         })
     }
 
@@ -121,18 +190,21 @@ impl<S: 'static, E: DomainEvent> EventModel<S, E> {
     /// Keeps the state only in memory. That suits an entity with few events, such as one order: its first command in a
     /// process then spares the request that looks for a saved state.
     pub fn without_saved_state(self) -> Self {
-        self.map(|mut model, _| {
-            for part in &mut model.parts {
-                part.is_saved = false;
-            }
-            Ok(model)
-        })
+        self.map(|model, _| Ok(model.without_saved_state()))
     }
 
     /// Lets the model do without events that were trimmed or have expired. Otherwise it fails with
     /// [`EventError::Trimmed`].
     pub fn beginning_at_oldest(self) -> Self {
         self.map(|model, _| Ok(model.beginning_at_oldest()))
+    }
+}
+
+/// Combines a list of models for one decision, such as the stock of each product in a cart. The decision gets their states
+/// in the same order, and each model keeps its own saved state. An empty list matches no event.
+impl<S: 'static, E: DomainEvent> FromIterator<EventModel<S, E>> for EventModel<Vec<S>, E> {
+    fn from_iter<I: IntoIterator<Item = EventModel<S, E>>>(models: I) -> Self {
+        Self::build(|_| models.into_iter().map(|model| Ok(model.0?.0)).collect())
     }
 }
 

@@ -21,7 +21,8 @@ use crate::types::event::{Appended, Condition, EventRead, NewEvent};
 
 /// A stream whose events are the variants of the enum `E`. Clones are cheap, and share caches and commits.
 ///
-/// Queries name types as serde names the variants. A name that `E` lacks fails with [`EventError::BadQuery`].
+/// Queries name types as serde names the variants. A name that `E` lacks fails with [`EventError::BadQuery`], unless
+/// the enum has [`DomainEvent::UNDECLARED`].
 pub struct EventStream<E> {
     stream: Stream,
     /// The first event that a read needs.

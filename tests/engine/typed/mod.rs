@@ -3,6 +3,9 @@
 mod declarations;
 mod delivery_queue;
 mod handlers;
+mod log;
+mod mistakes;
+mod model_lists;
 mod reads;
 mod scenarios;
 mod subscriptions;
