@@ -75,6 +75,7 @@
 //! | To | Read |
 //! |---|---|
 //! | read or follow events as a `futures::Stream` | [`EventStream::read`](typed::EventStream::read) |
+//! | keep tables in your database, for searches and lists | [`ReadModel`](typed::ReadModel) |
 //! | change the data or the name of a type | [`Declaration`](typed::Declaration) |
 //! | send a mail after an event, or act at a deadline | [`reactions`] |
 //! | test commands, reactions and timers | [`testing`] |
@@ -160,3 +161,7 @@ pub use types::{
 #[cfg(doctest)]
 #[doc = include_str!("../docs/library.md")]
 mod manual {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/read-models.md")]
+mod manual_of_read_models {}

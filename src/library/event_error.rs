@@ -109,6 +109,14 @@ pub enum EventError {
         /// What is wrong.
         message: String,
     },
+    /// The checkpoint of a [`ReadModel`](crate::typed::ReadModel) is malformed, belongs to another stream or query, or was
+    /// not stored.
+    #[error("{message}")]
+    #[non_exhaustive]
+    BadCheckpoint {
+        /// What is wrong.
+        message: String,
+    },
     /// A subscription exists with a setting that this call may not change.
     #[error("{message}")]
     #[non_exhaustive]

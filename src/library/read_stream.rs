@@ -49,7 +49,12 @@ async fn keep_polling<T: Send + 'static>(work: impl Future<Output = T> + Send + 
     if let Some(output) = poll_immediate(&mut work).await {
         return output;
     }
-    match AbortOnDropHandle::new(tokio::spawn(work)).await {
+    output_of(AbortOnDropHandle::new(tokio::spawn(work))).await
+}
+
+/// Waits for a task, and passes its panic on to the caller.
+pub(super) async fn output_of<T>(task: AbortOnDropHandle<T>) -> T {
+    match task.await {
         Ok(output) => output,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down, and drops the caller, too.

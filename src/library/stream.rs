@@ -386,6 +386,8 @@ impl Stream {
 
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes
     /// backwards, or has reached its `before`, ends.
+    ///
+    /// A follower never learns that an event which it has received was erased. A [`ReadModel`](crate::typed::ReadModel) does.
     pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
         self.matches(read.into(), AtEnd::Wait).await
     }

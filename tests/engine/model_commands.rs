@@ -515,14 +515,18 @@ async fn run(seed: u64) -> Vec<String> {
     records.iter().filter_map(describe).collect()
 }
 
-#[test]
-fn random_commands_give_only_results_of_plain_folds() {
-    let seeds = std::env::var("LEAT_TEST_SEEDS").unwrap_or_else(|_| "1-8".to_owned());
+/// The seeds that `LEAT_TEST_SEEDS` names, or else those of a range such as `1-8`.
+pub(crate) fn seeds_or(default: &str) -> impl Iterator<Item = u64> {
+    let seeds = std::env::var("LEAT_TEST_SEEDS").unwrap_or_else(|_| default.to_owned());
     let (first, last) = seeds
         .split_once('-')
         .unwrap_or((seeds.as_str(), seeds.as_str()));
-    let seeds = first.parse::<u64>().expect("a seed")..=last.parse().expect("a seed");
-    let findings = seeds.flat_map(|seed| crate::simulated_time::run(Box::pin(run(seed))));
+    first.parse::<u64>().expect("a seed")..=last.parse().expect("a seed")
+}
+
+#[test]
+fn random_commands_give_only_results_of_plain_folds() {
+    let findings = seeds_or("1-8").flat_map(|seed| crate::simulated_time::run(Box::pin(run(seed))));
     let findings: Vec<_> = findings.collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }

@@ -7,6 +7,7 @@
 //! | fold events into a state | [`EventModel`] and [`EventStream::state`] |
 //! | run a command | [`EventStream::decide`] |
 //! | read or follow events | [`EventStream::read`] and [`EventStream::follow`] |
+//! | keep tables in your database, for searches and lists | [`ReadModel`] and [`EventStream::select`] |
 //!
 //! Events are stored as the clients for TypeScript and Python store them, so programs in all three languages can share
 //! a stream. [The front page](crate) has a complete example.
@@ -19,6 +20,7 @@ mod codec;
 mod declaration;
 mod event;
 mod model;
+mod read_model;
 mod reader;
 mod stream;
 mod variants;
@@ -26,6 +28,7 @@ mod variants;
 pub use declaration::Declaration;
 pub use event::{DomainEvent, EventDraft, RecordedEvent};
 pub use model::EventModel;
+pub use read_model::{ReadModel, Step};
 pub use reader::EventReader;
 pub use stream::EventStream;
 

@@ -14,6 +14,7 @@ use crate::library::subscription::{Subscriber, Subscription};
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
 use crate::library::typed::model::EventModel;
+use crate::library::typed::read_model::{ReadModel, Source, Updater};
 use crate::library::typed::reader::EventReader;
 use crate::library::{CommandInput, Leat, Stream};
 use crate::types::erasure::{Erase, Erased, Selector};
@@ -217,6 +218,9 @@ impl<E: DomainEvent> EventStream<E> {
     }
 
     /// Like [`read`](Self::read), but then waits for new events until the store is closed.
+    ///
+    /// **A follower never learns that an event which it has received was erased.** To keep the data of events in tables,
+    /// use a [`ReadModel`] with [`keep_current`](Self::keep_current).
     pub async fn follow(&self, read: impl Into<EventRead>) -> Result<EventReader<E>, EventError> {
         self.reader(read.into(), AtEnd::Wait).await
     }
@@ -235,6 +239,40 @@ impl<E: DomainEvent> EventStream<E> {
         let open = Matches::open(leat, leat.open_service()?, target, read.clone(), at_end);
         let matches = open.boxed().await?;
         EventReader::new(self.codec.clone(), matches, &read, self.beginning)
+    }
+
+    /// [Catches up](Self::catch_up), and then runs `read`, which queries the tables of the read model. So the result
+    /// reflects all appends and erasures that were acknowledged before this call (read-your-writes consistency).
+    ///
+    /// If another call or process empties the tables meanwhile, `read` runs again after their rebuild.
+    pub async fn select<M: ReadModel<Event = E>, T, F: Future<Output = Result<T, M::Error>>>(
+        &self,
+        model: &M,
+        read: impl FnMut() -> F,
+    ) -> Result<T, M::Error> {
+        self.updater(model)?.select(read).await
+    }
+
+    /// Lets a read model commit steps until it has all appends and erasures that were acknowledged before this call.
+    /// If the call fails or is dropped, the next one continues after the last committed step.
+    ///
+    /// If events were trimmed or have expired, the tables are emptied, and the call fails with
+    /// [`Declined::EventsGone`](crate::Declined::EventsGone), unless the handle is [`reading_from_oldest`](Self::reading_from_oldest).
+    pub async fn catch_up<M: ReadModel<Event = E>>(&self, model: &M) -> Result<(), M::Error> {
+        self.updater(model)?.catch_up().await
+    }
+
+    /// [Catches up](Self::catch_up) whenever the stream changes, and returns `Ok` when the store is closed.
+    ///
+    /// Any error ends the call, also an outage. Log the error, and call again after a pause.
+    pub async fn keep_current<M: ReadModel<Event = E>>(&self, model: &M) -> Result<(), M::Error> {
+        self.updater(model)?.keep_current().await
+    }
+
+    fn updater<'a, M: ReadModel<Event = E>>(&self, model: &'a M) -> EventResult<Updater<'a, M>> {
+        let codec = self.codec.clone();
+        let source = Source::new(self.stream.clone(), codec, &model.query(), self.beginning)?;
+        Ok(Updater::new(model, source))
     }
 
     /// Erases the data of events for good, under all stored names of their types. See [`Stream::erase`].

@@ -141,6 +141,21 @@ impl EventReader {
         self.read.state = bookmark.state;
     }
 
+    /// Lets the next pages cover this range of positions.
+    pub(crate) fn move_to(&mut self, range: Range<u64>) {
+        self.read.after = range.start.checked_sub(1);
+        self.read.before = Some(range.end);
+    }
+
+    /// The last position of the stream; `None` if it is empty, or is a feed that has changes left to collect.
+    pub(crate) fn last_position(&self) -> Option<u64> {
+        let opened = self.opened.as_ref()?;
+        if opened.feed.as_ref().is_some_and(|feed| feed.is_behind()) {
+            return None;
+        }
+        opened.reader.manifest().log.next_seq_num.checked_sub(1)
+    }
+
     /// Leaves the erasures that this page reports out of later pages.
     pub(crate) fn confirm_erasures(&mut self, page: &EventPage) {
         if page.erased.is_some() {

@@ -6,6 +6,7 @@ mod handlers;
 mod log;
 mod mistakes;
 mod model_lists;
+mod read_models;
 mod reads;
 mod scenarios;
 mod subscriptions;
