@@ -27,6 +27,7 @@ use crate::types::due::{DueComparison, DueTime};
 use crate::types::event::{Appended, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{Query, QueryItem};
+use crate::types::same_json::is_same_json;
 
 const PREFIX: &str = "command:";
 const MARK: &str = "client-tag";
@@ -329,7 +330,20 @@ fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {
 /// Whether the data of two events is equal, as bytes or as JSON.
 pub(super) fn is_same_data(decided: &[u8], stored: &[u8]) -> bool {
     let json = |data: &[u8]| serde_json::from_slice::<Value>(data).ok();
-    decided == stored || json(decided).is_some_and(|value| Some(value) == json(stored))
+    if decided == stored {
+        return true;
+    }
+    json(decided).is_some_and(|value| Some(value) == json(stored))
+        && has_same_integers(decided, stored)
+}
+
+/// Compares the digits of the integers in two texts with an equal [`Value`], which rounds integers beyond 64 bits.
+fn has_same_integers(decided: &[u8], stored: &[u8]) -> bool {
+    let [decided, stored] = [decided, stored].map(String::from_utf8_lossy);
+    is_same_json(decided.trim(), stored.trim(), |left, right| {
+        let is_float = |number: &str| number.contains(['.', 'e', 'E']);
+        is_float(left) || is_float(right)
+    })
 }
 
 /// Like [`is_same_data`], but ignores the order of arrays. It only chooses the advice of an error, because that order can
@@ -341,7 +355,11 @@ fn is_same_data_in_any_order(decided: &[u8], stored: &[u8]) -> bool {
         sort_arrays(&mut value);
         Some(value)
     };
-    decided == stored || sorted(decided).is_some_and(|value| Some(value) == sorted(stored))
+    let json = |data: &[u8]| serde_json::from_slice::<Value>(data).ok();
+    if json(decided) == json(stored) {
+        return is_same_data(decided, stored);
+    }
+    sorted(decided) == sorted(stored)
 }
 
 fn sort_arrays(value: &mut Value) {
@@ -448,4 +466,19 @@ fn is_remembered(tag: &str) -> bool {
     }
     let remembered = REMEMBERED.lock();
     remembered.newer.contains(tag) || remembered.older.contains(tag)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_beyond_64_bits_are_compared_exactly() {
+        let stored = br#"{"wei":[100000000000000000000],"rate":1.5}"#;
+        let retry = br#" {"rate": 1.50, "wei": [100000000000000000000]}"#;
+        let other = br#"{"wei":[100000000000000000001],"rate":1.5}"#;
+        assert!(is_same_data(retry, stored));
+        assert!(!is_same_data(other, stored));
+        assert!(!is_same_data_in_any_order(other, stored));
+    }
 }

@@ -49,6 +49,7 @@ pub(crate) mod mark;
 pub mod name;
 pub mod query;
 pub mod record;
+pub(crate) mod same_json;
 pub mod sample;
 pub mod secret;
 pub(crate) mod spelling;
