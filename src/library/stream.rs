@@ -66,6 +66,9 @@ impl Stream {
     /// The default tells the builds of the executable apart, so each build folds its models once. In a Lambda function, that
     /// takes a hash of the whole executable at each cold start, because deployments do not keep the times of files. Set a version
     /// to spare that, or if several programs should share their states. Change it when a model, or code that it calls, changes.
+    ///
+    /// The function of [`EventModel::fold`](crate::typed::EventModel::fold) is identified by its type, which another compiler,
+    /// profile or set of dependencies can change. Such a build folds those models once, whatever its version is.
     #[must_use]
     pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
         self.code_version = Some(version.into());
