@@ -58,6 +58,12 @@ async fn main() -> Result<()> {
 async fn run(leat: &Leat, command: Command) -> Result<()> {
     let club = open_club(leat).await?;
     let members = Members::open(Path::new("members.db")).await?;
+    let outcome = execute(command, &club, &members).await;
+    // A catch-up can remove erased rows, and then fail.
+    outcome.and(members.vacuum_if_due().await)
+}
+
+async fn execute(command: Command, club: &EventStream<ClubEvent>, members: &Members) -> Result<()> {
     match command {
         Command::Register { member, name } => {
             club.append([ClubEvent::Registered { member, name }])
@@ -69,22 +75,22 @@ async fn run(leat: &Leat, command: Command) -> Result<()> {
         Command::Erase { member } => {
             let events = Query::tag(member_tag(member));
             club.erase(Erase::matching(events)).await?;
-            club.catch_up(&members).await?;
+            club.catch_up(members).await?;
         }
         Command::List { text, page, size } => {
             let search = || members.search(&text, page, size);
-            for (member, name) in club.select(&members, search).await? {
+            for (member, name) in club.select(members, search).await? {
                 println!("{member} {name}");
             }
         }
         Command::Follow => tokio::select! {
-            () = follow(&club, &members) => {}
-            () = vacuum_regularly(&members) => {}
+            () = follow(club, members) => {}
+            () = vacuum_regularly(members) => {}
             interrupted = tokio::signal::ctrl_c() => interrupted?,
         },
         Command::Rate { events } => rate::compare(events.get()).await?,
     }
-    members.vacuum_if_due().await
+    Ok(())
 }
 
 async fn follow(club: &EventStream<ClubEvent>, members: &Members) {

@@ -32,6 +32,9 @@ use crate::types::query::Query;
 pub(super) const RECENT: Duration = Duration::from_secs(5);
 /// Longest wait of a follower, after which it notices if the application has emptied the checkpoint.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Pages that are searched for erased events before the progress is committed. Ranges can be wide, and a call that is
+/// cancelled by a timeout would otherwise begin again each time.
+const SEARCHED_PAGES_MAX: usize = 64;
 
 /// The events of one query in one stream.
 pub(in crate::library::typed) struct Source<E> {
@@ -105,6 +108,12 @@ impl<E: DomainEvent> Source<E> {
 
         let mut reached = from.progress;
         if let (Some(progress), Some(ranges)) = (from.progress, &page.erased) {
+            if ranges.iter().any(|range| *range.start() < page.oldest) {
+                tracing::warn!(
+                    stream = %self.stream.target.name,
+                    "erased events were trimmed or have expired before a read model could remove them: empty its checkpoint to rebuild it without them"
+                );
+            }
             let (erased, cleaned) = self.erased(&mut reader, progress, ranges, to.mark).await?;
             let is_complete = cleaned.mark == to.mark;
             if !erased.is_empty() {
@@ -189,14 +198,16 @@ impl<E: DomainEvent> Source<E> {
             None => (0, page_mark),
         };
         let mut erased = Vec::new();
+        let mut pages = 0;
         for range in ranges {
             let end = progress.position.min(*range.end()) + 1;
             next = next.max(*range.start());
             while next < end {
-                if erased.len() >= BATCH_RECORDS_MAX {
+                if erased.len() >= BATCH_RECORDS_MAX || pages == SEARCHED_PAGES_MAX {
                     progress.partial_erasure = Some(PartialErasure { next, mark });
                     return Ok((erased, progress));
                 }
+                pages += 1;
                 reader.move_to(next..end);
                 next = match reader.try_next_page(BATCH_RECORDS_MAX).boxed().await? {
                     Ok(page) => {

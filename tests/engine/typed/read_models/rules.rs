@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::{Payments, Rows};
 use crate::cluster::Cluster;
 use crate::faulty::Fault;
+use crate::typed::log::Log;
 use crate::typed::{BASIN, Shop, ShopEvent, paid, shop_in};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -213,7 +214,9 @@ async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event
     shop.erase(Erase::positions([1, 2])).await.unwrap();
     trim(&shop, 2).await;
     let kept = Rows::from([(0, Some(paid(0))), (1, Some(paid(1))), (2, None)]);
+    let log = Log::capture();
     assert_eq!(payments.select(&lenient).await.unwrap(), kept);
+    assert!(log.text().contains("before a read model could remove them"));
 
     assert!(matches!(
         shop.catch_up(&payments).await,
@@ -225,6 +228,16 @@ async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event
     let missed = shop.append([paid(4), paid(5)]).await.unwrap();
     trim(&shop, missed.last).await;
     assert_eq!(steps(&lenient, &payments).await, ["rebuild", "events 1"]);
+}
+
+#[apply(simulated_test!)]
+async fn a_long_search_for_erased_events_commits_its_progress() {
+    let (shop, payments) = three_payments(&Cluster::new()).await;
+    shop.append((3..300).map(paid)).await.unwrap();
+    steps(&shop, &payments).await;
+    let scattered: Vec<_> = (0..300).step_by(3).collect();
+    shop.erase(Erase::positions(scattered)).await.unwrap();
+    assert_eq!(steps(&shop, &payments).await, ["erased 64", "erased 36"]);
 }
 
 #[apply(simulated_test!)]
