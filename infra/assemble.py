@@ -23,6 +23,21 @@ PACKAGED_FUNCTION = """\
     Properties:
       CodeUri: bootstrap.zip
 """
+# The samconfig.toml of the checkout may have the stack and the parameters of its owner, which no package should get.
+DEFAULT_SETTINGS = """\
+# Defaults of SAM. Flags change them, such as --stack-name, and --save-params stores those flags here.
+version = 0.1
+
+[default.deploy.parameters]
+stack_name = "leat"
+capabilities = "CAPABILITY_IAM"
+resolve_s3 = true
+# Otherwise, SAM would prefer the copy of the template that an earlier `sam build` has left in .aws-sam.
+template = "template.yaml"
+
+[default.package.parameters]
+template = "template.yaml"
+"""
 
 
 def packaged_template(architecture: str) -> str:
@@ -45,8 +60,7 @@ def write_default_settings(path: Path) -> None:
     if path.exists():
         print(f"Keeping the stack and the other settings in {path}", file=sys.stderr)
         return
-    text = (ROOT / "samconfig.toml").read_text(encoding="utf-8")
-    path.write_text(text.replace(".aws-sam/build/template.yaml", "template.yaml"), encoding="utf-8")
+    path.write_text(DEFAULT_SETTINGS, encoding="utf-8")
 
 
 def assemble(architecture: str, binary: Path, folder: Path) -> None:
