@@ -17,7 +17,7 @@ info:
     - A clear mistake gets 400 with the right name: a typing error, a field in the wrong place, or a name from another event store, such
       as `data`, `type`, `expected_version`, `If-Match` or `ES-ExpectedVersion`.
     - A configuration without `retention_policy` refuses `ttl`, `max_age`, `age`, `infinite` and other names that begin with `retention`.
-      One without `delete_on_empty.min_age_secs` refuses `min_age_seconds`, and `min_age_secs` on another level. A field that is `null` counts as absent.
+      One without `delete_on_empty.min_age_secs` refuses `min_age`. These names also count with a unit, as in `ttl_seconds`. A field that is `null` counts as absent.
     - A write of a stream, a snapshot or a basin refuses a condition that it would not check, such as `Stream-Record-Match`.
       A read of a Durable Stream refuses `record`, `tail_records`, `max_records` and `record_view`.
     - The routes for events refuse all unknown fields and parameters.

@@ -43,6 +43,8 @@ async fn a_mistaken_setting_is_refused_with_the_right_form() {
         ),
         (json!({"maxAge": 1, "storage_class": "standard"}), retention),
         (json!({"ttl": 1}), retention),
+        (json!({"ttl_seconds": 1}), retention),
+        (json!({"maxAgeMs": 1}), retention),
         (json!({"age": 1}), retention),
         (json!({"infinite": {}}), retention),
         (
@@ -52,6 +54,7 @@ async fn a_mistaken_setting_is_refused_with_the_right_form() {
         (json!({"retention_policy": {"infinite": true}}), retention),
         (json!({"retention_policy": {"infinite": []}}), "no fields"),
         (json!({"min_age_secs": 1}), min_age),
+        (json!({"delete_on_empty": {"min_age": 1}}), min_age),
         (json!({"delete_on_empty": {"min_age_seconds": 1}}), min_age),
         (
             json!({"delete_on_empty": {"age": 1}, "retention_policy": forever}),
@@ -73,6 +76,7 @@ async fn other_unknown_fields_and_those_beside_the_proper_one_are_ignored() {
     let client = Client::with_stream("s").await;
     for config in [
         json!({"tiering": {"age": 1}}),
+        json!({"linger_ms": 1}),
         json!({"retention_class": null}),
         json!({"retention_class": "cold", "retention_policy": {"age": 60}}),
         json!({"delete_on_empty": {"min_age_secs": 60, "max_age": 90}}),

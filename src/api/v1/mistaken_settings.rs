@@ -21,6 +21,8 @@ const SECTIONS: [&str; 4] = [
     "delete_on_empty",
     "timestamping",
 ];
+/// Units that may follow the name of a duration, as in `ttl_seconds`.
+const UNITS: [&str; 6] = ["ms", "secs", "seconds", "minutes", "hours", "days"];
 /// Levels of sections in the deepest request, which creates a basin.
 const DEPTH_MAX: usize = 3;
 
@@ -61,11 +63,14 @@ struct Settings {
 impl Settings {
     /// The setting that a field in this section is named like.
     fn named_like(&mut self, section: &str, name: &str) -> Option<&mut Setting> {
+        let name = name.to_ascii_lowercase();
+        let without_unit = UNITS.iter().find_map(|unit| name.strip_suffix(unit));
+        let name = without_unit.unwrap_or(&name);
         let is_age = is_one_of(name, &["age", "max_age", "ttl", "infinite"]);
-        let is_min_age = is_one_of(name, &["min_age_secs", "min_age_seconds"]);
+        let is_min_age = is_one_of(name, &["min_age"]);
         if is_min_age || (is_age && section.ends_with("delete_on_empty.")) {
             Some(&mut self.min_age)
-        } else if is_age || name.to_ascii_lowercase().starts_with("retention") {
+        } else if is_age || name.starts_with("retention") {
             Some(&mut self.retention)
         } else {
             None
