@@ -10,6 +10,7 @@ use leat::storage::format::durable_state::Stage;
 use leat::storage::format::journal::{Content, Entry, EntryId};
 use leat::storage::format::manifest::Manifest;
 use leat::storage::key;
+use leat::storage::placement::Pointer;
 use leat::store::{Listed, Store, WithExpress, list_all};
 use leat::types::feed::FeedConfig;
 use leat::types::id::Incarnation;
@@ -80,6 +81,16 @@ pub(super) fn stored_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = M
         .into_iter()
         .filter_map(|listed| now(store.get(&listed.key)).expect("readable"));
     objects.filter_map(|object| Manifest::decode_any(&object.bytes).ok())
+}
+
+/// The newest stored manifest of each stream, from whichever store has it.
+pub(super) fn newest_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = Manifest> {
+    keys(store, key::MANIFESTS).into_iter().map(|key| {
+        match Pointer::decode(&get(store, &key)).expect("whole") {
+            Some(pointer) => manifest(store, &key::in_express(&key, pointer.id)),
+            None => manifest(store, &key),
+        }
+    })
 }
 
 /// Time at which the first lifetime of a Durable Stream ends.

@@ -54,18 +54,18 @@ pub(super) fn streams() -> Plan {
     if has_race { races::random(plan) } else { plan }
 }
 
-/// Records expire, are trimmed and are deleted, while sweeps meet writers and are interrupted.
+/// Records expire, are trimmed and are deleted, while sweeps meet writers and are interrupted. A third of the
+/// seeds each have feeds, an express store, or Durable Streams with forks.
 pub(super) fn retention() -> Plan {
     let mut plan = Plan::mixed();
     plan.incidents.retain(|incident| *incident != Backup);
     plan.incidents.push(Sweep);
     let kinds = [Kind::S2(RETENTIONS[0]), Kind::S2(pick(&RETENTIONS))];
     let changes = subset(&[TrimOrSnapshot, TrimOrSnapshot, ConfigureOrFork, Delete]);
-    Plan {
+    let mut plan = Plan {
         checks_remains: true,
         streams: kinds[pick(&[0..1, 1..2, 0..2])].to_vec(),
         creates_on_use: true,
-        has_express_store: false,
         has_small_manifests: true,
         has_many_refs: one_in(3),
         actions: [vec![Append; 20], vec![Read; 2], changes].concat(),
@@ -79,7 +79,17 @@ pub(super) fn retention() -> Plan {
         incident_ms: one_in(2).then_some(MINUTE..2 * MINUTE),
         weak_keys: pick(&["data/", "data/", "index/", "manifest/"]),
         ..plan
+    };
+    if one_in(3) {
+        let durable = Kind::Durable {
+            is_json: true,
+            idle_ms: pick(&[None, None, Some(3 * DAY)]),
+        };
+        plan.streams = vec![durable; pick(&[2, 3])];
+        plan.actions
+            .extend([ConfigureOrFork, ConfigureOrFork, Delete]);
     }
+    if one_in(3) { plan.with_feeds() } else { plan }
 }
 
 /// Producers with several requests in flight. In half of the seeds they reach only functions, and meet in the inbox.

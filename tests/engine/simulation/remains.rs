@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leat::storage::format::durable_state::Stage;
 use leat::storage::format::index::{Page, Ref, Target};
 use leat::storage::format::manifest::Manifest;
 use leat::store::Store;
+use leat::types::id::Incarnation;
 
 use super::world::{START_MS, time};
 use super::{DAY, HOUR, SECOND, bucket};
@@ -20,6 +22,10 @@ enum Reason {
     /// A commit has dropped it, so its sweep was interrupted or is still running.
     Dropped,
     Deleted,
+    /// The lifetime of its Durable Stream ends at this time.
+    Lifetime(u64),
+    /// Its stream was kept for forks, and the deletion of the last one was interrupted or is still running.
+    ForksEnded,
 }
 
 /// Why a chunk must go, and the time from which on no complete sweep may leave it.
@@ -32,10 +38,12 @@ pub(super) struct Remains(BTreeMap<String, Limit>);
 impl Remains {
     pub(super) fn observe(&mut self, store: &Arc<dyn Store>, now_ms: u64) {
         let mut named = BTreeMap::new();
-        let mut live = Vec::new();
-        for stream in bucket::stored_manifests(store).filter(|it| it.header.is_live()) {
+        let streams = bucket::newest_manifests(store).filter(|it| it.header.is_live());
+        let streams: Vec<_> = streams.collect();
+        let live: Vec<_> = streams.iter().map(|it| it.header.incarnation).collect();
+        for stream in &streams {
             let incarnation = stream.header.incarnation;
-            live.push(incarnation.to_string());
+            let end = limit_of_durable(stream, &live, now_ms);
             let mut refs = stream.levels.concat();
             while let Some(object) = refs.pop() {
                 let key = object.key(&stream.hash, incarnation);
@@ -43,7 +51,7 @@ impl Remains {
                     let page = Page::decode(&bucket::get(store, &key), incarnation);
                     refs.extend(page.expect("whole").refs);
                 } else {
-                    named.insert(key, limit_of(&stream, &object, now_ms));
+                    named.insert(key, limit_of(stream, &object, now_ms).or(end));
                 }
             }
         }
@@ -52,7 +60,7 @@ impl Remains {
             let limit = match named.get(&key) {
                 Some(limit) => *limit,
                 None if !earlier.contains_key(&key) => continue,
-                None if live.iter().any(|id| key.contains(id)) => {
+                None if live.iter().any(|id| key.contains(&id.to_string())) => {
                     Some((Reason::Dropped, now_ms + 3 * HOUR))
                 }
                 None => Some((Reason::Deleted, now_ms + 26 * HOUR)),
@@ -61,6 +69,12 @@ impl Remains {
             let first = earlier.get(&key).filter(|it| reason(it) == reason(&limit));
             self.0.insert(key, first.copied().unwrap_or(limit));
         }
+    }
+
+    /// The first time at which a chunk must be gone. A sweep at that time finds even a visit that is only slightly late.
+    pub(super) fn next_deadline_ms(&self) -> u64 {
+        let deadlines = self.0.values().flatten().map(|(_, until_ms)| *until_ms);
+        deadlines.min().unwrap_or(u64::MAX)
     }
 
     /// Checks the result of a complete sweep that began at this time.
@@ -87,4 +101,24 @@ fn limit_of(stream: &Manifest, chunk: &Ref, now_ms: u64) -> Limit {
     // A chunk can be made of expired records, and a new retention applies to old chunks.
     let until_ms = expiry_ms.max(now_ms) + DAY.min(age_ms / 4) + 2 * HOUR;
     Some((Reason::Expired(age_ms), until_ms))
+}
+
+/// The limit for all chunks of a Durable Stream. `live` has the streams that exist.
+fn limit_of_durable(stream: &Manifest, live: &[Incarnation], now_ms: u64) -> Limit {
+    let durable = stream.log.durable.as_deref()?;
+    match durable.stage {
+        Stage::Creating => None,
+        Stage::Ready => {
+            let ends_ms = durable.lifetime.ends_ms(durable.last_used_ms)?;
+            let ends_ms = ends_ms.saturating_sub(START_MS);
+            Some((Reason::Lifetime(ends_ms), ends_ms.max(now_ms) + 26 * HOUR))
+        }
+        Stage::DeletedWithForks => {
+            let has_fork = durable
+                .forks
+                .iter()
+                .any(|it| live.contains(&it.incarnation));
+            (!has_fork).then_some((Reason::ForksEnded, now_ms + 31 * DAY))
+        }
+    }
 }

@@ -462,10 +462,13 @@ impl Scenario {
         }
     }
 
-    /// Sweeps for two days, whether or not something is due, and each time while clients append.
+    /// Sweeps for two days while clients append: whenever a chunk must be gone, and at least every four hours.
     fn sweep_beside_writers(&mut self) {
-        for _ in 0..12 {
-            self.site.advance(4 * HOUR);
+        let end_ms = self.site.world.now_ms + 2 * DAY;
+        while self.site.world.now_ms < end_ms {
+            let deadline_ms = self.site.remains.next_deadline_ms();
+            let left_ms = deadline_ms.saturating_sub(self.site.world.now_ms);
+            self.site.advance(left_ms.clamp(10 * MINUTE, 4 * HOUR));
             for _ in 0..4 {
                 self.site.advance(fastrand::u64(..60));
                 self.start_job(Action::Append);

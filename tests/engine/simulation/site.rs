@@ -32,7 +32,7 @@ pub(super) struct Site {
     pub(super) jobs: Vec<JoinHandle<()>>,
     /// Whether a process may have been frozen for hours in the middle of its work.
     pub(super) has_late_work: bool,
-    remains: Remains,
+    pub(super) remains: Remains,
 }
 
 impl Site {
@@ -291,7 +291,10 @@ impl Site {
                 .chain(bucket::next_due_ms(&network.store))
                 .fold(until_ms, u64::min);
             let at_ms = due_ms.max(*now_ms) + fastrand::u64(delay_ms_max / 4..delay_ms_max);
-            let at_ms = at_ms.min(due_ms + delay_ms_max).max(now_ms + 10 * MINUTE);
+            let at_ms = at_ms
+                .min(due_ms + delay_ms_max)
+                .min(self.remains.next_deadline_ms())
+                .max(now_ms + 10 * MINUTE);
             self.advance(at_ms.min(until_ms).saturating_sub(*now_ms));
             if at_ms >= until_ms {
                 return;
