@@ -57,9 +57,17 @@ type Outcome = std::result::Result<IndexEdit, Uncommitted>;
 impl Compaction<'_> {
     /// Drops, copies and merges chunks. Returns `None` if the base is outdated.
     pub(super) async fn run(mut self, memory: &mut MemoryPermit<'_>) -> Result<Option<Progress>> {
+        let must_copy = self.base.maintenance.copy.is_some();
+        // Copies have permits of their own, so that they never wait behind merges.
+        let mut copy_memory = MemoryPermit::new(&self.sweeper.large_copies);
+        let is_large_copy =
+            must_copy && self.base.refs().any(Ref::is_page) && !self.sweeper.options.dry_run;
+        if is_large_copy && !copy_memory.try_acquire().await {
+            self.report_late_copies(Progress::UNFINISHED);
+            return Ok(Some(Progress::UNFINISHED));
+        }
         let dropped = self.drop_chunks().await;
         // Merges wait until all removable chunks are gone. Copies cannot wait, not even after a failure.
-        let must_copy = self.base.maintenance.copy.is_some();
         let is_finished = matches!(dropped, Ok(Some(progress)) if !progress.is_unfinished);
         if matches!(dropped, Ok(None)) || !is_finished && !must_copy {
             return dropped;

@@ -68,12 +68,17 @@ const LIST_KEYS: usize = 1_000;
 const CONCURRENT_VISITS: usize = 128;
 /// Number of visits that may use much memory at the same time. A merge holds up to 16 chunks.
 const CONCURRENT_LARGE_VISITS: usize = 8;
+/// Number of streams with index pages whose chunks are copied at the same time. Each needs up to about 5 MB for its refs
+/// and keys. More would be no faster, because these can already use all requests that are not reserved for writes.
+const CONCURRENT_LARGE_COPIES: usize = 24;
 /// Number of objects that one visit reads or removes at the same time.
 const CONCURRENT_REQUESTS: usize = 16;
 /// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function.
 pub(crate) const REQUESTS_MAX: usize = 512;
 /// Time after which a sweep that has only long visits left looks for further markers.
 const LIST_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// Longest time for which visits wait for the work on feeds and subscriptions. A visit after it need not collect a feed.
+const FEEDS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Visits may go on after the deadline for this part of a sweep's time. That is half the margin of a function.
 const OVERTIME_PART: u32 = 20;
 /// Shortest time for which visits may go on after the deadline.
@@ -176,6 +181,8 @@ struct FinishedVisit {
     report: Report,
 }
 
+type RunningVisits<'a> = FuturesUnordered<BoxFuture<'a, FinishedVisit>>;
+
 /// Sweeper of a store.
 #[derive(Debug)]
 pub struct Sweeper {
@@ -184,6 +191,7 @@ pub struct Sweeper {
     clock: Clock,
     options: Options,
     large_visits: Semaphore,
+    large_copies: Semaphore,
     cleanups: Turns,
 }
 
@@ -193,13 +201,13 @@ impl Sweeper {
     pub fn new(service: Service, options: Options) -> Self {
         let store = service.engine().store().clone();
         let clock = service.engine().clock().clone();
-        let large_visits = Semaphore::new(CONCURRENT_LARGE_VISITS);
         Self {
             store: Arc::new(BoundedStore::new(store, REQUESTS_MAX)),
             service,
             clock,
             options,
-            large_visits,
+            large_visits: Semaphore::new(CONCURRENT_LARGE_VISITS),
+            large_copies: Semaphore::new(CONCURRENT_LARGE_COPIES),
             cleanups: Turns::default(),
         }
     }
@@ -228,16 +236,16 @@ impl Sweeper {
         let mut work = WorkList::new(self.options.visits_max);
         work.refill(&*self.store, now_ms).await?;
         report.lag_seconds = now_ms.saturating_sub(work.oldest_ms.unwrap_or(now_ms)) / 1_000;
+        let mut running = RunningVisits::new();
         if work.may_have_feeds && !self.options.dry_run {
-            report.failures += Box::pin(self.service.feeds().sweep().sweep_feeds(deadline))
-                .await
-                .unwrap_or_else(|error| {
-                    tracing::error!(error = %describe(&error), "listing the feeds failed");
-                    1
-                });
-            report.failures += self.service.subscriptions().sweep(deadline).boxed().await;
+            running.push(self.sweep_feeds_and_subscriptions(deadline).boxed());
+            if let Some(feeds) = within(FEEDS_WAIT_MAX, running.next()).await.flatten() {
+                report.add(&feeds.report);
+            }
         }
-        let visits = self.process_all(&mut work, deadline, &mut report).boxed();
+        let visits = self
+            .process_all(&mut work, running, deadline, &mut report)
+            .boxed();
         let finished = match cutoff {
             Some(cutoff) => until(cutoff, visits).await,
             None => Some(visits.await),
@@ -269,16 +277,34 @@ impl Sweeper {
         report
     }
 
+    /// Collects the feeds, and then checks the subscriptions, which read them.
+    async fn sweep_feeds_and_subscriptions(&self, deadline: Option<Deadline>) -> FinishedVisit {
+        let swept = Box::pin(self.service.feeds().sweep().sweep_feeds(deadline)).await;
+        let mut failures = swept.unwrap_or_else(|error| {
+            tracing::error!(error = %describe(&error), "listing the feeds failed");
+            1
+        });
+        failures += self.service.subscriptions().sweep(deadline).boxed().await;
+        FinishedVisit {
+            marker: key::ANY_FEED.to_owned(),
+            done_by: DoneBy::ThisSweep,
+            report: Report {
+                failures,
+                ..Report::default()
+            },
+        }
+    }
+
     /// Processes markers, several at a time, until none is due or a limit is reached. It lists further markers while
     /// visits are running, so that a long visit keeps no other stream waiting.
-    async fn process_all(
-        &self,
+    async fn process_all<'a>(
+        &'a self,
         work: &mut WorkList,
+        mut visits: RunningVisits<'a>,
         deadline: Option<Deadline>,
         report: &mut Report,
     ) -> Result<()> {
         let is_late = || deadline.is_some_and(|deadline| deadline.has_passed());
-        let mut visits = FuturesUnordered::new();
         let mut listed = Ok(());
         loop {
             while visits.len() < CONCURRENT_VISITS
@@ -308,7 +334,7 @@ impl Sweeper {
     async fn refill_beside(
         &self,
         work: &mut WorkList,
-        visits: &mut FuturesUnordered<BoxFuture<'_, FinishedVisit>>,
+        visits: &mut RunningVisits<'_>,
         report: &mut Report,
     ) -> Result<()> {
         let had_visits = !visits.is_empty();

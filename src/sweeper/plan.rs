@@ -142,6 +142,13 @@ impl Progress {
     }
 }
 
+/// Whether a live stream has chunks that may need a longer data class.
+pub(crate) fn has_pending_copies(manifest: &Manifest) -> bool {
+    manifest.header.is_live()
+        && manifest.maintenance.copy.is_some()
+        && manifest.refs().next().is_some()
+}
+
 /// Whether chunks have waited too long to be copied to another data class.
 pub(crate) fn has_late_copies(manifest: &Manifest, now_ms: u64) -> bool {
     let copy = manifest.maintenance.copy;

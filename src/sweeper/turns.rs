@@ -25,10 +25,11 @@ impl Turns {
     }
 }
 
-/// The right of a visit to use much memory. A visit acquires it when it first needs it, and keeps it to its end.
+/// The right of a visit to use much memory. A visit acquires it when it first needs it, and keeps it until this is dropped.
 pub(super) struct MemoryPermit<'a> {
     permits: &'a Semaphore,
     held: Option<SemaphorePermit<'a>>,
+    wait_max: Duration,
 }
 
 impl<'a> MemoryPermit<'a> {
@@ -36,7 +37,13 @@ impl<'a> MemoryPermit<'a> {
         Self {
             permits,
             held: None,
+            wait_max: WAIT_MAX,
         }
+    }
+
+    /// From now on, the visit gets the permit only if one is free at once.
+    pub(super) fn stop_waiting(&mut self) {
+        self.wait_max = Duration::ZERO;
     }
 
     /// Acquires the permit only for a stream with several index pages, because even the keys of its chunks are large.
@@ -52,7 +59,7 @@ impl<'a> MemoryPermit<'a> {
     /// Acquires the permit, unless the visit has it. Returns `false` after a timeout.
     pub(super) async fn try_acquire(&mut self) -> bool {
         if self.held.is_none() {
-            let acquired = tokio::time::timeout(WAIT_MAX, self.permits.acquire()).await;
+            let acquired = tokio::time::timeout(self.wait_max, self.permits.acquire()).await;
             self.held = acquired.ok().and_then(Result::ok);
         }
         self.held.is_some()

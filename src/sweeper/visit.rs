@@ -24,6 +24,7 @@ use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
 };
+use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
 use crate::storage::key::{self, CatalogEntry};
@@ -32,7 +33,7 @@ use crate::sweeper::compaction::Compaction;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
 use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
-use crate::sweeper::plan::Progress;
+use crate::sweeper::plan::{Progress, has_pending_copies};
 use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
 use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
@@ -81,8 +82,10 @@ impl Sweeper {
 
     async fn try_visit(&self, due: &DueStream, report: &mut Report) -> Result<Attempt> {
         let mut found = due.reload().await?;
+        // Copies do not wait for a feed, which may be far behind. The visit after them collects it.
         if let Some(version) = &found
             && version.doc.header.feed_role().is_some()
+            && !has_pending_copies(&version.doc)
             && !self.options.dry_run
         {
             match Box::pin(
@@ -94,8 +97,7 @@ impl Sweeper {
             .await
             {
                 Err(error) if !version.doc.header.is_live() => return Err(due.failed(error)),
-                // Go on with the visit, because chunks may have to be copied before a lifecycle rule deletes them.
-                // Records that the feed has not collected are kept.
+                // The rest of the visit does not need the feed. Records that the feed has not collected are kept.
                 Err(error) => {
                     tracing::warn!(error = describe(&error), stream = %due.stream.identity.name, "collecting a feed failed");
                 }
@@ -323,8 +325,11 @@ impl Sweeper {
     ) -> Result<Attempt> {
         let base = &found.doc;
         let mut memory = MemoryPermit::new(&self.large_visits);
-        // Copies must not wait behind merges. Their number is bounded, and the store moves their bytes.
-        if base.maintenance.copy.is_none() && !self.admit(&mut memory, base).await {
+        let is_urgent = has_pending_copies(base) && !self.options.dry_run;
+        if is_urgent {
+            // A wait after the copies would take the place of another stream that has chunks to copy.
+            memory.stop_waiting();
+        } else if !self.admit(&mut memory, base).await {
             return self.postpone(due, base, Progress::UNFINISHED).await;
         }
         let started_ms = self.clock.now_ms();
@@ -338,6 +343,10 @@ impl Sweeper {
         let Some(mut progress) = Box::pin(compaction.run(&mut memory)).await? else {
             return Ok(Attempt::Changed);
         };
+        let awaits_feed = kept_from(base) < base.log.next_seq_num;
+        if is_urgent && awaits_feed {
+            return self.postpone(due, base, progress).await;
+        }
         // A trim that has arrived since needs another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
         let builds_index = base.header.event_index().is_some() && !self.options.dry_run;

@@ -177,3 +177,21 @@ async fn chunks_that_were_copied_for_another_extension_are_not_taken_for_expired
         RetentionPolicy::Infinite
     );
 }
+
+#[apply(simulated_test!)]
+async fn a_survivor_among_missing_chunks_costs_no_unexpired_record() {
+    let (cluster, process) = stream().await;
+    let survivor = append_chunks(&process, 2).await;
+    let stored = cluster.store.get(&survivor).await.expect("readable");
+    append_chunks(&process, 40).await;
+    wait_days(&cluster, 5).await;
+    let written = cluster
+        .store
+        .put(&survivor, stored.expect("there").bytes)
+        .await;
+    written.expect("written");
+    append_chunks(&process, 10).await;
+    set_retention(&process, RetentionPolicy::Infinite).await;
+    assert_eq!(cluster.process().bodies("s").await.len(), 10);
+    assert_eq!(problems(&cluster).await, 0);
+}

@@ -88,6 +88,7 @@ mod states;
 mod states_and_erasures;
 mod sweep_loads;
 mod sweep_progress;
+mod sweep_turns;
 mod sweeps;
 mod timed;
 mod typed;

@@ -11,11 +11,13 @@ use leat::engine;
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::store::list_all;
 use leat::sweeper::{self, Report, Sweeper};
-use leat::types::config::{BasinConfig, StreamConfigLayer};
+use leat::types::config::{
+    BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch,
+};
 use leat::types::time::{Clock, Deadline};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::{Cluster, Process, basin, batch, record};
+use crate::cluster::{Cluster, Process, basin, batch, name, record};
 use crate::simulated::{OF_COSTS, Simulated};
 use crate::sweeps::{count, create, fill, kept_for};
 use crate::timed::Timed;
@@ -50,6 +52,26 @@ pub(crate) fn on_s3(cluster: &Cluster) -> Cluster {
         clock: cluster.clock.clone(),
         options: cluster.options.clone(),
     }
+}
+
+/// Changes the retention of a stream, which makes it due.
+pub(crate) async fn keep_for(process: &Process, stream: &str, days: u64) {
+    let patch = StreamConfigPatch {
+        retention_policy: Patch::Set(RetentionPolicy::Age(days * DAY.as_secs())),
+        ..StreamConfigPatch::default()
+    };
+    process
+        .service
+        .reconfigure_stream(&basin(), &name(stream), patch)
+        .await
+        .expect("changed");
+}
+
+/// Creates a stream whose chunks must be copied from `data/4d/` to `data/32d/`.
+pub(crate) async fn add_stream_to_copy(process: &Process, stream: &str, chunks: usize) {
+    create(process, stream, kept_for(DAY.as_secs())).await;
+    fill(process, stream, chunks, CHUNK_BYTES).await;
+    keep_for(process, stream, 30).await;
 }
 
 /// Makes a sweep with a deadline, which must have no failures.
@@ -219,4 +241,37 @@ async fn at_full_size_sweepers_retire_streams_without_chunks() {
 #[ignore = "takes some minutes"]
 async fn at_full_size_sweepers_retire_streams_with_chunks() {
     measure_retirement(CHUNK_BYTES, 10.0).await;
+}
+
+/// Extends the retention of streams. Returns how many millions of them one sweeper copies in a day.
+async fn rate_of_copies(streams: usize, chunks: usize) -> f64 {
+    let cluster = cluster();
+    let process = cluster.process_with_basin().await;
+    for number in 0..streams {
+        add_stream_to_copy(&process, &format!("chat-{number}"), chunks).await;
+    }
+    let start = Instant::now();
+    let report = sweep(&on_s3(&cluster).process()).await;
+    assert_eq!(report.chunks_copied, (streams * chunks) as u64);
+    assert_eq!(count(&cluster, "data/4d/").await, 0);
+    streams as f64 / 1e6 * DAY.div_duration_f64(start.elapsed())
+}
+
+/// A lifecycle rule leaves at least two days.
+#[apply(simulated_test!)]
+async fn copies_are_fast_enough_for_four_million_streams_a_day() {
+    let millions_a_day = rate_of_copies(256, 1).await;
+    assert!(millions_a_day > 4.0, "{millions_a_day}");
+}
+
+#[apply(simulated_test!)]
+#[ignore = "takes about a minute"]
+async fn at_full_size_a_sweeper_copies_streams_before_a_lifecycle_rule_deletes_them() {
+    for (streams, chunks, millions_a_day_min) in
+        [(3_000, 1, 10.0), (1_000, 10, 8.0), (150, 100, 1.0)]
+    {
+        let millions_a_day = rate_of_copies(streams, chunks).await;
+        println!("streams of {chunks} chunks: {millions_a_day:.1} million a day");
+        assert!(millions_a_day >= millions_a_day_min);
+    }
 }

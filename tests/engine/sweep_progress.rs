@@ -6,7 +6,6 @@ use futures::FutureExt;
 use leat::storage::key;
 use leat::store::Operation;
 use leat::sweeper::{self, Sweeper};
-use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::id::{Incarnation, ObjectId};
 use leat::types::limits::RING_COMMITS_MAX;
 use leat::{Erase, NewEvent, Query, Record};
@@ -17,7 +16,7 @@ use crate::erasure::{secret, secrets_in};
 use crate::faulty::Fault;
 use crate::journals::eager;
 use crate::sweep_loads::{
-    CHUNK_BYTES, DAY, HOUR, SECOND, beside_writer, cluster, on_s3, sweep, sweep_for,
+    CHUNK_BYTES, DAY, HOUR, SECOND, beside_writer, cluster, keep_for, on_s3, sweep, sweep_for,
 };
 use crate::sweeps::{command, count, create, fill, kept_for, keys, manifests, named};
 
@@ -28,19 +27,6 @@ async fn with_chunks(days: u64, chunks: usize) -> (Cluster, Process) {
     create(&process, "s", kept_for(days * DAY.as_secs())).await;
     fill(&process, "s", chunks, CHUNK_BYTES).await;
     (cluster, process)
-}
-
-/// Changes the retention of `s`, which makes it due.
-async fn keep_for(process: &Process, days: u64) {
-    let patch = StreamConfigPatch {
-        retention_policy: Patch::Set(RetentionPolicy::Age(days * DAY.as_secs())),
-        ..StreamConfigPatch::default()
-    };
-    process
-        .service
-        .reconfigure_stream(&basin(), &name("s"), patch)
-        .await
-        .expect("changed");
 }
 
 /// A process whose uploads take so long that a busy writer replaces its newest index page meanwhile.
@@ -99,7 +85,7 @@ async fn a_busy_log_loses_its_expired_chunks_and_is_merged_without_garbage() {
 async fn chunks_are_copied_once_beside_a_busy_writer() {
     let (cluster, process) = with_chunks(1, 60).await;
     let before = process.read_all("s", 0).await.expect("readable");
-    keep_for(&process, 30).await;
+    keep_for(&process, "s", 30).await;
     let sweeper = with_slow_uploads(&cluster);
     beside_writer(&cluster, SECOND / 16, sweep(&sweeper)).await;
     assert_eq!(sweeper.faults.count(Operation::Copy, "data/"), 60);
@@ -239,7 +225,7 @@ async fn copies_finish_although_a_later_step_of_each_visit_fails() {
     let (cluster, process) = with_chunks(10, 2_600).await;
     let old = keys(&cluster, "data/").await;
     sleep(8 * DAY).await;
-    keep_for(&process, 300).await;
+    keep_for(&process, "s", 300).await;
     process
         .faults
         .inject(Operation::List, "data/", usize::MAX, Fault::Refused);
@@ -281,7 +267,7 @@ async fn what_an_interrupted_visit_leaves_is_removed_within_three_hours() {
                 add_orphan(&cluster).await;
             }
             command(&process, "s", "trim", 2_u64.to_be_bytes().to_vec()).await;
-            keep_for(&process, 300).await;
+            keep_for(&process, "s", 300).await;
             sleep(if searches { 8 * DAY } else { HOUR }).await;
             let dying = cluster.process();
             dying.faults.die_after(requests, Fault::Hang);
@@ -303,8 +289,8 @@ async fn what_an_interrupted_visit_leaves_is_removed_within_three_hours() {
 #[apply(simulated_test!)]
 async fn a_trim_just_before_a_visit_gets_another_visit() {
     let (cluster, process) = with_chunks(300, 60).await;
-    keep_for(&process, 1).await;
-    keep_for(&process, 299).await;
+    keep_for(&process, "s", 1).await;
+    keep_for(&process, "s", 299).await;
     command(&process, "s", "trim", 10_u64.to_be_bytes().to_vec()).await;
     sleep(30 * SECOND).await;
     sweep(&process).await;
@@ -403,7 +389,7 @@ async fn copies_go_before_a_backlog_of_older_markers() {
             cluster.store.put(&key, "".into()).await.expect("written");
         }
     }
-    keep_for(&process, 30).await;
+    keep_for(&process, "s", 30).await;
     let one_visit = sweeper::Options {
         visits_max: 1,
         ..sweeper::Options::default()

@@ -72,7 +72,8 @@ impl ExpiredChunks {
     /// Descends the index along one path, because an extension is urgent, and millions of chunks may be gone.
     ///
     /// Lifecycle rules delete by age, so index pages count as gone if both their first chunk and the chunk after them are
-    /// gone. The sweeper could remove all records of such pages.
+    /// gone. A chunk that survives in such a page is trimmed, too. Its records are older than those of a removable chunk, so
+    /// any sweep would have removed them.
     async fn search(
         &mut self,
         store: &dyn Store,
