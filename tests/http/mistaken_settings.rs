@@ -54,7 +54,7 @@ async fn a_mistaken_setting_is_refused_with_the_right_form() {
         (json!({"retention_policy": {"infinite": true}}), retention),
         (json!({"retention_policy": {"infinite": []}}), "no fields"),
         (json!({"min_age_secs": 1}), min_age),
-        (json!({"delete_on_empty": {"min_age": 1}}), min_age),
+        (json!({"delete_on_empty": {"min_age_hours": 1}}), min_age),
         (json!({"delete_on_empty": {"min_age_seconds": 1}}), min_age),
         (
             json!({"delete_on_empty": {"age": 1}, "retention_policy": forever}),
