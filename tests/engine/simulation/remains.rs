@@ -3,14 +3,15 @@
 //! It looks at the store between the steps of a seed, and gives each chunk a deadline when it first finds a reason for its removal.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leat::storage::format::durable_state::Stage;
+use leat::storage::format::expiry::Removable;
 use leat::storage::format::index::{Page, Ref, Target};
 use leat::storage::format::manifest::Manifest;
-use leat::store::Store;
 use leat::types::id::Incarnation;
 
+use super::network::Network;
 use super::world::{START_MS, time};
 use super::{DAY, HOUR, SECOND, bucket};
 
@@ -36,7 +37,9 @@ type Limit = Option<(Reason, u64)>;
 pub(super) struct Remains(BTreeMap<String, Limit>);
 
 impl Remains {
-    pub(super) fn observe(&mut self, store: &Arc<dyn Store>, now_ms: u64) {
+    pub(super) fn observe(&mut self, network: &Network, now_ms: u64) {
+        let store = &network.store;
+        let has_faults = network.has_faults.load(Ordering::Relaxed);
         let mut named = BTreeMap::new();
         let streams = bucket::newest_manifests(store).filter(|it| it.header.is_live());
         let streams: Vec<_> = streams.collect();
@@ -44,6 +47,7 @@ impl Remains {
         for stream in &streams {
             let incarnation = stream.header.incarnation;
             let end = limit_of_durable(stream, &live, now_ms);
+            let eventually = Removable::new(stream, START_MS + now_ms + 1_000 * DAY);
             let mut refs = stream.levels.concat();
             while let Some(object) = refs.pop() {
                 let key = object.key(&stream.hash, incarnation);
@@ -51,7 +55,10 @@ impl Remains {
                     let page = Page::decode(&bucket::get(store, &key), incarnation);
                     refs.extend(page.expect("whole").refs);
                 } else {
-                    named.insert(key, limit_of(stream, &object, now_ms).or(end));
+                    // The times count from when no feed needs the records. Only faults may delay that.
+                    let counts = !has_faults || eventually.contains_all(&object);
+                    let limit = limit_of(stream, &object, now_ms).filter(|_| counts);
+                    named.insert(key, limit.or(end));
                 }
             }
         }

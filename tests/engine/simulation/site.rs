@@ -156,8 +156,7 @@ impl Site {
 
     fn scan(&mut self) {
         if self.plan.checks_remains {
-            self.remains
-                .observe(&self.world.network.store, self.world.now_ms);
+            self.remains.observe(&self.world.network, self.world.now_ms);
         }
         if let Some(observer) = &mut self.observer {
             observer.scan(&self.world, &mut self.history.lock());
