@@ -3330,7 +3330,7 @@ components:
       type: object
       description: It needs either `url` or `queue`
       properties:
-        url: { type: string }
+        url: { type: string, description: 'URL of a webhook, or `leat:handler` for a handler inside a Rust program' }
         queue: { type: string, description: 'Name, URL or ARN of an allowed queue of Amazon SQS, instead of `url`' }
         batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }
         park_after: { type: [integer, 'null'], minimum: 1, maximum: 10000, description: Failed attempts with a single event after which it is parked }
@@ -3395,7 +3395,7 @@ components:
         timeout_ms: { type: [integer, 'null'], minimum: 1000, maximum: 30000 }
         position: { $ref: '#/components/schemas/Number' }
         query: { $ref: '#/components/schemas/SubscriptionQuery', description: Selects the events from the position on. Parked events stay }
-        url: { type: string }
+        url: { type: string, description: 'URL of a webhook, or `leat:handler` for a handler inside a Rust program' }
         queue: { type: string, description: 'Name, URL or ARN of an allowed queue of Amazon SQS, instead of `url`' }
         batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }
         park_after: { type: [integer, 'null'], minimum: 1, maximum: 10000, description: Failed attempts with a single event after which it is parked }

@@ -75,8 +75,8 @@ impl Builder {
         }
     }
 
-    /// Lets this program deliver the subscriptions of the store, also to receivers on its own machine. So reactions need
-    /// no second process. A Lambda function cannot do that.
+    /// Lets this program deliver the store's subscriptions to URLs and queues, also to webhooks on its own machine. A Lambda
+    /// function cannot do that. For the program's own reactions, use [`Handler::start`](crate::reactions::Handler::start).
     ///
     /// The signing key then comes from the store alone, so whoever can read the store can sign requests. For
     /// that reason it excludes [`Leat::router`], which delivers with a key from its token.

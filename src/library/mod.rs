@@ -5,9 +5,9 @@
 //! What runs in the background depends on the kind of [`Process`]. A server sweeps, delivers subscriptions and writes
 //! usage figures. A Lambda function starts no tasks, because it is frozen between invocations.
 //!
-//! Closing first refuses new calls and stops the tasks, then finishes deliveries and ends the journal. Each step has a
-//! timeout, and none is needed for durability. After a crash, other processes release the journal's streams and send
-//! unfinished deliveries again.
+//! Closing first lets the running reactions finish. It then refuses new calls, stops the tasks, finishes deliveries and
+//! ends the journal. Each step has a timeout, and none is needed for durability. After a crash, other processes release
+//! the journal's streams and send unfinished deliveries again.
 
 mod basin;
 mod builder;
@@ -264,7 +264,11 @@ impl Leat {
 
     /// Ends followers and background work, and hands the streams over to other processes. Later calls fail, also those of clones
     /// and routers. A program that ends without it loses no acknowledged record.
+    ///
+    /// It first waits for the running [reactions], which can take their whole [timeout](reactions::Subscription::timeout). They
+    /// can still use the store, but must not wait for this call.
     pub async fn close(&self) {
+        self.0.handlers.finish(self).await;
         self.stop(DELETION_TIMEOUT).await;
         self.announce_appends().await;
         self.hand_over(DELIVERY_TIMEOUT_MIN).await;
@@ -290,12 +294,17 @@ impl Leat {
         subscriptions.end_calls_within(time.max(DELIVERY_TIMEOUT_MIN));
     }
 
+    /// Makes the last deliveries to URLs and queues, and waits until their outcomes are stored.
+    async fn finish_deliveries(&self) {
+        self.0.stop_deliveries.send_replace(true);
+        self.0.stop_deliveries.closed().await;
+    }
+
     /// The second step of closing: completes deliveries, ends the journal and writes the usage figures.
     pub(crate) async fn hand_over(&self, delivery_timeout: Duration) {
         self.limit_deliveries(delivery_timeout);
         let delivery_timeout = delivery_timeout.max(DELIVERY_TIMEOUT_MIN);
-        self.0.stop_deliveries.send_replace(true);
-        let delivered = timeout(delivery_timeout, self.0.stop_deliveries.closed()).await;
+        let delivered = timeout(delivery_timeout, self.finish_deliveries()).await;
         if delivered.is_err() {
             tracing::warn!(
                 "a delivery did not finish in time, so its events will be sent again; a server waits longer with --drain-timeout-ms"
@@ -360,6 +369,11 @@ impl Leat {
     fn delivers_locally(&self) -> bool {
         let config = self.0.deliveries.get();
         config.is_some_and(|config| config.is_local)
+    }
+
+    /// Whether a [`Builder`] has found itself in a Lambda function. [`Self::over`] only borrows that kind of process.
+    fn is_opened_in_function(&self) -> bool {
+        self.0.process == Process::Function && self.0.deliveries.get().is_some()
     }
 
     fn now_ms(&self) -> u64 {

@@ -15,15 +15,32 @@ use serde_json::json;
 use crate::api;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{Process, Stream, invalid, of_basin};
-use crate::service::subscriptions::{self, Change, Settings, Subscription as Document, Tuning};
+use crate::service::subscriptions::{
+    self, Change, HANDLER_URL, Settings, Subscription as Document, Tuning,
+};
 use crate::service::{Error, Service};
 use crate::types::event::{Declined, History};
 use crate::types::{
-    config::Patch, name::ContainerName, query::Query, subscription::SubscriptionName,
+    config::Patch,
+    name::{BasinName, ContainerName},
+    query::Query,
+    subscription::SubscriptionName,
 };
 
 /// Attempts to subscribe while other processes create or delete the same subscription.
 const ATTEMPTS_MAX: usize = 5;
+/// Stands for [`HANDLER_URL`] under a test clock, which takes all deliveries as webhooks.
+const TEST_HANDLER_URL: &str = "test:handler";
+
+/// Identifies a subscription within a store.
+pub(super) type SubscriptionId = (BasinName, SubscriptionName);
+
+/// Where the events of a subscription go.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Destination {
+    StartedHandler,
+    UrlOrQueue,
+}
 
 /// Which events Leat delivers, when, and to which receiver. Pass it to
 /// [`EventStream::subscribe`](crate::typed::EventStream::subscribe).
@@ -54,7 +71,22 @@ struct Options {
     headers: Option<BTreeMap<String, String>>,
 }
 
+impl Options {
+    fn is_for_handler(&self) -> bool {
+        self.url.as_deref() == Some(HANDLER_URL)
+    }
+}
+
 impl Subscription {
+    /// Delivers all new events to a handler that runs inside a program, after
+    /// [`Handler::start`](crate::reactions::Handler::start). While no such program runs, the events wait.
+    ///
+    /// A subscription can switch from a URL or queue to a handler and back. It keeps its position, its timers and its
+    /// parked events, but not its headers or secret.
+    pub fn to_handler() -> Self {
+        Self::to_url(HANDLER_URL)
+    }
+
     /// Delivers all new events to a webhook, at which the application serves
     /// [`Handler::route`](crate::reactions::Handler::route).
     ///
@@ -133,7 +165,7 @@ impl Subscription {
         self
     }
 
-    /// Sets how long Leat waits for the response of a webhook: 1 to 30 seconds. The default is 30.
+    /// Sets how long Leat waits for a webhook or handler to finish a batch: 1 to 30 seconds. The default is 30.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout_ms = Some(millis(timeout));
         self
@@ -223,6 +255,12 @@ impl<'a> Subscriber<'a> {
             wanted.options.url = Some(queue);
             wanted.options.group_by_tag = None;
         }
+        let destination = if wanted.options.is_for_handler() {
+            wanted.options.url = Some(self.handler_url().to_owned());
+            Destination::StartedHandler
+        } else {
+            Destination::UrlOrQueue
+        };
         let wanted = &wanted;
         for _ in 0..ATTEMPTS_MAX {
             let (settings, tuning) = wanted.check(self.stream.target.name.as_str())?;
@@ -234,7 +272,12 @@ impl<'a> Subscriber<'a> {
                 }
             };
             if !matches!(outcome, Err(Taken(_) | NotFound(_))) {
-                return Ok(outcome?);
+                outcome?;
+                let leat = &self.stream.leat;
+                leat.0
+                    .handlers
+                    .expect_delivery(leat, self.id(), destination);
+                return Ok(());
             }
         }
         Err(Error::TransactionConflict(self.name.to_string()).into())
@@ -245,7 +288,32 @@ impl<'a> Subscriber<'a> {
             let manage = self.service.subscriptions().manage();
             Box::pin(manage.unsubscribe(&self.basin, &self.name)).await?;
         }
+        self.stream.leat.0.handlers.forget(&self.id());
         Ok(())
+    }
+
+    fn id(&self) -> SubscriptionId {
+        (self.stream.target.basin.clone(), self.name.clone())
+    }
+
+    /// The URL that this process stores for [`Subscription::to_handler`].
+    fn handler_url(&self) -> &'static str {
+        match self.stream.leat.0.process {
+            Process::Test => TEST_HANDLER_URL,
+            _ => HANDLER_URL,
+        }
+    }
+
+    /// Loads the subscription for a handler that is being started. Fails if that handler would get no events.
+    pub(super) async fn find_for_handler(&self) -> EventResult<Document> {
+        let problem = match self.find().await? {
+            Some(found) if found.settings.url() == self.handler_url() => return Ok(found),
+            Some(_) => "sends to a URL or queue",
+            None => "does not exist",
+        };
+        Err(self.differs(&format!(
+            "{problem}: call `subscribe` with `Subscription::to_handler` before you start its handler"
+        )))
     }
 
     /// Loads the subscription, unless it has ended with its stream. Fails if it follows another stream.
@@ -289,15 +357,17 @@ impl<'a> Subscriber<'a> {
     fn check_may_change(&self, found: &Document, wanted: &Subscription) -> EventResult<()> {
         let Subscription { query, options } = wanted;
         let stored = &found.settings;
+        let may_switch = stored.is_for_handler() || options.is_for_handler();
         let fixed = [
             (
                 "the kind of its receiver",
-                stored.url.is_some() == options.url.is_some(),
+                may_switch || stored.url.is_some() == options.url.is_some(),
             ),
             ("`when_due`", stored.has_timers == options.has_timers),
             (
                 "`group_by_tag`",
-                stored.group_by_tag == options.group_by_tag,
+                stored.group_by_tag == options.group_by_tag
+                    || may_switch && (options.group_by_tag.is_none() || options.queue.is_some()),
             ),
             ("its format", stored.has_event_format),
         ];
@@ -324,7 +394,7 @@ impl<'a> Subscriber<'a> {
     async fn change(
         &self,
         found: &Document,
-        mut tuning: Tuning,
+        tuning: Tuning,
         wanted: &Subscription,
     ) -> subscriptions::Result<()> {
         // Resuming would let a trial restore call the real receivers, and would overrule an operator.
@@ -336,24 +406,27 @@ impl<'a> Subscriber<'a> {
         }
         let subscriptions = self.service.subscriptions();
         let stored = &found.settings;
-        let mut tuned = stored.clone();
-        tuning.apply(subscriptions, &mut tuned).await?;
-        let url = wanted.options.url.clone();
+        let options = &wanted.options;
         let has_new_query = !is_same_query(&stored.to_query(), &wanted.query);
-        // A program that delivers to itself subscribes when it starts, probably with a corrected reaction.
-        let ends_backoff = self.stream.leat.delivers_locally() && found.progress.failures > 0;
-        if tuned == *stored && url == stored.url && !has_new_query && !ends_backoff {
-            return Ok(());
-        }
-        if tuned.delay_ms == stored.delay_ms {
-            tuning.delay_ms = Patch::Keep;
-        }
-        let change = Change {
-            url,
+        let mut change = Change {
+            url: options.url.clone(),
+            group_by_tag: options.group_by_tag.clone(),
             query: has_new_query.then(|| wanted.query.clone()),
             tuning,
             ..Change::default()
         };
+        let mut tuned = stored.clone();
+        change.switch_receiver(&mut tuned);
+        change.tuning.apply(subscriptions, &mut tuned).await?;
+        // A program that delivers to itself subscribes when it starts, probably with a corrected reaction.
+        let delivers_to_itself = self.stream.leat.delivers_locally() || options.is_for_handler();
+        let ends_backoff = delivers_to_itself && found.progress.failures > 0;
+        if tuned == *stored && change.url == stored.url && !has_new_query && !ends_backoff {
+            return Ok(());
+        }
+        if tuned.delay_ms == stored.delay_ms {
+            change.tuning.delay_ms = Patch::Keep;
+        }
         Box::pin(subscriptions.manage().change_subscription(found, &change)).await?;
         Ok(())
     }
@@ -381,7 +454,7 @@ impl From<subscriptions::Error> for EventError {
         match error {
             subscriptions::Error::OtherHistory => Declined::OtherHistory.into(),
             subscriptions::Error::UrlRejected(_) => Self::Store(Error::invalid(format!(
-                "{error} (the library allows private hosts with `Builder::deliver_locally` or `Builder::allow_receivers`)"
+                "{error} (reactions in this program need no URL with `Subscription::to_handler`; the library allows private hosts with `Builder::deliver_locally` or `Builder::allow_receivers`)"
             ))),
             error => of_basin(error.into()).into(),
         }

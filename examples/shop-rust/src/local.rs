@@ -1,4 +1,4 @@
-//! Runs the API, the event store and the reactions in one process on your machine.
+//! Runs the API, the event store and the reactions in one process. Several instances can share a store.
 
 use std::env;
 use std::time::Duration;
@@ -21,23 +21,25 @@ pub async fn run() -> Result<(), BoxError> {
         .map_err(|error| format!("cannot listen on port {port}, so set PORT: {error}"))?;
     let url = format!("http://{}", listener.local_addr()?);
 
-    let leat = Leat::builder("./leat-data")
-        .deliver_locally()
-        .open()
-        .await?;
+    let store = env::var("STORE").unwrap_or_else(|_| "./leat-data".to_owned());
+    let leat = Leat::open(&store).await?;
     let shop = shop_in(&leat)?;
     shop.set_up().await?;
-    let webhook = Subscription::to_url(format!("{url}/reactions"));
-    reactions::subscribe(&shop, webhook, time_to_pay).await?;
+    reactions::subscribe(&shop, Subscription::to_handler(), time_to_pay).await?;
 
-    let handler = reactions::handler(&shop, LogMailer);
-    let app = api::router(shop, "a local hash key").route("/reactions", handler.route());
-    // Listen for Ctrl-C before serving a request, so that an early signal also closes the store.
+    // Listen for signals before any work begins, so that an early one also closes the store.
     let mut ctrl_c = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    reactions::handler(&shop, LogMailer).start().await?;
+    let app = api::router(shop, "a local hash key");
     tokio::spawn(axum::serve(listener, app).into_future());
     tracing::info!("The shop is open at {url}");
 
-    ctrl_c.recv().await;
+    tokio::select! {
+        _ = ctrl_c.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    // This waits for the running reactions. Other instances continue with the next event.
     leat.close().await;
     Ok(())
 }

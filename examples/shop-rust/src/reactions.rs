@@ -16,7 +16,7 @@ use crate::models::{Order, order_of, registration_of};
 
 const MAIL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates or updates both subscriptions. `target` names their webhook or queue.
+/// Creates or updates both subscriptions. `target` sends them to a started handler, or to a queue.
 pub async fn subscribe(
     shop: &Shop,
     target: Subscription,

@@ -125,7 +125,7 @@ pub(crate) fn describe(
             "park_after": settings.park_after,
             "pause_on_gone": settings.pause_on_gone,
             "header_names": settings.headers.keys().collect::<Vec<_>>(),
-            "signature": settings.url.as_ref().map(|_| if settings.secret.is_some() { "standard-webhooks" } else { "ed25519" }),
+            "signature": settings.url.as_ref().filter(|_| !settings.is_for_handler()).map(|_| if settings.secret.is_some() { "standard-webhooks" } else { "ed25519" }),
             "failed_batch": progress.batches.failed.as_ref().map(|failed| json!({
                 "first": failed.first,
                 "last": failed.last,

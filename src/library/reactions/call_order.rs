@@ -32,16 +32,21 @@ pub(super) type Admission = Arc<OwnedMutexGuard<u64>>;
 
 impl CallOrder {
     /// Waits for the reactions of earlier requests. The error says why this request must begin no reaction.
+    ///
+    /// A direct call has no `sending`, because nothing can hold it back.
     pub(super) async fn admit(
         &self,
         envelope: &Envelope,
-        sending: Sending,
+        sending: Option<Sending>,
         wait_max: Duration,
     ) -> Result<Admission, &'static str> {
         let key = (envelope.basin.clone(), envelope.subscription.clone());
         let lock = self.0.lock().entry(key).or_default().clone();
         let Ok(mut newest_ms) = tokio::time::timeout(wait_max, lock.lock_owned()).await else {
             return Err("a reaction of an earlier request is still running");
+        };
+        let Some(sending) = sending else {
+            return Ok(Arc::new(newest_ms));
         };
         let behind_ms = newest_ms.saturating_sub(sending.signed_at_ms);
         if behind_ms == 0 || behind_ms > 2 * SIGNATURE_AGE_MS_MAX {

@@ -3,6 +3,7 @@
 //! An event must not be parked for a failure that is not its own. So errors of Leat itself are searched among the sources
 //! of a reaction's error, and outages and unknown versions count as [`FailureKind::Unavailable`].
 
+use std::any::Any;
 use std::fmt;
 use std::iter::successors;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub enum FailureKind {
 /// The exceptions are a failure of the store, and an event whose version or type only a later release knows. Those are
 /// [`FailureKind::Unavailable`], also if your own error has the [`EventError`](crate::typed::EventError) as its source.
 ///
-/// The message is logged, and the console shows it. So keep personal data out of it.
+/// The messages of the error and its sources are logged, and the console shows them. So keep personal data out of them.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ReactionError {
@@ -51,7 +52,7 @@ impl ReactionError {
         Self::new(FailureKind::Unavailable, cause.into())
     }
 
-    /// Sets the pause before the next request to a webhook that is [unavailable](Self::unavailable).
+    /// Sets the pause before the next attempt of a reaction that is [unavailable](Self::unavailable). A queue ignores it.
     #[must_use]
     pub fn retry_after(mut self, pause: Duration) -> Self {
         self.retry_after = Some(pause);
@@ -75,6 +76,26 @@ impl ReactionError {
     fn causes(&self) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
         let first: &(dyn std::error::Error + 'static) = &*self.cause;
         successors(Some(first), |cause| cause.source())
+    }
+
+    /// The message with those of all sources. A source is left out if its parent has quoted it already.
+    pub(super) fn describe(&self) -> String {
+        let mut text = self.to_string();
+        for source in self.causes().skip(1).map(ToString::to_string) {
+            if !text.contains(&source) {
+                text = format!("{text}: {source}");
+            }
+        }
+        text
+    }
+
+    /// The error for a reaction that has panicked with this payload.
+    pub(super) fn of_panic(payload: &(dyn Any + Send)) -> Self {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        match formatted.or(payload.downcast_ref::<&str>().copied()) {
+            Some(message) => format!("the reaction has panicked: {message}").into(),
+            None => "the reaction has panicked".into(),
+        }
     }
 
     /// Whether the reaction could not use the store, so that any other one would fail, too.
@@ -116,7 +137,7 @@ impl fmt::Display for ReactionError {
 pub struct DeliveryError {
     /// The kind of the first failure.
     pub kind: FailureKind,
-    /// The message of the first failure.
+    /// The message of the first failure, with those of its sources.
     pub message: String,
 }
 
@@ -124,7 +145,7 @@ impl DeliveryError {
     pub(in crate::library) fn of(error: &ReactionError) -> Self {
         Self {
             kind: error.kind,
-            message: error.to_string(),
+            message: error.describe(),
         }
     }
 }

@@ -1,20 +1,25 @@
-//! The handler that an application builds from its reactions, and mounts in axum or in a Lambda function.
+//! The handler that an application builds from its reactions, and starts, mounts in axum, or calls in a Lambda function.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use futures::FutureExt;
+use http::StatusCode;
 
 use crate::lambda::invocation_time::time_until;
 use crate::library::reactions::error::{DeliveryError, ReactionError};
 use crate::library::reactions::reactor::{MissingEvents, ReactionContext, Reactor, TimeLimit};
 use crate::library::reactions::sqs::{FailureReport, Invocation, SqsBatch, SqsResponse};
 use crate::library::reactions::webhook::{Parallelism, Webhook};
-use crate::library::typed::{DomainEvent, EventStream, RecordedEvent};
+use crate::library::reactions::{in_process, response::Reply, state::HandlerState};
+use crate::library::typed::{DomainEvent, EventError, EventStream, RecordedEvent};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives the deliveries of subscriptions, and runs one reaction for each event. See [the module](crate::reactions).
 #[must_use]
@@ -22,6 +27,7 @@ pub struct Handler<E> {
     reactor: Arc<Reactor<E>>,
     parallelism: Parallelism,
     report: FailureReport,
+    poll_interval: Duration,
 }
 
 impl<E: DomainEvent> Handler<E> {
@@ -38,6 +44,7 @@ impl<E: DomainEvent> Handler<E> {
                 key_prefix: String::new(),
             },
             report: FailureReport::Error,
+            poll_interval: POLL_INTERVAL,
         }
     }
 
@@ -83,7 +90,7 @@ impl<E: DomainEvent> Handler<E> {
         self
     }
 
-    /// Lets a webhook run up to `concurrency` reactions of a subscription at once. Each tag that begins with
+    /// Runs up to `concurrency` reactions of a subscription at once. Each tag that begins with
     /// `key_prefix`, such as `order:`, is a key. Events that share a key keep their order, and so do all without one.
     ///
     /// For a queue, use [`Subscription::group_by_tag`](crate::reactions::Subscription::group_by_tag) instead.
@@ -108,20 +115,55 @@ impl<E: DomainEvent> Handler<E> {
         self
     }
 
+    /// Sets how often a [started](Self::start) handler polls for the events of other processes, and for the work of an
+    /// instance that has stopped: every 250 ms to one hour. The default is one second.
+    ///
+    /// An idle poll costs two GETs. The appends of this process, and timers that it knows, do not wait for a poll.
+    pub fn poll_every(mut self, interval: Duration) -> Self {
+        self.poll_interval = interval;
+        self
+    }
+
+    /// Runs the reactions in the background until [`Leat::close`](crate::Leat::close), also if the handler is dropped.
+    ///
+    /// Any number of instances may start the same handler. Each batch goes to the instance that gets the subscription's
+    /// lease. Under a [`TestClock`](crate::testing::TestClock), only the clock runs reactions.
+    ///
+    /// # Errors
+    ///
+    /// Each reaction needs a subscription with [`Subscription::to_handler`](crate::reactions::Subscription::to_handler), for
+    /// which this program has started no other handler. A Lambda function cannot start a handler, because it is frozen
+    /// between invocations.
+    pub async fn start(&self) -> Result<(), EventError> {
+        in_process::start(&self.reactor, &self.parallelism, self.poll_interval)
+            .boxed()
+            .await
+    }
+
     /// The webhook as a route for axum 0.8. It accepts only requests that Leat has signed within the last five minutes.
     ///
     /// Under `lambda_http`, it also keeps the deadline of the invocation.
     pub fn route<S: Clone + Send + Sync + 'static>(&self) -> MethodRouter<S> {
+        self.state().has_route.store(true, Ordering::Relaxed);
         let handler = self.clone();
         post(move |request: Request| async move { handler.respond(request).await })
     }
 
     pub(in crate::library) async fn respond(&self, request: Request) -> Response {
+        let Some(pass) = self.state().route_gate.enter() else {
+            let reply = Reply::new(StatusCode::SERVICE_UNAVAILABLE, "the store was closed");
+            return reply.into_response();
+        };
         let webhook = Webhook {
             reactor: &self.reactor,
             parallelism: &self.parallelism,
+            pass: &pass,
         };
         webhook.respond(request).await.into_response()
+    }
+
+    fn state(&self) -> &HandlerState {
+        &self.stream().untyped().leat.0.handlers
     }
 
     /// Runs the reactions for the messages of a queue, one at a time. `deadline_ms` is the `deadline` in Lambda's
@@ -167,6 +209,7 @@ impl<E> Clone for Handler<E> {
             reactor: self.reactor.clone(),
             parallelism: self.parallelism.clone(),
             report: self.report,
+            poll_interval: self.poll_interval,
         }
     }
 }

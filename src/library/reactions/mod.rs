@@ -1,8 +1,8 @@
 //! Reactions (event handlers): functions that run for the events of a subscription, at once or at a due time.
 //!
-//! A [`Subscription`] is stored in the bucket with its position. Some process *delivers* it: a server, the delivery
-//! function on AWS, or this program with [`deliver_locally`](crate::Builder::deliver_locally). A [`Handler`] receives
-//! the deliveries as a webhook or from a queue, and runs the reactions.
+//! A [`Subscription`] is stored in the bucket with its position. A [`Handler`] runs the reactions for its events. In a
+//! long-running program, [`Handler::start`] lets Leat call the handler directly, in any number of instances. In AWS
+//! Lambda, it receives the events [from a queue](Handler::handle_sqs) or [as a webhook](Handler::route).
 //!
 //! ```
 //! use leat::reactions::{Handler, ReactionContext, ReactionError, Subscription};
@@ -28,17 +28,12 @@
 //! }
 //!
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let leat = Leat::builder("memory:").deliver_locally().open().await?;
+//! let leat = Leat::open("memory:").await?;
 //! let club = EventStream::new(&leat, "chess-club", "events")?;
 //! club.set_up().await?;
 //!
-//! let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-//! let url = format!("http://{}/reactions", listener.local_addr()?);
-//! let handler = Handler::new(&club).on("welcomes", welcome);
-//! let app = axum::Router::new().route("/reactions", handler.route());
-//! tokio::spawn(axum::serve(listener, app).into_future());
-//!
-//! club.subscribe("welcomes", Subscription::to_url(url).query(QueryItem::of_type("joined"))).await?;
+//! club.subscribe("welcomes", Subscription::to_handler().query(QueryItem::of_type("joined"))).await?;
+//! Handler::new(&club).on("welcomes", welcome).start().await?;
 //! # club.append([ClubEvent::Joined { member: "m1".into() }]).await?;
 //! # let mut welcomed = club.follow(QueryItem::of_type("welcomed")).await?;
 //! # assert!(tokio::time::timeout(std::time::Duration::from_secs(60), welcomed.try_next()).await??.is_some());
@@ -53,24 +48,21 @@
 mod call_order;
 mod envelope;
 mod error;
+mod gate;
 mod handler;
+mod in_process;
 mod reactor;
 mod response;
 mod schedule;
 mod signatures;
 mod sqs;
+mod state;
 mod webhook;
 
 pub use error::{DeliveryError, FailureKind, ReactionError};
 pub use handler::Handler;
 pub use reactor::{MissingEvents, ReactionContext};
 pub use sqs::{SqsBatch, SqsResponse};
+pub(super) use state::HandlerState;
 
 pub use crate::library::subscription::Subscription;
-
-/// What all handlers of a store share, because a program may create a handler for each request.
-#[derive(Debug, Default)]
-pub(super) struct HandlerState {
-    keys: signatures::KeyCache,
-    order: call_order::CallOrder,
-}

@@ -1,4 +1,4 @@
-//! Runs the reaction for one delivered event, from a webhook or from a queue.
+//! Runs the reaction for one delivered event, however that event has arrived.
 //!
 //! The event is fetched and decoded only at its turn, so that a bad event does not fail those before it.
 
@@ -106,7 +106,7 @@ impl Batch {
     fn failure(&self, index: usize, error: ReactionError) -> Failure {
         let event = self.envelope.events.get(index);
         tracing::error!(
-            %error,
+            error = %error.describe(),
             subscription = self.envelope.subscription,
             position = event.map(|event| event.position),
             event_type = event.and_then(|event| event.event_type.as_deref()),
@@ -183,7 +183,7 @@ impl<E: DomainEvent> Reactor<E> {
             Ok(Ok(())) if batch.limit.end.has_passed() => return Err(batch.overdue(index)),
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
-            Err(_panic) => "the reaction has panicked".into(),
+            Err(panic) => ReactionError::of_panic(&*panic),
         };
         // A store that is being closed refuses the calls of every reaction.
         if self.stream.untyped().leat.open_service().is_err() {

@@ -1,9 +1,12 @@
 //! Chooses the response to a webhook request, which tells Leat where to continue and whether to blame an event.
 
+use std::time::Duration;
+
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 
 use crate::library::reactions::error::{FailureKind, ReactionError};
+use crate::service::subscriptions::Answer;
 
 /// The response of a handler.
 #[derive(Debug)]
@@ -36,6 +39,21 @@ impl Reply {
             status,
             text: text.into(),
             headers: Vec::new(),
+        }
+    }
+
+    /// The response as a sender in this process takes it.
+    pub(super) fn into_answer(self) -> Answer {
+        let header = |wanted| {
+            let found = self.headers.iter().find(|(name, _)| *name == wanted);
+            found.map(|(_, value)| *value)
+        };
+        Answer {
+            status: self.status.as_u16(),
+            retry_after: header("retry-after").map(Duration::from_secs),
+            refused: header("leat-refused").map(|position| position.to_string()),
+            next: header("leat-next").map(|position| position.to_string()),
+            body: self.text.into(),
         }
     }
 
@@ -74,7 +92,7 @@ impl Reply {
         };
         Self {
             status,
-            text: error.to_string(),
+            text: error.describe(),
             headers,
         }
     }

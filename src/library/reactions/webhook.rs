@@ -1,7 +1,8 @@
-//! Handles one webhook request: checks it, runs its reactions, and responds with the first unfinished event.
+//! Handles one webhook request or direct call: runs its reactions, and responds with the first unfinished event.
 //!
 //! Leat keeps one position for a subscription, so a response can acknowledge only the events before the first unfinished
-//! one. No reaction begins in the second half of the time, so that the running ones can finish.
+//! one. No reaction begins in the second half of the time, or while the store is being closed, so that the running
+//! ones can finish.
 //!
 //! Each reaction has a task, which is cancelled when the time is over or the connection closes. After a crash or a lost
 //! response, finished events come again. See `docs/design/handlers.md`.
@@ -17,6 +18,7 @@ use tokio::{task::JoinSet, time::timeout};
 use crate::lambda::invocation_time::{age_of, time_left_in, without_reserve};
 use crate::library::reactions::call_order::{Admission, Sending};
 use crate::library::reactions::envelope::Envelope;
+use crate::library::reactions::gate::Pass;
 use crate::library::reactions::reactor::{Batch, Reactor, TimeLimit};
 use crate::library::reactions::response::{Failure, Reply, Stop};
 use crate::library::reactions::schedule::Schedule;
@@ -41,6 +43,8 @@ pub(super) struct Parallelism {
 pub(super) struct Webhook<'a, E> {
     pub(super) reactor: &'a Arc<Reactor<E>>,
     pub(super) parallelism: &'a Parallelism,
+    /// Keeps the store open, and tells when it is being closed.
+    pub(super) pass: &'a Pass,
 }
 
 impl<E: DomainEvent> Webhook<'_, E> {
@@ -58,21 +62,52 @@ impl<E: DomainEvent> Webhook<'_, E> {
             let text = "the request could not be checked in time";
             return Err(Reply::new(StatusCode::SERVICE_UNAVAILABLE, text));
         };
-        let envelope = opened?;
-        // Leat sends an empty batch to tell an unavailable receiver from a bad event.
-        if envelope.events.is_empty() {
-            return Ok(Reply::new(StatusCode::OK, ""));
-        }
         let sending = Sending {
             signed_at_ms: signature.signed_at_ms,
             timeout_ms,
         };
+        let batch = Batch {
+            envelope: opened?,
+            attempt: count_in(&parts, "leat-attempt"),
+            limit,
+        };
+        let reply = self.handle(batch, Some(sending)).await?;
+        self.reactor.prepare_for_freeze(limit).await;
+        Ok(reply)
+    }
+
+    /// Like [`Self::respond`], for the unsigned body from a sender in this process.
+    pub(super) async fn respond_directly(
+        &self,
+        body: &[u8],
+        sender_waits: Duration,
+        attempt: u32,
+    ) -> Result<Reply, Reply> {
+        let limit = TimeLimit::new(without_reserve(sender_waits, NETWORK_RESERVE));
+        let batch = Batch {
+            envelope: self.reactor.open(body)?,
+            attempt: Some(attempt),
+            limit,
+        };
+        self.handle(batch, None).await
+    }
+
+    /// Runs the reactions of a batch, after those of all earlier ones.
+    async fn handle(&self, batch: Batch, sending: Option<Sending>) -> Result<Reply, Reply> {
+        let Batch {
+            envelope, limit, ..
+        } = &batch;
+        // Leat sends an empty batch to tell an unavailable receiver from a bad event.
+        if envelope.events.is_empty() {
+            return Ok(Reply::new(StatusCode::OK, ""));
+        }
+        let leat = &self.reactor.stream.untyped().leat;
         // The response must reach Leat in time. Without one, Leat would blame the events of this request.
         let admitted = leat
             .0
             .handlers
             .order
-            .admit(&envelope, sending, limit.half.remaining());
+            .admit(envelope, sending, limit.half.remaining());
         let admission = admitted.await.map_err(|obstacle| {
             tracing::warn!(
                 subscription = envelope.subscription,
@@ -80,13 +115,8 @@ impl<E: DomainEvent> Webhook<'_, E> {
             );
             Reply::new(StatusCode::SERVICE_UNAVAILABLE, obstacle)
         })?;
-        let batch = Arc::new(Batch {
-            envelope,
-            attempt: count_in(&parts, "leat-attempt"),
-            limit,
-        });
+        let batch = Arc::new(batch);
         let schedule = self.run(&batch, &admission).await;
-        self.reactor.prepare_for_freeze(limit).await;
         Ok(conclude(&batch, &schedule))
     }
 
@@ -115,7 +145,7 @@ impl<E: DomainEvent> Webhook<'_, E> {
         let mut schedule = self.schedule(&batch.envelope);
         let mut running = JoinSet::new();
         loop {
-            while has_time_for_more(batch, &schedule)
+            while has_time_for_more(batch, &schedule, self.pass)
                 && let Some(index) = schedule.begin()
             {
                 let reactor = self.reactor.clone();
@@ -158,12 +188,14 @@ impl<E: DomainEvent> Webhook<'_, E> {
 }
 
 /// Whether another reaction may begin. A sender that names no attempt repeats unfinished batches as a whole, so its
-/// requests use all their time.
-fn has_time_for_more(batch: &Batch, schedule: &Schedule<Failure>) -> bool {
+/// requests use all their time. The first reaction also begins in a closing store, because a response without progress is
+/// a failure.
+fn has_time_for_more(batch: &Batch, schedule: &Schedule<Failure>, pass: &Pass) -> bool {
     if schedule.begun == 0 || batch.attempt.is_none() {
         !batch.limit.end.has_passed()
     } else {
-        !batch.limit.half.has_passed()
+        let is_closing = *pass.borrow();
+        !is_closing && !batch.limit.half.has_passed()
     }
 }
 

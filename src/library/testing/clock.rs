@@ -43,7 +43,7 @@ const ROUND_TIME: Duration = Duration::from_secs(20);
 /// let trials = EventStream::<TrialEvent>::new(&leat, "my-trials", "events")?;
 /// trials.set_up().await?;
 ///
-/// let started = Subscription::to_url("https://example.com/reactions").query(QueryItem::of_type("started"));
+/// let started = Subscription::to_handler().query(QueryItem::of_type("started"));
 /// trials.subscribe("ends", started.delay(30 * DAY)).await?;
 /// let handler = Handler::new(&trials).on("ends", async |_event, context| {
 ///     context.stream.append([EventDraft::new(TrialEvent::Ended).with_id("end")]).await?;
@@ -96,7 +96,7 @@ impl TestClock {
     }
 
     /// Lets time pass, and delivers each event to the handler when it becomes due. The handler needs one reaction for
-    /// each subscription of its stream, whatever URL or queue that has.
+    /// each subscription of its stream, whatever receiver that has.
     ///
     /// If a reaction fails, the clock stops there, and this returns the error. Leat then parks the event, or retries it
     /// once a further call has let its backoff pass.

@@ -230,8 +230,33 @@ impl<'a> Attempt<'a> {
         Ok(AttemptOutcome::Batch(body.span))
     }
 
-    /// Signs and posts a body. Returns the body of a successful answer.
+    /// Passes a body to the local handler or the webhook. Returns the body of a successful answer.
     async fn call(&mut self, body: Bytes) -> std::result::Result<Bytes, Refusal> {
+        let Some(handler) = &self.source.subscriptions.handler else {
+            return self.post(body).await;
+        };
+        self.begin_call();
+        let attempt = self.doc.progress.attempt();
+        let answer = handler
+            .reactions
+            .react(body, self.end.remaining(), attempt)
+            .await;
+        if self.is_success(&answer) {
+            Ok(answer.body)
+        } else {
+            Err(Refusal::of_answer(answer, &[]))
+        }
+    }
+
+    /// Notes that the receiver gets the events now. If enough time is left, they may be the cause of a timeout.
+    fn begin_call(&mut self) {
+        if !self.halfway.has_passed() {
+            self.timeout_cause = Cause::Unclear;
+        }
+    }
+
+    /// Signs a body, and sends it to the webhook.
+    async fn post(&mut self, body: Bytes) -> std::result::Result<Bytes, Refusal> {
         let settings = &self.doc.settings;
         let subscriptions = &self.source.subscriptions;
         let secrets = subscriptions.secrets().await?;
@@ -261,9 +286,7 @@ impl<'a> Attempt<'a> {
                 signature
             }
         };
-        if !self.halfway.has_passed() {
-            self.timeout_cause = Cause::Unclear;
-        }
+        self.begin_call();
         let call = Call {
             url: settings.url(),
             signature,

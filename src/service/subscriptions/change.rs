@@ -76,9 +76,14 @@ impl Tuning {
                 "a subscription must have either a `url` or a `queue`",
             ));
         }
-        if settings.queue.is_some()
-            && (!settings.headers.is_empty() || settings.secret.is_some() || settings.pause_on_gone)
-        {
+        let has_webhook_settings =
+            !settings.headers.is_empty() || settings.secret.is_some() || settings.pause_on_gone;
+        if settings.is_for_handler() && has_webhook_settings {
+            return Err(Error::invalid(
+                "a handler in the process gets no HTTP request: leave out `headers`, `secret` and `pause_on_gone`",
+            ));
+        }
+        if settings.queue.is_some() && has_webhook_settings {
             return Err(Error::invalid(
                 "only a subscription with a `url` has `headers`, `secret` and `pause_on_gone`",
             ));
@@ -133,6 +138,8 @@ pub(crate) struct Change {
     /// History in which the client has read the positions of this change.
     pub(crate) history: Option<History>,
     pub(crate) url: Option<String>,
+    /// The prefix for the groups of a FIFO queue that replaces a local handler.
+    pub(crate) group_by_tag: Option<String>,
     /// A new query, which applies to the events from the position on.
     pub(crate) query: Option<Query>,
     pub(crate) tuning: Tuning,
@@ -184,6 +191,7 @@ impl Change {
         if let Some(position) = self.position {
             move_to(source, &mut doc, position).await?;
         }
+        self.switch_receiver(&mut doc.settings);
         if let Some(url) = &self.url
             && doc.settings.url.as_ref() != Some(url)
         {
@@ -236,6 +244,27 @@ impl Change {
             _ => {}
         }
         Ok(doc)
+    }
+
+    /// Replaces a webhook or queue by a local handler, or the reverse, if the change asks for it. The settings that
+    /// only the former receiver can have are removed.
+    pub(crate) fn switch_receiver(&self, settings: &mut Settings) {
+        if self
+            .url
+            .as_ref()
+            .is_some_and(|url| settings.names_handler(url))
+        {
+            settings.url.clone_from(&self.url);
+            settings.queue = None;
+            settings.group_by_tag = None;
+            settings.headers.clear();
+            settings.secret = None;
+            settings.pause_on_gone = false;
+        } else if settings.is_for_handler() && (self.url.is_some() || self.tuning.queue.is_some()) {
+            settings.url.clone_from(&self.url);
+            settings.headers.clear();
+            settings.group_by_tag.clone_from(&self.group_by_tag);
+        }
     }
 
     fn new_query(&self, doc: &Subscription) -> Option<&Query> {

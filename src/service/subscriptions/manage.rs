@@ -68,7 +68,7 @@ impl Management<'_> {
     ) -> Result<(Status, Provision)> {
         check_named(container.as_str(), &settings, &settings.streams, 0)?;
         self.subscriptions
-            .check_url(settings.url.as_deref())
+            .check_url(settings.url.as_deref(), &settings)
             .await?;
         let check_is_same = |found: &Subscription| {
             if found.container == *container && found.settings.is_repeated_by(&settings) {
@@ -370,7 +370,9 @@ impl Management<'_> {
         doc: &Subscription,
         change: &Change,
     ) -> Result<Status> {
-        self.subscriptions.check_url(change.url.as_deref()).await?;
+        self.subscriptions
+            .check_url(change.url.as_deref(), &doc.settings)
+            .await?;
         let source = self.subscriptions.collected_source(doc).await?;
         if let Some(query) = &change.query {
             let mut settings = doc.settings.clone();

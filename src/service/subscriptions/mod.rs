@@ -2,8 +2,8 @@
 //!
 //! No process owns a subscription. Its whole state is one document, which any server or function may advance by
 //! compare-and-swap. A *sender* first *scans* for the next due event. It then commits a *wake*, which is the lease for
-//! one delivery, sends the request, and commits the outcome. Subscriptions of basins send batches of events to a URL or
-//! a queue. Those of buckets only notify a worker, which reads the streams itself.
+//! one delivery, sends the request, and commits the outcome. Subscriptions of basins send batches of events to a URL, a
+//! queue or a handler in the process. Those of buckets only notify a worker, which reads the streams itself.
 //!
 //! Delivery is at least once. Of two racing senders, one loses the commit and sends nothing. If a sender crashes, its
 //! lease expires, and another one retries. Writers ask for a delivery after their commits, and each sweep replaces the
@@ -26,9 +26,9 @@
 //! | `parking` | stores and reads the copies of parked events |
 //! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
 //! | `sender`, `decisions`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
-//! | `webhooks`, `queues` | the two kinds of receivers |
+//! | `webhooks`, `queues`, `local_handler` | the three kinds of receivers |
 //! | `scheduler` | runs the senders of one feed or stream |
-//! | `server` | runs schedulers after the commits of a server, and when another one has stopped |
+//! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
 //! | `sweep` | finds work that is left, and subscriptions without a feed |
 //! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
@@ -41,6 +41,7 @@ mod delay;
 mod documents;
 mod error;
 mod history;
+mod local_handler;
 mod manage;
 mod outcome;
 mod overlooked_answers;
@@ -74,10 +75,11 @@ use tokio::sync::{OnceCell, Semaphore, SetOnce};
 
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
+pub(crate) use local_handler::{LocalHandler, Reactions};
 pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
 pub(crate) use scheduler::{deliver, deliver_topic};
-pub(crate) use server::{run_deliveries, take_over_deliveries};
+pub(crate) use server::{run_deliveries, run_handler, take_over_deliveries};
 pub(crate) use signing::{Keys, PublishedKey, Ticket};
 pub(crate) use status::Status;
 pub use webhooks::{Answer, Call, Webhooks};
@@ -99,7 +101,9 @@ use crate::service::subscriptions::secrets::Secrets;
 use crate::service::subscriptions::signing::{FormerKeys, ensure_signing_seed};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
-pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
+pub(crate) use crate::storage::format::subscription::{
+    Delivery, HANDLER_URL, Settings, Subscription, Topic,
+};
 use crate::storage::{feed_role::parked_name, format::basin::BasinRecord};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
@@ -186,6 +190,8 @@ pub(crate) struct Subscriptions {
     feeds: Feeds,
     durable: DurableStreams,
     shared: Arc<ProcessState>,
+    /// The only receiver to which this handle delivers. Without it, the handle delivers to URLs and queues.
+    handler: Option<Arc<LocalHandler>>,
 }
 
 impl Subscriptions {
@@ -198,6 +204,7 @@ impl Subscriptions {
             containers,
             feeds,
             durable,
+            handler: None,
         }
     }
 
@@ -244,6 +251,11 @@ impl Subscriptions {
     /// Sets where this process asks for deliveries. Only the first call counts.
     pub(crate) fn set_delivery_queue(&self, queue: Arc<dyn DeliveryQueue>) {
         self.shared.queue.get_or_init(|| queue);
+    }
+
+    /// Whether the appends of this process lead to a delivery to URLs and queues, by itself or by the delivery function.
+    pub(crate) fn asks_for_deliveries(&self) -> bool {
+        self.shared.queue.get().is_some()
     }
 
     /// Sets the URLs of the queues to which subscriptions may send. Only the first call counts.
@@ -313,9 +325,11 @@ impl Subscriptions {
         webhooks.ok_or_else(|| Error::invalid("this process is not set up for webhooks"))
     }
 
-    /// Checks that this process may call a URL, if there is one.
-    async fn check_url(&self, url: Option<&str>) -> Result<()> {
-        let Some(url) = url else { return Ok(()) };
+    /// Checks that this process may call a URL, if there is one, for a subscription with these settings.
+    async fn check_url(&self, url: Option<&str>, settings: &Settings) -> Result<()> {
+        let Some(url) = url.filter(|url| !settings.names_handler(url)) else {
+            return Ok(());
+        };
         let webhooks = match (self.webhooks(), self.shared.url_check.get()) {
             (Err(_), Some(url_check)) => &**url_check,
             (webhooks, _) => webhooks?,

@@ -206,7 +206,10 @@ impl Scheduler {
                 },
             }
         }
-        if self.finish(Deadline::after(LAST_ATTEMPTS)).await.is_err()
+        if self.subscriptions.handler.is_some() {
+            // The other processes with this handler poll, so they find the remaining work by themselves.
+            self.wait_for_senders().await;
+        } else if self.finish(Deadline::after(LAST_ATTEMPTS)).await.is_err()
             || self.next_sender().is_some()
         {
             self.subscriptions.request_delivery(&self.topic).await;
@@ -238,10 +241,14 @@ impl Scheduler {
             // topic.
             self.subscriptions.request_delivery(&self.topic).await;
         }
+        self.wait_for_senders().await;
+        outcome
+    }
+
+    async fn wait_for_senders(&mut self) {
         while !self.running.is_empty() {
             self.wait(monotonic() + IDLE_MAX).await;
         }
-        outcome
     }
 
     /// Finds the subscriptions, collects, and makes their senders due.
@@ -273,7 +280,15 @@ impl Scheduler {
     }
 
     async fn list(&mut self, listing: &Listing) -> Result<()> {
-        let is_own = |entry: &&Entry| entry.stream == self.topic.stream;
+        let handler = self.subscriptions.handler.as_ref();
+        if let Some(handler) = handler {
+            let current = handler.find_stream(&self.subscriptions.containers).await?;
+            self.topic.stream = current.or(self.topic.stream);
+        }
+        let is_own = |entry: &&Entry| {
+            entry.stream == self.topic.stream
+                && handler.is_none_or(|handler| handler.names.contains(&entry.name))
+        };
         let mut entries: Vec<_> = listing.entries.iter().filter(is_own).cloned().collect();
         self.source = if entries.is_empty() {
             // A crash while the last subscription was deleted can leave the stream's manifest flagged as followed.
@@ -322,7 +337,12 @@ impl Scheduler {
 
     /// When a server next polls for delayed events and timers that another server has committed. That server may crash
     /// before they are due, and one round within each delay finds them in time.
+    ///
+    /// A local handler polls for all events, because the process that has committed them may lack that handler.
     fn next_watch(&self) -> Option<Instant> {
+        if let Some(handler) = &self.subscriptions.handler {
+            return Some(monotonic() + handler.poll_interval);
+        }
         let senders = self.slots.values().filter_map(|slot| slot.sender.as_ref());
         let delay = senders.filter_map(|sender| sender.idle_delay()).min()?;
         Some(monotonic() + delay.max(WATCH_INTERVAL_MIN))

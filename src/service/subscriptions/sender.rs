@@ -136,6 +136,17 @@ impl Sender {
         if base.doc.feed != self.source.id {
             return Ok(Next::OnChange);
         }
+        let handler = subscriptions.handler.as_ref();
+        if base.doc.settings.is_for_handler() != handler.is_some() {
+            if handler.is_some() {
+                tracing::warn!(
+                    container = %self.entry.container,
+                    subscription = %self.entry.name,
+                    "the started handler gets no events, because the subscription was changed to a URL or queue: subscribe with `to_handler` again"
+                );
+            }
+            return Ok(Next::OnChange);
+        }
         let now_ms = subscriptions.context.now_ms();
         if let Some(wait) = decisions::wait_before_scan(&base.doc.progress, now_ms) {
             return Ok(wait);
@@ -159,6 +170,9 @@ impl Sender {
             }
             self.allowed_receiver = receiver(&doc.settings).cloned();
             permit = subscriptions.shared.loads.acquire().await;
+        }
+        if handler.is_some_and(|handler| handler.is_stopping()) {
+            return Ok(Next::OnEvent);
         }
         let calls_end = subscriptions.shared.calls_end.get();
         let shutdown_in = calls_end.map(|end| end.remaining());
@@ -380,5 +394,7 @@ async fn check_receiver(subscriptions: &Subscriptions, settings: &Settings) -> R
     if let Some(queue) = &settings.queue {
         queues::resolve(subscriptions, queue)?;
     }
-    subscriptions.check_url(settings.url.as_deref()).await
+    subscriptions
+        .check_url(settings.url.as_deref(), settings)
+        .await
 }

@@ -4,6 +4,8 @@
 //! when it starts. Servers cannot call each other. So one that stops replaces the object [`HANDED_OVER`], which the
 //! others poll, and they continue its backlogs and retries. After a crash, that work waits for the next append or
 //! sweep.
+//!
+//! A [`LocalHandler`] has a scheduler of its own, which polls, and so needs neither that object nor a sweep.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,7 +15,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::service::subscriptions::scheduler::Scheduler;
-use crate::service::subscriptions::{DeliveryQueue, Subscriptions};
+use crate::service::subscriptions::{DeliveryQueue, LocalHandler, Subscriptions};
 use crate::storage::format::subscription::{ENTRIES, Entry, HANDED_OVER, Topic};
 use crate::store::{self, ETag, list_all};
 use crate::types::{error::describe, id::random_hex};
@@ -22,6 +24,8 @@ use crate::types::{error::describe, id::random_hex};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two checks whether another server has stopped.
 const TAKE_OVER_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause after a panic in the scheduler of a local handler.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// Feeds and streams for which this process was asked to deliver.
 #[derive(Debug, Default)]
@@ -46,6 +50,14 @@ struct Schedulers {
 }
 
 impl Schedulers {
+    fn new(subscriptions: Subscriptions) -> Self {
+        Self {
+            subscriptions,
+            signals: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
+    }
+
     /// Tells the other servers to check all subscriptions, if this one may leave work behind. Its running requests are
     /// still protected by their leases.
     fn hand_over(&mut self) {
@@ -92,11 +104,7 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
     let mut changes = subscriptions.context.engine.feed_changes();
     let mut appends = subscriptions.context.engine.followed_appends();
 
-    let mut schedulers = Schedulers {
-        subscriptions: subscriptions.clone(),
-        signals: BTreeMap::new(),
-        tasks: JoinSet::new(),
-    };
+    let mut schedulers = Schedulers::new(subscriptions.clone());
     let unknown_change = Notify::new();
     let mut search = std::pin::pin!(search_subscriptions(subscriptions, &unknown_change));
     let mut is_draining = false;
@@ -129,6 +137,37 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
     }
     schedulers.signals.clear();
     schedulers.hand_over();
+    while schedulers.tasks.join_next().await.is_some() {}
+}
+
+/// Delivers the subscriptions of a local handler until it is stopped, and then completes the running attempts.
+pub(crate) async fn run_handler(
+    mut subscriptions: Subscriptions,
+    topic: Topic,
+    handler: LocalHandler,
+) {
+    let handler = Arc::new(handler);
+    let mut stop = handler.stop.clone();
+    let mut appends = subscriptions.context.engine.followed_appends();
+    subscriptions.handler = Some(handler.clone());
+    let mut schedulers = Schedulers::new(subscriptions);
+    schedulers.signal(topic.clone());
+    loop {
+        let needs_round = tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => break,
+            append = appends.recv() => append.map_or(true, |(basin, stream)| handler.stream_in(basin) == stream),
+            Some(_) = schedulers.tasks.join_next() => true,
+        };
+        // A scheduler that polls ends only with a panic. The signal then starts another one.
+        if schedulers.tasks.is_empty() {
+            tokio::time::sleep(RESTART_PAUSE).await;
+        }
+        if needs_round {
+            schedulers.signal(topic.clone());
+        }
+    }
+    schedulers.signals.clear();
     while schedulers.tasks.join_next().await.is_some() {}
 }
 

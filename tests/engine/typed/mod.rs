@@ -9,6 +9,7 @@ mod model_lists;
 mod read_models;
 mod reads;
 mod scenarios;
+mod started_handlers;
 mod subscriptions;
 
 use futures::TryStreamExt;

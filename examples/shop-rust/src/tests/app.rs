@@ -16,7 +16,6 @@ use crate::{api, reactions};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const TIME_TO_PAY: Duration = Duration::from_secs(15 * 60);
-const WEBHOOK: &str = "https://example.com/reactions";
 
 #[derive(Clone, Default)]
 struct Recipients(Arc<Mutex<Vec<String>>>);
@@ -52,7 +51,7 @@ impl App {
         let builder = Leat::builder("memory:").test_clock(&clock);
         let shop = shop_in(&builder.open().await.unwrap()).unwrap();
         shop.set_up().await.unwrap();
-        reactions::subscribe(&shop, Subscription::to_url(WEBHOOK), TIME_TO_PAY)
+        reactions::subscribe(&shop, Subscription::to_handler(), TIME_TO_PAY)
             .await
             .unwrap();
         let recipients = Recipients::default();
@@ -132,7 +131,7 @@ async fn a_paid_order_is_mailed_once_despite_an_outage_and_a_replay() {
     assert_eq!(app.get("/orders/o1").await["status"], "mailed");
 
     app.shop.unsubscribe("mails").await.unwrap();
-    let replay = Subscription::to_url(WEBHOOK).start_at(0);
+    let replay = Subscription::to_handler().start_at(0);
     app.shop.subscribe("mails", replay).await.unwrap();
     app.run_for(MINUTE).await;
     assert_eq!(app.recipients(), ["ann@example.com"]);

@@ -51,7 +51,7 @@ pub(super) async fn stream_to_index(
     }
     // A request that will be refused must not change the stream.
     let url = settings.url.as_deref();
-    source.subscriptions.check_url(url).await?;
+    source.subscriptions.check_url(url, settings).await?;
     if !version.doc.header.has_default_retention() {
         check_retention(source)?;
     }

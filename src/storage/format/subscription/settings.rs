@@ -13,6 +13,10 @@ use crate::types::query::{Query, Source};
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{feed::FeedEvent, feed::is_shown_again, subscription::matches_pattern};
 
+/// The reserved `url` of a subscription whose receiver is a handler inside the delivering process. It needs no writer
+/// version: a release that does not know the scheme refuses it before it takes a lease.
+pub(crate) const HANDLER_URL: &str = "leat:handler";
+
 /// What a subscription sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub(crate) enum Delivery {
@@ -136,6 +140,17 @@ impl Settings {
     /// Whether these settings and the `other` ones send to the same URL or queue.
     pub(crate) fn has_receiver_of(&self, other: &Self) -> bool {
         self.url == other.url && self.queue == other.queue
+    }
+
+    /// Whether `url` would send these events to a handler inside a process. Such a handler takes only the events of one
+    /// stream, so with other settings [`HANDLER_URL`] is just an invalid URL.
+    pub(crate) fn names_handler(&self, url: &str) -> bool {
+        url == HANDLER_URL && self.stream.is_some() && self.has_event_format
+    }
+
+    /// Whether only the processes that have a handler for the subscription deliver it.
+    pub(crate) fn is_for_handler(&self) -> bool {
+        self.names_handler(self.url())
     }
 
     /// The shortest time from the append of an event until it is due. `None` if the subscription lets no event wait.

@@ -1,0 +1,56 @@
+//! A receiver inside this process, which senders call without a network.
+//!
+//! A subscription whose URL is [`HANDLER_URL`](super::HANDLER_URL) names no address, so any process that has a reaction
+//! for it may take its lease. Each [`LocalHandler`] gets a scheduler of its own, whose senders serve only its
+//! subscriptions. All other senders leave those alone. See "Handlers in the process" in `docs/design/subscriptions.md`.
+
+use std::{fmt, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use crate::service::lifecycle::container::Containers;
+use crate::service::subscriptions::{error::Result, webhooks::Answer};
+use crate::storage::{format::basin::BasinRecord, key::StreamKind};
+use crate::types::id::{Incarnation, StreamHash};
+use crate::types::name::{BasinName, StreamName};
+use crate::types::subscription::SubscriptionName;
+
+/// The application's code for the batches of a [`LocalHandler`].
+#[async_trait]
+pub(crate) trait Reactions: fmt::Debug + Send + Sync {
+    /// Takes the body of a webhook request, and responds as a webhook would. `attempt` counts the deliveries of the
+    /// first event.
+    async fn react(&self, body: Bytes, timeout: Duration, attempt: u32) -> Answer;
+}
+
+/// The reactions of this process for some subscriptions of one stream.
+#[derive(Debug)]
+pub(crate) struct LocalHandler {
+    pub(crate) basin: BasinName,
+    pub(crate) stream: StreamName,
+    pub(crate) names: Vec<SubscriptionName>,
+    /// Time between two checks for the events and leases of other processes.
+    pub(crate) poll_interval: Duration,
+    /// Becomes `true` when no further attempt may begin. It is dropped after the last outcome is stored.
+    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) reactions: Box<dyn Reactions>,
+}
+
+impl LocalHandler {
+    /// The hash that the handler's stream has in this incarnation of a basin.
+    pub(super) fn stream_in(&self, basin: Incarnation) -> StreamHash {
+        StreamHash::new(StreamKind::S2, basin, self.stream.as_str())
+    }
+
+    /// The hash that the handler's stream has now. It changes when the basin is restored or created again.
+    pub(super) async fn find_stream(&self, containers: &Containers) -> Result<Option<StreamHash>> {
+        let basin = containers.load_existing::<BasinRecord>(&self.basin).await?;
+        Ok(basin.map(|basin| self.stream_in(basin.header.incarnation)))
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.stop.borrow()
+    }
+}
