@@ -130,9 +130,7 @@ impl WorkList {
         }
         urgent.truncate(limit - due.len().min(limit / RESERVED_PART));
         due.truncate(limit - urgent.len());
-        self.batch = from_random_place(urgent)
-            .chain(from_random_place(due))
-            .collect();
+        self.batch = interleave(from_random_place(urgent), from_random_place(due));
         self.taken_of_batch.clear();
         self.lost = 0;
         Ok(())
@@ -253,4 +251,21 @@ fn digest(key: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
     hasher.finish()
+}
+
+/// Puts the urgent markers first, but gives every tenth place to another marker. A function may reach its deadline long
+/// before the end of a batch, so places at the end would not keep erasures and the retention going.
+fn interleave<T>(
+    urgent: impl Iterator<Item = T>,
+    mut ordinary: impl Iterator<Item = T>,
+) -> VecDeque<T> {
+    let mut batch = VecDeque::new();
+    for marker in urgent {
+        if batch.len() % RESERVED_PART == RESERVED_PART - 1 {
+            batch.extend(ordinary.next());
+        }
+        batch.push_back(marker);
+    }
+    batch.extend(ordinary);
+    batch
 }

@@ -134,6 +134,28 @@ async fn visits_send_at_most_128_writes_and_384_other_requests_at_a_time() {
 }
 
 #[apply(simulated_test!)]
+async fn a_deleted_stream_is_swept_although_copies_could_fill_all_visits() {
+    let cluster = cluster();
+    let process = cluster.process_with_basin().await;
+    create(&process, "deleted", kept_for(30 * DAY.as_secs())).await;
+    fill(&process, "deleted", 2, CHUNK_BYTES).await;
+    add_copies(&cluster, 130, 1).await;
+    let deleted = process
+        .service
+        .delete_stream(&basin(), &name("deleted"))
+        .await;
+    deleted.expect("deleted");
+    assert_eq!(count(&cluster, "data/32d/").await, 2);
+    let sweeper = cluster.process();
+    sweeper.faults.hold(Operation::Copy, "data/");
+    let checks = async {
+        sleep(SECOND).await;
+        assert_eq!(count(&cluster, "data/32d/").await, 0);
+    };
+    assert_eq!(sweep_during(&sweeper, checks).await.chunks_copied, 130);
+}
+
+#[apply(simulated_test!)]
 async fn streams_are_swept_beside_the_deletion_of_another_basin() {
     let cluster = cluster();
     let process = cluster.process_with_basin().await;
