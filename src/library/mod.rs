@@ -54,7 +54,7 @@ use crate::config::library::DeliveryConfig;
 use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
 use crate::lambda::Queue;
-use crate::service::subscriptions::{run_deliveries, take_over_deliveries};
+use crate::service::subscriptions::{hand_over_deliveries, run_deliveries, take_over_deliveries};
 use crate::service::{DurableError, Error, Options, Result, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::{BoundedStore, Retrying, Store};
@@ -268,8 +268,14 @@ impl Leat {
     /// It first waits for the running [reactions], which can take their whole [timeout](reactions::Subscription::timeout). They
     /// can still use the store, but must not wait for this call.
     pub async fn close(&self) {
+        let was_delivering = !self.0.stop_deliveries.is_closed();
         self.0.handlers.finish(self).await;
         self.stop(DELETION_TIMEOUT).await;
+        if was_delivering && *self.0.stop_deliveries.borrow() {
+            // Deliveries have ended before the last reactions, whose appends are left to the other servers.
+            let handed_over = hand_over_deliveries(self.service().subscriptions().clone());
+            let _ = timeout(DELIVERY_TIMEOUT_MIN, handed_over).await;
+        }
         self.announce_appends().await;
         self.hand_over(DELIVERY_TIMEOUT_MIN).await;
     }

@@ -32,7 +32,10 @@ pub(in crate::library) struct HandlerState {
 impl HandlerState {
     /// Ends all reactions while the store is still open, so that the running ones can record their results.
     pub(in crate::library) async fn finish(&self, leat: &Leat) {
-        self.started_gate.close().await;
+        tokio::join!(self.started_gate.close(), self.finish_routes(leat));
+    }
+
+    async fn finish_routes(&self, leat: &Leat) {
         if self.has_route.load(Ordering::Relaxed) {
             // The last deliveries of this process may go to its own route.
             let _ = tokio::time::timeout(DELIVERY_TIMEOUT_MIN, leat.finish_deliveries()).await;

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::service::lifecycle::container::Containers;
 use crate::service::subscriptions::{error::Result, webhooks::Answer};
+use crate::storage::format::subscription::Entry;
 use crate::storage::{format::basin::BasinRecord, key::StreamKind};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, StreamName};
@@ -48,6 +49,19 @@ impl LocalHandler {
     pub(super) async fn find_stream(&self, containers: &Containers) -> Result<Option<StreamHash>> {
         let basin = containers.load_existing::<BasinRecord>(&self.basin).await?;
         Ok(basin.map(|basin| self.stream_in(basin.header.incarnation)))
+    }
+
+    /// Warns about each of the handler's subscriptions that is not among the existing ones.
+    pub(super) fn warn_of_missing(&self, existing: &[Entry]) {
+        for name in &self.names {
+            if !existing.iter().any(|entry| entry.name == *name) {
+                tracing::warn!(
+                    container = %self.basin,
+                    subscription = %name,
+                    "the started handler gets no events, because its subscription or stream was deleted: subscribe with `to_handler` again"
+                );
+            }
+        }
     }
 
     pub(super) fn is_stopping(&self) -> bool {

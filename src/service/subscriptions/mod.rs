@@ -79,7 +79,7 @@ pub(crate) use local_handler::{LocalHandler, Reactions};
 pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
 pub(crate) use scheduler::{deliver, deliver_topic};
-pub(crate) use server::{run_deliveries, run_handler, take_over_deliveries};
+pub(crate) use server::{hand_over_deliveries, run_deliveries, run_handler, take_over_deliveries};
 pub(crate) use signing::{Keys, PublishedKey, Ticket};
 pub(crate) use status::Status;
 pub use webhooks::{Answer, Call, Webhooks};

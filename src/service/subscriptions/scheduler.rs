@@ -303,6 +303,9 @@ impl Scheduler {
         if self.source.is_none() {
             entries.clear();
         }
+        if let Some(handler) = handler {
+            handler.warn_of_missing(&entries);
+        }
         for entry in entries {
             let slot = match former.remove(&entry.incarnation) {
                 // Keep the sender unless a client has changed a document. One that waits for `OnChange` always starts

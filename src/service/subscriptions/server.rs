@@ -64,15 +64,8 @@ impl Schedulers {
         if self.tasks.is_empty() {
             return;
         }
-        let context = self.subscriptions.context.clone();
-        self.tasks.spawn(async move {
-            if let Err(error) = context.store().put(HANDED_OVER, random_hex().into()).await {
-                tracing::warn!(
-                    error = describe(&error),
-                    "cannot hand over the subscriptions; they wait for an append or a sweep"
-                );
-            }
-        });
+        self.tasks
+            .spawn(hand_over_deliveries(self.subscriptions.clone()));
     }
 
     fn signal(&mut self, topic: Topic) {
@@ -169,6 +162,17 @@ pub(crate) async fn run_handler(
     }
     schedulers.signals.clear();
     while schedulers.tasks.join_next().await.is_some() {}
+}
+
+/// Tells the other servers to check all subscriptions.
+pub(crate) async fn hand_over_deliveries(subscriptions: Subscriptions) {
+    let store = subscriptions.context.store();
+    if let Err(error) = store.put(HANDED_OVER, random_hex().into()).await {
+        tracing::warn!(
+            error = describe(&error),
+            "cannot hand over the subscriptions; they wait for an append or a sweep"
+        );
+    }
 }
 
 /// Continues the backlogs, retries and delays of servers that have stopped. It never ends.

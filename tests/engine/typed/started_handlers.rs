@@ -448,6 +448,18 @@ async fn a_program_warns_once_about_a_subscription_that_it_does_not_deliver() {
 }
 
 #[apply(simulated_test!)]
+async fn a_handler_warns_once_when_its_subscription_is_deleted() {
+    let cluster = Cluster::new();
+    let log = Log::capture();
+    let _running = Instance::start(&cluster).await;
+    let other = Instance::open(&cluster).await;
+    sleep(5 * SECOND).await;
+    other.shop.unsubscribe("mails").await.unwrap();
+    sleep(60 * SECOND).await;
+    assert_eq!(log.text().matches("handler gets no events").count(), 1);
+}
+
+#[apply(simulated_test!)]
 async fn the_log_and_a_test_clock_report_the_sources_of_an_error_and_the_message_of_a_panic() {
     let log = Log::capture();
     let clock = TestClock::new();
@@ -507,4 +519,18 @@ async fn a_reaction_behind_a_route_can_use_the_store_while_that_is_being_closed(
     closing.notify_one();
     leat.close().await;
     assert_eq!(seen.try_recv(), Ok("recorded"));
+}
+
+/// The reactions behind a route can append after the deliveries of their process have ended.
+#[tokio::test]
+async fn a_program_with_a_route_tells_other_servers_of_its_end_although_it_has_delivered_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    let leat = Leat::builder(&url).deliver_locally().open().await.unwrap();
+    let handler = mailer(&shop_in(&leat).await, &Mails::default(), MAIL_TIME);
+    let _app: Router = Router::new().route("/", handler.route());
+    let signal = folder.path().join("subscriptions/handed-over");
+    assert!(!signal.exists());
+    leat.close().await;
+    assert!(signal.exists());
 }
