@@ -9,7 +9,7 @@ Parameters:
   Prefix:
     Type: String
     Default: leat
-    Description: Parameter Prefix of the main stack
+    Description: Key prefix of the store, which is leat for the main stack
     AllowedPattern: '[A-Za-z0-9][A-Za-z0-9_-]{0,63}'
 
 Resources:
