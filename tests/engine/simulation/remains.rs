@@ -23,9 +23,9 @@ enum Reason {
     /// A commit has dropped it, so its sweep was interrupted or is still running.
     Dropped,
     Deleted,
-    /// The lifetime of its Durable Stream ends at this time.
+    /// The lifetime of the object's Durable Stream ends at this time.
     Lifetime(u64),
-    /// Its stream was kept for forks, and the deletion of the last one was interrupted or is still running.
+    /// The object's stream was kept for forks, and the deletion of the last fork was interrupted or is still running.
     ForksEnded,
 }
 
