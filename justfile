@@ -133,18 +133,17 @@ console-pictures:
 
 # Measure the figures of docs/performance.md; needs Linux, Python, Node 22.13, wrk and PostgreSQL
 [group('compare with peers')]
-bench-manual *parts: _event-stores _electric
-    CARGO_PROFILE_RELEASE_LTO=false CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite" --version 0.43.4 --bin server s2-lite
+bench-manual *parts: _event-stores _electric _s2-lite
     cargo build --release
+    cargo build --profile dist
     npm ci --prefix benches/peer/views --ignore-scripts
     npm ci --prefix examples/shop --ignore-scripts
     "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet ./integrations/python
-    target=$(realpath "${CARGO_TARGET_DIR:-target}") && PATH="$target/event-stores/bin:$target/electric/bin:$PATH" benches/peer/manual "$target/release/leat" "$target/s2-lite/bin/server" {{parts}}
+    target=$(realpath "${CARGO_TARGET_DIR:-target}") && PATH="$target/event-stores/bin:$target/electric/bin:$PATH" benches/peer/manual "$target/release/leat" "$target/dist/leat" "$target/s2-lite-dist/bin/server" {{parts}}
 
-# Compare Leat with s2-lite, which the first run builds with the release profile of its repository; needs Linux, Python and wrk
+# Compare Leat with s2-lite, which the first run builds; needs Linux, Python and wrk
 [group('compare with peers')]
-bench-peer *args:
-    CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_PANIC=abort cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite
+bench-peer *args: _s2-lite
     cargo build --profile dist
     target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
 
@@ -157,14 +156,14 @@ bench-sessions:
 # Compare Leat with Electric's Durable Streams server, on a folder; needs Linux, Python and wrk
 [group('compare with peers')]
 bench-electric *args: _electric
-    cargo build --release
-    target="${CARGO_TARGET_DIR:-target}" && benches/peer/electric.py --leat "$target/release/leat" --electric "$target/electric/bin/durable-streams-server" {{args}}
+    cargo build --profile dist
+    target="${CARGO_TARGET_DIR:-target}" && benches/peer/electric.py --leat "$target/dist/leat" --electric "$target/electric/bin/durable-streams-server" {{args}}
 
 # Compare conditions and reads by tag with UmaDB and PostgreSQL, on a folder; needs Linux, Python, wrk and PostgreSQL
 [group('compare with peers')]
 bench-event-stores *args: _event-stores
-    cargo build --release
-    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" benches/peer/event_stores.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+    cargo build --profile dist
+    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" benches/peer/event_stores.py --leat "$target/dist/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
 
 # Measure commands on long and busy entities, on a simulated S3 and beside UmaDB and PostgreSQL; needs Linux, Python and PostgreSQL
 [group('compare with peers')]
@@ -298,6 +297,10 @@ measure-sweeps:
 [group('measure the server')]
 measure-loads:
     cargo test --release --test engine measure_loads -- --ignored --nocapture
+
+# The crate lacks the release profile of its repository, which has these settings.
+_s2-lite:
+    CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_PANIC=abort cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite
 
 _electric:
     cargo install --locked --root "${CARGO_TARGET_DIR:-target}/electric" --version 0.1.5 durable-streams

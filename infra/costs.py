@@ -105,7 +105,7 @@ EXPRESS_GB = 17 * 1024 / 1e9
 # A server with a journal: streams, appends a second, dollars per million: `measure_journals` in tests/engine.
 JOURNAL = [(500, 2000, 0.13), (10_000, 170, 0.55)]
 # Dollars per million appends, at 200 a second to 500 streams: `just bench-peer`.
-BUSY_SERVER = 0.46
+BUSY_SERVER = 0.45
 # Dollars per million streams with 5 and with 200 appends, until their last visit: tests/engine/short_streams.rs.
 LIVES = {
     "S2 stream, created by its first append": (53.2, 1028.2),

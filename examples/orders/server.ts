@@ -15,7 +15,7 @@ async function isLeatRunning(): Promise<boolean> {
 }
 
 if (!process.env.LEAT_URL && !(await isLeatRunning())) {
-  console.log("Building and starting Leat. The first time, this takes some minutes.");
+  console.log("Building and starting Leat. The first build can take 20 minutes.");
   const cwd = new URL("../../", import.meta.url);
   const env = { LEAT_LOG: "warn", ...process.env };
   const child = spawn("cargo", ["run", "--release"], { cwd, env, stdio: "inherit" });
