@@ -23,6 +23,8 @@ mod matches;
 mod model;
 pub mod reactions;
 mod read_stream;
+#[cfg(test)]
+mod recovery;
 mod stream;
 mod subscription;
 pub mod testing;

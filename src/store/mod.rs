@@ -58,6 +58,8 @@ mod response;
 mod retrying;
 mod s3;
 mod secrets;
+#[cfg(test)]
+pub(crate) mod simulated_bucket;
 mod url;
 
 use std::{fmt, io, ops::Range};

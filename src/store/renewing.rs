@@ -10,7 +10,6 @@ use async_trait::async_trait;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 
 use crate::runtime::freeze::RenewableClient;
@@ -28,9 +27,12 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Connections(RenewableClient<HttpClient, object_store::Error>);
 
 impl Connections {
-    pub(super) fn client(options: ClientOptions, clock: Clock) -> object_store::Result<HttpClient> {
-        let pool =
-            RenewableClient::new(clock, move || ReqwestConnector::default().connect(&options))?;
+    pub(super) fn client(
+        network: Arc<dyn HttpConnector>,
+        options: ClientOptions,
+        clock: Clock,
+    ) -> object_store::Result<HttpClient> {
+        let pool = RenewableClient::new(clock, move || network.connect(&options))?;
         Ok(HttpClient::new(Self(pool)))
     }
 }

@@ -13,7 +13,7 @@ use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use aws_types::SdkConfig;
 use http::StatusCode;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
 };
 use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
 
@@ -31,7 +31,7 @@ use crate::types::time::{Clock, http_date_ms};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one attempt. Long enough to transfer the largest chunk over a slow connection.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retries of one request.
 const RETRIES_MAX: usize = 6;
 /// No retry starts later than this after the first attempt.
@@ -147,6 +147,18 @@ pub(super) fn s3(
     options: &S3Options,
 ) -> Result<Arc<dyn Store>, Invalid> {
     install_tls_provider();
+    let network = Arc::new(ReqwestConnector::default());
+    s3_over(network, bucket, prefix, encryption, options)
+}
+
+/// Like [`s3`], with the connections of `network`, which tests replace.
+pub(super) fn s3_over(
+    network: Arc<dyn HttpConnector>,
+    bucket: &str,
+    prefix: &str,
+    encryption: Option<&ServerSideEncryption>,
+    options: &S3Options,
+) -> Result<Arc<dyn Store>, Invalid> {
     let Some(provider) = options.credentials.clone() else {
         return Err(Invalid(format!(
             "cannot talk to bucket `{bucket}`: there are no credentials"
@@ -161,6 +173,7 @@ pub(super) fn s3(
         .builder(bucket)?
         .with_credentials(Arc::new(CredentialCache::new(provider, Clock::system())))
         .with_http_connector(SharedConnector {
+            network,
             clock: options.clock.clone(),
             client: Arc::default(),
         })
@@ -230,6 +243,7 @@ fn adapter(builder: &AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Adap
 /// Creates one HTTP client and returns it again, so that all clients of a bucket share their connections.
 #[derive(Clone, Debug)]
 struct SharedConnector {
+    network: Arc<dyn HttpConnector>,
     clock: Option<Clock>,
     client: Arc<OnceLock<HttpClient>>,
 }
@@ -240,8 +254,11 @@ impl HttpConnector for SharedConnector {
             return Ok(client.clone());
         }
         let clock = self.clock.clone();
-        let client =
-            Connections::client(options.clone(), clock.clone().unwrap_or_else(Clock::system))?;
+        let client = Connections::client(
+            self.network.clone(),
+            options.clone(),
+            clock.clone().unwrap_or_else(Clock::system),
+        )?;
         let client = HttpClient::new(ResponseReader {
             client,
             clock,
@@ -457,6 +474,7 @@ mod tests {
             .with_s3_express(true)
             .with_disable_bulk_delete(true)
             .with_http_connector(SharedConnector {
+                network: Arc::new(ReqwestConnector::default()),
                 clock: None,
                 client,
             });

@@ -1,0 +1,175 @@
+//! Tests that a server keeps working while S3 throttles, and comes back by itself after any fault.
+//!
+//! The simulation asks whether anything was lost. These tests ask for progress, with the real S3 store in simulated
+//! time. Each function states the goal during one fault, and [`Scenario::run`] checks the recovery from it. See
+//! `docs/design/throttling.md`.
+
+#[cfg(test)]
+mod clients;
+#[cfg(test)]
+mod scenario;
+#[cfg(test)]
+mod server;
+
+use std::time::Duration;
+
+use crate::library::recovery::{clients::Kind, scenario::Scenario};
+use crate::store::simulated_bucket::Fault;
+
+/// A short scenario. It allows less time for the recovery than the 30 s of the manual, which saves CPU time.
+const SHORT: Scenario = Scenario {
+    seed: 1,
+    requests_per_sec: 150,
+    streams: 60,
+    has_journal: true,
+    fault_secs: 6,
+    recovery_secs: 6,
+};
+
+fn three_refusals(scenario: Scenario) {
+    let outcome = scenario.run(|_| Fault::RefusesNext(3));
+    assert_eq!(outcome.traffic.refused, 3);
+    assert_eq!(outcome.responses.failures(), 0);
+    assert_eq!(outcome.later_responses.failures(), 0);
+    outcome.assert_complete_sweep();
+}
+
+fn random_refusals(scenario: Scenario) {
+    let outcome = scenario.run(|_| Fault::RefusesPercent(5));
+    assert!(outcome.responses.failures() * 1_000 <= outcome.responses.0.len());
+    assert!(outcome.has_sweep_ended);
+    outcome.assert_complete_sweep();
+}
+
+fn half_the_rate(scenario: Scenario) {
+    let outcome = scenario.run(|needed| Fault::AllowsRate(needed / 2));
+    // Without any waste, half of the requests of each kind could succeed.
+    for kind in [Kind::SmallAppend, Kind::LargeAppend, Kind::Read] {
+        let useful_share = outcome.responses.success_share(kind) / 0.5;
+        assert!(useful_share >= 0.7, "{kind:?}: {useful_share}");
+    }
+    assert!(outcome.traffic.requests < outcome.usual_requests);
+    let unknown_outcomes = outcome.responses.count(500);
+    assert!(unknown_outcomes * 50 <= outcome.responses.0.len());
+    assert!(outcome.delivered_events > 0);
+    outcome.assert_complete_sweep();
+}
+
+fn little_spare_rate(scenario: Scenario) {
+    let outcome = scenario.run(|needed| Fault::AllowsRate(needed * 3 / 2));
+    assert_eq!(outcome.responses.failures(), 0);
+    assert!(outcome.responses.median(Kind::SmallAppend) < Duration::from_millis(300));
+    outcome.assert_complete_sweep();
+}
+
+fn outage(scenario: Scenario, fault: Fault) {
+    let outcome = scenario.run(|_| fault);
+    assert!(outcome.traffic.requests < 8 * outcome.usual_requests);
+}
+
+fn slow_responses(scenario: Scenario) {
+    let outcome = scenario.run(|_| Fault::Delays(Duration::from_millis(1_500)));
+    assert_eq!(outcome.traffic.connection_pools, 0);
+}
+
+#[test]
+fn three_refusals_fail_no_request() {
+    three_refusals(Scenario {
+        recovery_secs: 0,
+        ..SHORT
+    });
+}
+
+#[test]
+fn three_refusals_fail_no_request_of_a_busy_server() {
+    three_refusals(Scenario {
+        requests_per_sec: 1_500,
+        streams: 300,
+        fault_secs: 1,
+        recovery_secs: 0,
+        ..SHORT
+    });
+}
+
+#[test]
+fn appends_and_a_sweep_succeed_despite_random_refusals() {
+    random_refusals(Scenario {
+        fault_secs: 10,
+        recovery_secs: 0,
+        ..SHORT
+    });
+}
+
+#[test]
+fn half_of_the_needed_rate_mostly_serves_requests_that_succeed() {
+    half_the_rate(Scenario {
+        requests_per_sec: 200,
+        streams: 500,
+        has_journal: false,
+        fault_secs: 12,
+        recovery_secs: 8,
+        ..SHORT
+    });
+}
+
+#[test]
+fn a_sweep_gets_only_the_rate_that_clients_leave() {
+    little_spare_rate(SHORT);
+}
+
+#[test]
+fn a_server_comes_back_after_the_store_has_stalled() {
+    outage(SHORT, Fault::Stalls);
+}
+
+#[test]
+fn a_server_comes_back_after_the_store_was_down() {
+    outage(SHORT, Fault::Down);
+}
+
+#[test]
+fn a_slow_store_keeps_its_connections() {
+    slow_responses(SHORT);
+}
+
+/// Runs a test for longer, at two rates, with and without a journal.
+fn at_full_size(test: impl Fn(Scenario)) {
+    for requests_per_sec in [150, 1_500] {
+        for has_journal in [false, true] {
+            test(Scenario {
+                seed: fastrand::u64(..),
+                requests_per_sec,
+                streams: if has_journal {
+                    requests_per_sec / 3
+                } else {
+                    requests_per_sec * 3
+                },
+                has_journal,
+                fault_secs: if requests_per_sec > 150 { 20 } else { 120 },
+                recovery_secs: 30,
+            });
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn at_full_size_single_refusals_do_no_harm() {
+    at_full_size(three_refusals);
+    at_full_size(random_refusals);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn at_full_size_a_limited_rate_is_used_well() {
+    at_full_size(half_the_rate);
+    at_full_size(little_spare_rate);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn at_full_size_a_server_comes_back_after_outages() {
+    for fault in [Fault::Stalls, Fault::Down, Fault::RefusesPercent(100)] {
+        at_full_size(|scenario| outage(scenario, fault));
+    }
+}

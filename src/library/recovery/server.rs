@@ -1,0 +1,175 @@
+//! The server of the recovery tests, with its streams, its subscription and the work for its sweeper.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::{Router, body::Body};
+use bytes::Bytes;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tower::ServiceExt;
+
+use crate::config::{ExpressStore, Stores};
+use crate::engine::JournalOptions;
+use crate::library::{Leat, Process};
+use crate::service::{Options, subscriptions::Webhooks};
+use crate::store::simulated_bucket::SimulatedBucket;
+use crate::sweeper::{self, Report, Sweeper};
+use crate::types::{record::Record, secret::SigningKey, time::Clock};
+
+const BASIN: &str = "recovery";
+/// A record of this size gets a chunk of its own.
+pub(super) const LARGE_RECORD_BYTES: usize = 33_000;
+/// Number of streams that the sweeper must purge. It must copy the chunks of as many others.
+pub(super) const SWEPT_STREAMS: u64 = 24;
+pub(super) const CHUNKS_PER_SWEPT_STREAM: u64 = 12;
+
+#[derive(Clone)]
+pub(super) struct Server {
+    leat: Leat,
+    router: Router,
+    receiver: Arc<Receiver>,
+}
+
+impl Server {
+    /// Starts a server with the streams `0`, `1` and so on, and a subscription to the stream `orders`.
+    pub(super) async fn start(
+        bucket: &SimulatedBucket,
+        journal: Option<JournalOptions>,
+        streams: u32,
+    ) -> Self {
+        let stores = Stores {
+            main: "s3://bucket".parse().unwrap(),
+            express: ExpressStore::Main,
+        };
+        let mut options = Options::default();
+        options.engine.journal = journal;
+        let process = Process::Server {
+            sweep_interval: None,
+        };
+        let leat = Leat::start(bucket.store(), &stores, Clock::system(), options, process);
+        let receiver = Arc::<Receiver>::default();
+        leat.service()
+            .subscriptions()
+            .set_webhooks(receiver.clone());
+        let router = crate::api::router(leat.service().clone(), leat.api_options());
+        let server = Self {
+            leat,
+            router,
+            receiver,
+        };
+
+        server
+            .set_up("POST", "basins", json!({"basin": BASIN}))
+            .await;
+        join_all((0..SWEPT_STREAMS).map(|number| server.leave_work_for_sweeper(number))).await;
+        tokio::time::sleep(Duration::from_secs(30 * 60)).await;
+        for number in 0..streams {
+            server.create(&number.to_string(), for_ever(), &[10]).await;
+        }
+        server.create("orders", for_ever(), &[]).await;
+        let path = format!("basins/{BASIN}/subscriptions/mailer");
+        let settings =
+            json!({"url": "https://mailer.invalid/", "stream": "orders", "format": "events"});
+        server.set_up("PUT", &path, settings).await;
+        server
+    }
+
+    async fn leave_work_for_sweeper(&self, number: u64) {
+        let chunks: Vec<_> = (0..CHUNKS_PER_SWEPT_STREAM)
+            .map(|_| LARGE_RECORD_BYTES)
+            .collect();
+        let for_a_day = json!({"retention_policy": {"age": 86_400}});
+        self.create(&format!("extended-{number}"), for_a_day, &chunks)
+            .await;
+        self.set_up("PATCH", &format!("streams/extended-{number}"), for_ever())
+            .await;
+
+        let deleted = format!("deleted-{number}");
+        self.create(&deleted, for_ever(), &chunks).await;
+        self.stream(&deleted).delete().await.unwrap();
+    }
+
+    async fn create(&self, name: &str, config: Value, record_sizes: &[usize]) {
+        self.set_up("PUT", &format!("streams/{name}"), config).await;
+        for &bytes in record_sizes {
+            let record = Record::new(vec![b'x'; bytes]);
+            self.stream(name).append([record]).await.unwrap();
+        }
+    }
+
+    fn stream(&self, name: &str) -> crate::Stream {
+        self.leat.basin(BASIN).unwrap().stream(name).unwrap()
+    }
+
+    async fn set_up(&self, method: &str, path: &str, body: Value) {
+        let (status, body) = self.request(method, path, body.to_string()).await;
+        assert!(status < 300, "{method} {path}: {status} {body:?}");
+    }
+
+    /// Sends a request for a path below `/v1/`. Returns the status and body of the response.
+    pub(super) async fn request(&self, method: &str, path: &str, body: String) -> (u16, Bytes) {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(format!("/v1/{path}"))
+            .header("s2-basin", BASIN)
+            .header("content-type", "application/json")
+            .body(Body::from(body));
+        let Ok(response) = self.router.clone().oneshot(request.unwrap()).await;
+        let status = response.status().as_u16();
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+        (status, body.unwrap())
+    }
+
+    /// The number of records in a stream.
+    pub(super) async fn length(&self, stream: &str) -> u64 {
+        let path = format!("streams/{stream}/records/tail");
+        let (_, body) = self.request("GET", &path, String::new()).await;
+        let body: Value = serde_json::from_slice(&body).unwrap();
+        body["tail"]["seq_num"].as_u64().unwrap()
+    }
+
+    pub(super) fn start_sweep(&self) -> JoinHandle<sweeper::Result<Report>> {
+        let sweeper = Sweeper::new(self.leat.service().clone(), sweeper::Options::default());
+        tokio::spawn(async move { Box::pin(sweeper.sweep(None)).await })
+    }
+
+    /// The number of events that the subscription has delivered without a gap.
+    pub(super) fn delivered(&self) -> u64 {
+        *self.receiver.next_position.lock()
+    }
+}
+
+fn for_ever() -> Value {
+    json!({"retention_policy": {"infinite": {}}})
+}
+
+#[derive(Debug, Default)]
+struct Receiver {
+    next_position: Mutex<u64>,
+}
+
+#[async_trait]
+impl Webhooks for Receiver {
+    async fn root_keys(&self) -> Vec<SigningKey> {
+        Vec::new()
+    }
+
+    async fn check(&self, _url: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn post(&self, _url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+        let batch: Value = serde_json::from_slice(&body).unwrap();
+        let mut next_position = self.next_position.lock();
+        for event in batch["events"].as_array().unwrap() {
+            if event["position"] == *next_position {
+                *next_position += 1;
+            }
+        }
+        Ok(Bytes::new())
+    }
+}

@@ -1,0 +1,265 @@
+//! An S3 bucket in place of the network, for tests in simulated time.
+//!
+//! It answers HTTP requests, so everything above the sockets is real: the limiter, the retries and the timeouts.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{Method, request::Parts, response::Builder};
+use http_body_util::BodyExt;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
+use time::{OffsetDateTime, format_description::well_known::Rfc2822};
+use tokio::time::sleep;
+
+use crate::store::s3::{REQUEST_TIMEOUT, s3_over};
+use crate::store::{S3Options, Store};
+use crate::types::id::random_below;
+use crate::types::time::{monotonic, rfc3339, wall_ms};
+
+/// A bucket with a rate limit accepts the requests of this time at once.
+const BURST: Duration = Duration::from_millis(200);
+
+/// What is wrong with the bucket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fault {
+    #[default]
+    None,
+    /// It answers this many requests with 503.
+    RefusesNext(u32),
+    /// It answers this percentage of the requests with 503, at random.
+    RefusesPercent(u64),
+    /// It answers the requests above this number per second with 503.
+    AllowsRate(u32),
+    /// It executes requests, but never answers them.
+    Stalls,
+    /// It answers after this additional time.
+    Delays(Duration),
+    /// It answers all requests with 500.
+    Down,
+}
+
+/// What the bucket has received.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) requests: u32,
+    pub(crate) refused: u32,
+    pub(crate) connection_pools: u32,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SimulatedBucket(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    objects: BTreeMap<String, StoredObject>,
+    writes: u64,
+    fault: Fault,
+    /// The time until which the accepted requests have used up a limited rate.
+    busy_until: Option<Instant>,
+    traffic: Traffic,
+}
+
+#[derive(Clone, Debug)]
+struct StoredObject {
+    bytes: Bytes,
+    etag: String,
+    written_ms: u64,
+}
+
+impl SimulatedBucket {
+    /// The S3 store of one process, with a limiter of its own.
+    pub(crate) fn store(&self) -> Arc<dyn Store> {
+        let options = S3Options::at("http://simulated.invalid", "key", "secret");
+        s3_over(Arc::new(self.clone()), "bucket", "", None, &options).unwrap()
+    }
+
+    pub(crate) fn set_fault(&self, fault: Fault) {
+        self.0.lock().fault = fault;
+    }
+
+    /// The traffic since the last call.
+    pub(crate) fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.0.lock().traffic)
+    }
+}
+
+impl HttpConnector for SimulatedBucket {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        self.0.lock().traffic.connection_pools += 1;
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for SimulatedBucket {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (head, body) = request.into_parts();
+        let body = body.collect().await?.to_bytes();
+        let fault = self.0.lock().fault;
+        let response = self.0.lock().respond(&head, body);
+        let latency_ms = if head.method == Method::PUT { 35 } else { 15 };
+        sleep(Duration::from_millis(latency_ms + random_below(latency_ms))).await;
+        match fault {
+            Fault::Stalls => {
+                sleep(REQUEST_TIMEOUT).await;
+                let cause = std::io::Error::other("timed out");
+                return Err(HttpError::new(HttpErrorKind::Timeout, cause));
+            }
+            Fault::Delays(time) => sleep(time).await,
+            _ => {}
+        }
+        Ok(response)
+    }
+}
+
+impl State {
+    fn respond(&mut self, request: &Parts, body: Bytes) -> HttpResponse {
+        self.traffic.requests += 1;
+        if self.fault == Fault::Down {
+            return error(500, "InternalError");
+        }
+        if !self.try_admit() {
+            self.traffic.refused += 1;
+            return error(503, "SlowDown");
+        }
+        let key = key_of(request.uri.path());
+        match (&request.method, request.uri.query()) {
+            (&Method::GET, Some(query)) => self.list(query),
+            (&Method::PUT, _) => self.put(request, key, body),
+            (&Method::DELETE, _) => {
+                self.objects.remove(&key);
+                finish(status(204), "")
+            }
+            _ => self.get(request, &key),
+        }
+    }
+
+    fn try_admit(&mut self) -> bool {
+        match self.fault {
+            Fault::RefusesNext(count @ 1..) => {
+                self.fault = Fault::RefusesNext(count - 1);
+                false
+            }
+            Fault::RefusesPercent(percent) => random_below(100) >= percent,
+            Fault::AllowsRate(rate) => {
+                let now = monotonic();
+                let busy_until = self.busy_until.unwrap_or(now).max(now);
+                if busy_until > now + BURST {
+                    return false;
+                }
+                self.busy_until = Some(busy_until + Duration::from_secs(1) / rate);
+                true
+            }
+            _ => true,
+        }
+    }
+
+    fn get(&self, request: &Parts, key: &str) -> HttpResponse {
+        let Some(object) = self.objects.get(key) else {
+            return error(404, "NoSuchKey");
+        };
+        if header(request, "if-none-match") == Some(&object.etag) {
+            return finish(status(304), "");
+        }
+        let found = status(200)
+            .header("etag", &object.etag)
+            .header("last-modified", http_date(object.written_ms));
+        let Some(range) = header(request, "range") else {
+            return finish(found, object.bytes.clone());
+        };
+        let size = object.bytes.len();
+        let (first, last) = range.trim_start_matches("bytes=").split_once('-').unwrap();
+        let first: usize = first.parse().unwrap();
+        let last = last.parse().unwrap_or(usize::MAX).min(size - 1);
+        let part = found
+            .status(206)
+            .header("content-range", format!("bytes {first}-{last}/{size}"));
+        finish(part, object.bytes.slice(first..=last))
+    }
+
+    fn put(&mut self, request: &Parts, key: String, mut bytes: Bytes) -> HttpResponse {
+        let current = self.objects.get(&key).map(|object| object.etag.as_str());
+        let is_taken = header(request, "if-none-match").is_some() && current.is_some();
+        let has_changed = header(request, "if-match").is_some_and(|etag| current != Some(etag));
+        if is_taken || has_changed {
+            return error(412, "PreconditionFailed");
+        }
+        self.writes += 1;
+        let etag = format!("\"{}\"", self.writes);
+        let mut result = String::new();
+        if let Some(source) = header(request, "x-amz-copy-source") {
+            let Some(source) = self.objects.get(&key_of(source)) else {
+                return error(404, "NoSuchKey");
+            };
+            bytes = source.bytes.clone();
+            result = format!("<CopyObjectResult><ETag>{etag}</ETag></CopyObjectResult>");
+        }
+        let response = finish(status(200).header("etag", &etag), result);
+        let object = StoredObject {
+            bytes,
+            etag,
+            written_ms: wall_ms(),
+        };
+        self.objects.insert(key, object);
+        response
+    }
+
+    fn list(&self, query: &str) -> HttpResponse {
+        let query: HashMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
+        let parameter = |name: &str| query.get(name).map_or("", |value| &**value);
+        let prefix = parameter("prefix");
+        let page = self
+            .objects
+            .range(prefix.to_owned()..)
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .filter(|(key, _)| key.as_str() > parameter("start-after"))
+            .take(parameter("max-keys").parse().unwrap());
+        let mut contents = String::new();
+        for (key, object) in page {
+            contents += &format!(
+                "<Contents><Key>{key}</Key><Size>{}</Size><LastModified>{}</LastModified></Contents>",
+                object.bytes.len(),
+                rfc3339(object.written_ms),
+            );
+        }
+        let result = format!("<ListBucketResult>{contents}</ListBucketResult>");
+        finish(status(200), result)
+    }
+}
+
+fn key_of(path: &str) -> String {
+    let path = percent_decode_str(path).decode_utf8_lossy();
+    let (_, key) = path.split_once("bucket/").unwrap_or_default();
+    key.to_owned()
+}
+
+fn header<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
+    request.headers.get(name)?.to_str().ok()
+}
+
+fn http_date(ms: u64) -> String {
+    let time = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(ms);
+    time.format(&Rfc2822).unwrap()
+}
+
+fn status(code: u16) -> Builder {
+    http::Response::builder().status(code)
+}
+
+fn error(code: u16, name: &str) -> HttpResponse {
+    finish(status(code), format!("<Error><Code>{name}</Code></Error>"))
+}
+
+fn finish(head: Builder, body: impl Into<Bytes>) -> HttpResponse {
+    let body: Bytes = body.into();
+    let head = head.header("content-length", body.len());
+    head.body(body.into()).unwrap()
+}
