@@ -33,6 +33,7 @@ use crate::api::http::request_log::{Audience, RequestLog};
 use crate::api::http::{browser, caching, response_compression};
 use crate::api::state::Api;
 use crate::api::usage;
+use crate::runtime::priority::Priority;
 
 /// What the middleware must know about the routes, which it may not import.
 pub(super) struct RouteRules {
@@ -69,7 +70,7 @@ pub(super) fn wrap(routes: Router<Api>, rules: RouteRules, api: Api) -> Router {
                 let (middleware, route) = &*shared;
                 Ok::<_, Infallible>(middleware.run_logged(&mut request, route).await)
             };
-            response.boxed()
+            Priority::New.scope(response).boxed()
         })
     });
     routes.layer(layer).with_state(api)

@@ -141,10 +141,8 @@ impl Archive {
         let bytes = generation.encode();
         let mut last_error = None;
         for _ in 0..SENDS_MAX {
-            let sent = match base {
-                None => self.store.create(&key, bytes.clone()).await,
-                Some(base) => self.store.replace(&key, bytes.clone(), base).await,
-            };
+            let sent =
+                store::write_despite_throttling(&*self.store, &key, bytes.clone(), base).await;
             match sent {
                 Ok(_) | Err(store::Error::Refused { .. }) => return Ok(sent?),
                 Err(error) => last_error = Some(Box::new(error)),

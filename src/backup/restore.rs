@@ -17,6 +17,7 @@ use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, 
 use crate::runtime::progress::Progress;
 use crate::service::Service;
 use crate::service::walk::Container;
+use crate::storage::damaged::overwrite;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
 use crate::storage::key;
 use crate::types::{error::describe, time::rfc3339};
@@ -249,7 +250,7 @@ impl Restore {
                     continue;
                 }
                 if mode == Mode::Apply {
-                    store.create(&row.key, row.document()).await?;
+                    overwrite(&**store, &row.key, row.document(), None).await?;
                 }
                 report.tokens += 1;
             }

@@ -32,11 +32,14 @@ use crate::storage::format::erasure_rule::{ChunkEraser, RewrittenChunk};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::placeholder::{RebuiltChunk, move_tail, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
+use crate::store::{Trouble, watched};
 use crate::types::display::{duration, records};
 use crate::types::{config::RetentionPolicy, durable::Lifetime};
 use crate::types::{error::describe, id::Incarnation, id::ObjectId};
 
 const ATTEMPTS_MAX: usize = 4;
+/// Attempts while the store throttles. A catalog entry is never sent twice (I-20), so each 503 for one costs an attempt.
+const THROTTLED_ATTEMPTS_MAX: usize = 32;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// What happens to records and streams that have expired since the backup.
@@ -90,12 +93,16 @@ impl Restorer {
     /// Restores a stream, with several attempts.
     pub(super) async fn restore(&self, job: &Job) -> Result<Outcome> {
         let mut failure = None;
-        for _ in 0..ATTEMPTS_MAX {
-            match Box::pin(self.try_restore(job)).await {
+        for attempt in 1..=THROTTLED_ATTEMPTS_MAX {
+            let (outcome, trouble) = watched(Box::pin(self.try_restore(job))).await;
+            match outcome {
                 Ok(Some(outcome)) => return Ok(outcome),
                 Err(error) if error.is_damage() => return Err(error),
                 Err(error) => failure = Some(error),
                 Ok(None) => {}
+            }
+            if attempt >= ATTEMPTS_MAX && trouble != Trouble::Throttled {
+                break;
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -10,7 +10,7 @@ use std::{process::ExitCode, sync::Arc};
 use crate::backup::{Backup, Expired, Mode};
 use crate::commands::{Stdout, exit_code, report};
 use crate::config::Stores;
-use crate::config::stores::{self, BoxError, for_stores};
+use crate::config::stores::{self, BoxError, for_command};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
 use crate::lambda;
 use crate::library::USAGE_TIMEOUT;
@@ -156,7 +156,7 @@ async fn restore(
 async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
     let clock = Clock::system();
     let (store, _) = Box::pin(stores::open(stores, mode, &clock)).await?;
-    let mut options = for_stores(Options::default(), stores);
+    let mut options = for_command(stores);
     options.engine = options.engine.with_memory(CACHES_BYTES);
     Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))
 }

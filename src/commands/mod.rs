@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, Loopback};
 use crate::config::root_token;
 use crate::config::stores::{
-    self, BoxError, StorePair, check_is_lost, for_stores, open, open_both,
+    self, BoxError, StorePair, check_is_lost, for_command, open, open_both,
 };
 use crate::config::{
     Command, InspectConfig, Invocation, LambdaConfig, LogConfig, RecoverConfig, Role, ServeConfig,
@@ -35,13 +35,14 @@ use crate::config::{
 };
 use crate::lambda;
 use crate::library::{Leat, Process};
+use crate::runtime::priority::Priority;
 use crate::runtime::progress::Progress;
 use crate::runtime::telemetry::{self, OutputFormat, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
-use crate::service::{Options, Service};
+use crate::service::Service;
 use crate::storage::placement::Placement;
 use crate::storage::startup::{self, OpenMode};
-use crate::store::BoundedStore;
+use crate::store::{BoundedStore, Retrying};
 use crate::sweeper::{self, Sweeper};
 use crate::tools::inspect::{Inspector, Listing};
 use crate::tools::recover;
@@ -93,9 +94,19 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     let subscriptions = config.subscriptions;
     let outcome = match config.command {
         Command::Role(role) => {
-            Box::pin(run_role(*role, stores, subscriptions, traces.clone())).await
+            let serves_clients = matches!(*role, Role::Serve(_) | Role::Lambda(_));
+            let run = Box::pin(run_role(*role, stores, subscriptions, traces.clone()));
+            if serves_clients {
+                run.await
+            } else {
+                Priority::Background.scope(run).await
+            }
         }
-        Command::Tool(tool) => Box::pin(run_tool(*tool, stores)).await,
+        Command::Tool(tool) => {
+            Priority::Background
+                .scope(Box::pin(run_tool(*tool, stores)))
+                .await
+        }
         Command::WebFunction(function) => {
             Box::pin(web_function::run(*function, stores, &subscriptions)).await
         }
@@ -429,6 +440,7 @@ async fn run_inspect(
     let stream = config.stream.as_ref();
     let clock = Clock::system();
     let (store, opened) = open(stores, OpenMode::ReadOnly, &clock).await?;
+    let store = Arc::new(Retrying::without_timeouts(store));
     let inspector = Inspector::with_clock(Arc::new(Placement::new(store)), opened.record, clock);
     if config.verify {
         let progress = Progress::show("Verifying", "streams");
@@ -505,9 +517,10 @@ async fn sweeper(
 ) -> Result<Sweeper, BoxError> {
     let clock = Clock::system();
     let (store, _) = open(stores, mode, &clock).await?;
+    let store = Arc::new(Retrying::without_timeouts(store));
     // The sweeper limits its own requests, but catalogs, journals, basins and erasures go through the service.
     let store = Arc::new(BoundedStore::new(store, sweeper::REQUESTS_MAX));
-    let service = Service::new(store, clock, for_stores(Options::default(), stores));
+    let service = Service::new(store, clock, for_command(stores));
     if let Some(queue) = queue {
         service.subscriptions().set_delivery_queue(Arc::new(queue));
     }

@@ -5,23 +5,21 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
-use std::{process::ExitCode, sync::Arc, time::Duration};
+use std::{process::ExitCode, sync::Arc};
 
 use crate::commands::Stdout;
 use crate::config::Stores;
-use crate::config::stores::{BoxError, for_stores, open};
+use crate::config::stores::{BoxError, for_command, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};
 use crate::library::USAGE_TIMEOUT;
 use crate::runtime::progress::Progress;
 use crate::serve;
-use crate::service::{Options, Service};
+use crate::service::Service;
 use crate::storage::startup::OpenMode;
 use crate::store::Retrying;
 use crate::tools::transfer::{export::Export, import, output::Output};
 use crate::types::time::Clock;
 
-/// The timeout of an import's commits. No client waits for them, so it is longer than that of a server.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of each cache. It only has to hold what is read ahead.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -32,8 +30,7 @@ pub(super) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, 
     if opened.is_new() {
         writeln!(Stdout, "Created a store at `{}`.", stores.main)?;
     }
-    let mut options = for_stores(Options::default(), stores);
-    options.engine.write_timeout = WRITE_TIMEOUT;
+    let mut options = for_command(stores);
     options.engine.streams_bytes_max = CACHE_BYTES;
     options.engine.cache_bytes_max = CACHE_BYTES;
     Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))

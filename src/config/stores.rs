@@ -4,7 +4,7 @@
 //! together, because a wrong or empty express store would make streams look lost. An outage of the known express store
 //! does not prevent the start, since the other streams still work. See `docs/design/stores.md`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use crate::config::{ExpressStore, Stores};
 use crate::service::{Options, usage::Prices};
@@ -22,6 +22,9 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Largest cache of chunks in a folder. The operating system caches its files anyway, and a cache that keeps growing costs a page
 /// fault for every 4 KiB that a follower reads.
 const FOLDER_CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Timeout of a command's loads and commits. No client waits for them, so it is longer than that of a server.
+const COMMAND_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Opens the main store and the express store as one, and checks that they belong together. Sets the clock to the time of the
 /// main store.
@@ -75,6 +78,13 @@ pub(crate) fn for_stores(mut options: Options, stores: &Stores) -> Options {
     }
     options.engine.has_express_store = stores.separate_express().is_some();
     options.accepts_express = stores.express != ExpressStore::Refused;
+    options
+}
+
+/// The options of the service in a process that serves no clients, such as a sweep or an import.
+pub(crate) fn for_command(stores: &Stores) -> Options {
+    let mut options = for_stores(Options::default(), stores);
+    options.engine.write_timeout = COMMAND_WRITE_TIMEOUT;
     options
 }
 

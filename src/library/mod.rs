@@ -56,6 +56,7 @@ use crate::config::library::DeliveryConfig;
 use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
 use crate::lambda::Queue;
+use crate::runtime::priority::Priority;
 use crate::service::subscriptions::{hand_over_deliveries, run_deliveries, take_over_deliveries};
 use crate::service::{DurableError, Error, Options, Result, Service};
 use crate::storage::startup::OpenMode;
@@ -167,7 +168,8 @@ impl Leat {
             }
             let stop = stop_deliveries.subscribe();
             let deliverer = service.clone();
-            tokio::spawn(async move { run_deliveries(deliverer.subscriptions(), stop).await });
+            let deliveries = async move { run_deliveries(deliverer.subscriptions(), stop).await };
+            tokio::spawn(Priority::Background.scope(deliveries));
             let successor = service.clone();
             tasks.spawn(async move { take_over_deliveries(successor.subscriptions()).await });
         }

@@ -8,6 +8,7 @@ pub(crate) mod cpu;
 pub(crate) mod crypto;
 pub(crate) mod freeze;
 pub mod memory;
+pub(crate) mod priority;
 pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod request_memory;

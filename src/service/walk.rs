@@ -21,6 +21,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, future::ready};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::{self, Engine, ManifestVersion};
+use crate::runtime::priority::Priority;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::format::{
@@ -379,7 +380,7 @@ pub(crate) fn objects<'a>(
 pub(crate) fn spawned<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
-    let task = AbortOnDropHandle::new(tokio::spawn(work));
+    let task = AbortOnDropHandle::new(tokio::spawn(Priority::of_task().scope(work)));
     task.map(|done| {
         // Only the end of the runtime cancels a task that is awaited.
         done.unwrap_or_else(|error| {

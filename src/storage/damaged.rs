@@ -49,11 +49,7 @@ pub(crate) async fn overwrite(
     bytes: Bytes,
     base: Option<&ETag>,
 ) -> Result<(), Error> {
-    let written = match base {
-        Some(base) => store.replace(key, bytes.clone(), base).await,
-        None => store.create(key, bytes.clone()).await,
-    };
-    match written {
+    match store::write_despite_throttling(store, key, bytes.clone(), base).await {
         Ok(_) => Ok(()),
         Err(error @ store::Error::Refused { .. }) => Err(Error::Store(error)),
         Err(error) => match store.get(key).await {

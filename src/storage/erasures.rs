@@ -92,10 +92,13 @@ impl StoredErasure {
 
     /// Stores the erasure. If another process has changed it meanwhile, `self` is replaced by that process's version.
     pub(crate) async fn save(&mut self, store: &dyn Store) -> Result<(), Error> {
-        let written = match &self.etag {
-            Some(etag) => store.replace(&self.key, self.doc.to_stored(), etag).await,
-            None => store.create(&self.key, self.doc.to_stored()).await,
-        };
+        let written = store::write_despite_throttling(
+            store,
+            &self.key,
+            self.doc.to_stored(),
+            self.etag.as_ref(),
+        )
+        .await;
         match written {
             Ok(etag) => self.etag = Some(etag),
             Err(error) => {

@@ -266,7 +266,7 @@ pub(crate) async fn read_index(
 pub(crate) async fn mark_vanished(store: &dyn Store, id: Incarnation, now_ms: u64) -> Result<()> {
     let mut tombstone = Index::first(id, now_ms, None);
     tombstone.header.state = State::Tombstone;
-    match store.create(&Index::key(&id), tombstone.encode()).await {
+    match store::write_despite_throttling(store, &Index::key(&id), tombstone.encode(), None).await {
         Err(store::Error::Conflict { .. })
             if store
                 .get(&Index::key(&id))

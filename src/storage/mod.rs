@@ -109,6 +109,11 @@ impl Error {
         matches!(self, Self::Damaged { .. })
     }
 
+    /// Whether this process has given a request up, because the store throttles.
+    pub(crate) fn is_unsent(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_unsent())
+    }
+
     /// Whether the change may have happened.
     #[must_use]
     pub fn is_indefinite(&self) -> bool {

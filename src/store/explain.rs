@@ -12,7 +12,7 @@ use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use object_store::client::{HttpError, HttpErrorKind};
 
 use crate::runtime::crypto::explain_connection_error;
-use crate::store::{Operation, Source, credentials::NoCredentials};
+use crate::store::{Operation, Source, credentials::NoCredentials, limiter::Unsent};
 use crate::types::error::root_cause;
 
 /// Reason for a failed request, complete without the text of the library.
@@ -76,6 +76,9 @@ pub(crate) fn explain_denial(bucket: &str, message: Option<&str>, permission: &s
 pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Source {
     let mut cause = error.source();
     while let Some(found) = cause {
+        if found.is::<Unsent>() {
+            return Box::new(Unsent);
+        }
         if found
             .downcast_ref::<HttpError>()
             .is_some_and(|error| error.kind() == HttpErrorKind::Connect)

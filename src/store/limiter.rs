@@ -1,216 +1,242 @@
-//! Limits the rate of requests while a store throttles.
+//! Queues the requests of a process while a store throttles.
 //!
 //! S3 answers 503 `SlowDown` when a bucket gets too many requests, and raises its limits only after some minutes. More
-//! requests would make it worse. So the first refusal sets a limit a little below the current rate, further ones lower it,
-//! and time raises it again.
+//! requests would make it worse. So [`Pace`] sets a rate, and the requests above it wait here by their [`Priority`].
 //!
-//! Each process has its own limiter. It only delays requests, so callers may run into their deadlines.
+//! A task of its own hands out the turns, so a request whose future nobody polls wastes one turn, and blocks nothing. A
+//! request that waits too long fails as [`Unsent`]. Otherwise each request of an overloaded process would be sent just
+//! before its deadline, and none would succeed. See `docs/design/throttling.md`.
 
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 
+use metrics::counter;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
-use crate::types::time::monotonic;
+use crate::runtime::priority::Priority;
+use crate::runtime::telemetry::STORE_THROTTLED;
+use crate::runtime::timeout::until;
+use crate::store::pace::{Pace, Verdict};
+use crate::store::trouble::Trouble;
+use crate::types::time::{Deadline, monotonic};
 
-/// Part of the current rate that remains after a refusal.
-const DECREASE: f64 = 0.5;
-/// Growth of the limit in a second without a refusal.
-const GROWTH_PER_SEC: f64 = 0.1;
-/// Shortest time between two decreases, so that the first can take effect.
-const DECREASE_INTERVAL: Duration = Duration::from_secs(1);
-/// Lowest limit in requests per second. S3 accepts more than that for any key prefix.
-const RATE_MIN: f64 = 100.0;
-/// Refusals within a second that lower the limit. Now and then, S3 refuses a request for other reasons.
-const REFUSALS_MIN: u32 = 3;
-/// Time without a decrease after which there is no limit any more.
-const RECOVERY: Duration = Duration::from_secs(60);
+/// Longest wait of a client's first request. It leaves half of the client's time for the rest of its operation.
+const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Longest wait of other requests. They are already signed, and their credentials may end in a minute.
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
-const TIMER_PRECISION: Duration = Duration::from_millis(10);
+tokio::task_local! {
+    static SEND_BY: Deadline;
+}
+
+/// Lets the requests of a step fail as [`Unsent`] if they still wait in the limiter at this deadline.
+pub(crate) fn send_by<F: Future>(deadline: Deadline, step: F) -> impl Future<Output = F::Output> {
+    SEND_BY.scope(deadline, step)
+}
+
+/// Error of a request that has never left the process.
+#[derive(Debug, thiserror::Error)]
+#[error("the request was not sent, because the store throttles and too many others were waiting")]
+pub(super) struct Unsent;
 
 /// Limiter of all requests of a process to one store.
 #[derive(Debug)]
-pub(crate) struct Limiter {
-    /// Held by the next request to be sent. The others wait in order of arrival.
-    turn: tokio::sync::Mutex<()>,
-    pace: Mutex<Pace>,
+pub(super) struct Limiter(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    pace: Pace,
+    /// The waiting requests, oldest first. No queue is empty.
+    queues: BTreeMap<Priority, VecDeque<oneshot::Sender<()>>>,
+    /// Number of turns that waiting requests have got.
+    turns: u64,
+    /// The task that hands out turns, while any request waits.
+    dispatcher: Option<JoinHandle<()>>,
 }
 
 impl Limiter {
-    pub(crate) fn new() -> Self {
-        Self {
-            turn: tokio::sync::Mutex::default(),
-            pace: Mutex::new(Pace::new(monotonic())),
-        }
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(State {
+            pace: Pace::new(monotonic()),
+            queues: BTreeMap::new(),
+            turns: 0,
+            dispatcher: None,
+        })))
     }
 
-    /// Waits until a request may be sent. Returns the time at which it is sent.
-    pub(crate) async fn wait(&self) -> Instant {
-        let _turn = self.turn.lock().await;
-        loop {
-            let now = monotonic();
-            let delay = self.pace.lock().delay(now);
-            if delay.is_zero() {
-                return now;
-            }
-            tokio::time::sleep(delay).await;
+    /// Waits until the current task may send a request.
+    pub(super) async fn wait(&self) -> Result<(), Unsent> {
+        let priority = Priority::of_task();
+        let Some(turn) = self.enqueue(priority) else {
+            return Ok(());
+        };
+        Trouble::Throttled.note();
+        let wait_max = match priority {
+            Priority::New => ADMISSION_WAIT_MAX,
+            Priority::Admitted | Priority::Background | Priority::Bulk => WAIT_MAX,
+        };
+        let time_left = SEND_BY.try_with(Deadline::remaining).unwrap_or(wait_max);
+        let deadline = Deadline::after(wait_max.min(time_left));
+        // The process may have been frozen since the request got its turn.
+        if until(deadline, turn).await.is_none() || deadline.has_passed() {
+            counter!(STORE_THROTTLED, "outcome" => "unsent").increment(1);
+            return Err(Unsent);
         }
+        counter!(STORE_THROTTLED, "outcome" => "delayed").increment(1);
+        Priority::admit_task();
+        Ok(())
     }
 
-    /// Notes that the store refused a request that was sent at this time, because it gets too many.
-    pub(crate) fn refused(&self, sent: Instant) {
-        self.pace.lock().refused(sent, monotonic());
+    /// Adds a request to its queue. Returns `None` if it may be sent at once.
+    fn enqueue(&self, priority: Priority) -> Option<oneshot::Receiver<()>> {
+        let mut state = self.0.lock();
+        let now = monotonic();
+        if state.queues.is_empty() && state.pace.delay(now).is_zero() {
+            state.pace.count_request(now);
+            return None;
+        }
+        let (sender, turn) = oneshot::channel();
+        state.queues.entry(priority).or_default().push_back(sender);
+        // A dispatcher also ends with its runtime, which the store can outlive.
+        if state
+            .dispatcher
+            .as_ref()
+            .is_none_or(JoinHandle::is_finished)
+        {
+            state.dispatcher = Some(tokio::spawn(dispatch(self.0.clone())));
+        }
+        Some(turn)
+    }
+
+    /// Adjusts the rate to the response that the current task has got.
+    pub(super) fn count_response(&self, verdict: Verdict) {
+        if verdict == Verdict::Refused {
+            Trouble::Throttled.note();
+            counter!(STORE_THROTTLED, "outcome" => "refused").increment(1);
+        }
+        let pace = &mut self.0.lock().pace;
+        pace.count_response(verdict, Priority::of_task(), monotonic());
     }
 }
 
-/// State of a limiter.
-#[derive(Debug)]
-struct Pace {
-    /// Limit in requests per second, and the time for which it was calculated.
-    limit: Option<(f64, Instant)>,
-    last_decrease: Instant,
-    /// Time at which the next request may be sent.
-    next: Instant,
-    /// Begin of the current second, and the number of requests in it and in the one before.
-    second: Instant,
-    sent: (u32, u32),
-    /// Refusals in this second.
-    refusals: u32,
+async fn dispatch(state: Arc<Mutex<State>>) {
+    loop {
+        let Some(delay) = state.lock().give_due_turns() else {
+            return;
+        };
+        tokio::time::sleep(delay).await;
+    }
 }
 
-impl Pace {
-    fn new(now: Instant) -> Self {
-        Self {
-            limit: None,
-            last_decrease: now,
-            next: now,
-            second: now,
-            sent: (0, 0),
-            refusals: 0,
-        }
-    }
-
-    /// Time for which the next request must wait. If there is none, the request counts as sent.
-    fn delay(&mut self, now: Instant) -> Duration {
-        if now.saturating_duration_since(self.last_decrease) >= RECOVERY {
-            self.limit = None;
-        }
-        if let Some((rate, since)) = self.limit {
-            let delay = self.next.saturating_duration_since(now);
-            if !delay.is_zero() {
-                return delay;
+impl State {
+    /// Wakes the requests that may be sent now. Returns the time until the next turn, or `None` if no request is left.
+    fn give_due_turns(&mut self) -> Option<Duration> {
+        let now = monotonic();
+        while self.pace.delay(now).is_zero() {
+            let Some(request) = self.take_next() else {
+                self.dispatcher = None;
+                return None;
+            };
+            // A request that was given up needs no turn.
+            if request.send(()).is_ok() {
+                self.pace.count_request(now);
+                self.turns += 1;
             }
-            let rate =
-                rate * (1.0 + GROWTH_PER_SEC * now.saturating_duration_since(since).as_secs_f64());
-            self.limit = Some((rate, now));
-            // Let the schedule lag by the precision of timers, so that late wake-ups do not lower the rate.
-            self.next = self.next.max(now - TIMER_PRECISION) + Duration::from_secs_f64(1.0 / rate);
         }
-        self.count(now);
-        Duration::ZERO
+        Some(self.pace.delay(now))
     }
 
-    fn count(&mut self, now: Instant) {
-        let elapsed = now.saturating_duration_since(self.second).as_secs();
-        if elapsed > 0 {
-            self.sent = (0, if elapsed == 1 { self.sent.0 } else { 0 });
-            self.second = now;
-            self.refusals = 0;
+    /// Takes the oldest request of the priority for which this turn is reserved, or else of the highest one.
+    fn take_next(&mut self) -> Option<oneshot::Sender<()>> {
+        let highest = *self.queues.keys().next()?;
+        let reserved =
+            reserved_for(self.turns).filter(|priority| self.queues.contains_key(priority));
+        let priority = reserved.unwrap_or(highest);
+        let queue = self.queues.get_mut(&priority)?;
+        let request = queue.pop_front();
+        if queue.is_empty() {
+            self.queues.remove(&priority);
         }
-        self.sent.0 += 1;
+        request
     }
+}
 
-    fn refused(&mut self, sent: Instant, now: Instant) {
-        self.refusals += 1;
-        if self.refusals < REFUSALS_MIN {
-            return;
-        }
-        // A request that was sent before the limit was lowered says nothing about the new one.
-        if self.limit.is_some() && sent < self.last_decrease + DECREASE_INTERVAL {
-            return;
-        }
-        let usual = f64::from(self.sent.0.max(self.sent.1));
-        let rate = self.limit.map_or(usual, |(rate, _)| rate.min(usual));
-        self.limit = Some(((rate * DECREASE).max(RATE_MIN), now));
-        self.last_decrease = now;
+/// The priority that gets a turn even if higher ones wait, so that no work starves.
+fn reserved_for(turn: u64) -> Option<Priority> {
+    match turn % 20 {
+        0 | 7 | 14 => Some(Priority::Background),
+        2 | 12 => Some(Priority::New),
+        17 => Some(Priority::Bulk),
+        _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::future::join_all;
+
     use super::*;
 
-    /// A store that accepts a number of requests per second, and clients that want more. Returns the requests that it
-    /// accepts and refuses per second.
-    fn run(
-        pace: &mut Pace,
-        start: Instant,
-        secs: u64,
-        accepted_max: u32,
-        wanted: u32,
-    ) -> (f64, f64) {
-        let mut accepted = 0u32;
-        let mut refused = 0u32;
-        let mut in_second = 0;
-        let mut second = start;
-        for step in 0..secs * 1_000 {
-            let now = start + Duration::from_millis(step);
-            if now >= second + Duration::from_secs(1) {
-                in_second = 0;
-                second = now;
-            }
-            for _ in 0..wanted / 1_000 {
-                if !pace.delay(now).is_zero() {
-                    break;
-                }
-                if in_second < accepted_max {
-                    in_second += 1;
-                    accepted += 1;
-                } else {
-                    refused += 1;
-                    pace.refused(now, now);
-                }
-            }
+    /// A limiter that allows 100 requests a second, and has no turn to spare.
+    fn throttled() -> Limiter {
+        let limiter = Limiter::new();
+        for _ in 0..100 {
+            limiter.count_response(Verdict::Refused);
         }
-        (
-            f64::from(accepted) / secs as f64,
-            f64::from(refused) / secs as f64,
-        )
+        while limiter.enqueue(Priority::New).is_none() {}
+        limiter
     }
 
-    #[test]
-    fn requests_are_limited_while_the_store_refuses_some() {
-        let start = monotonic();
-        let mut pace = Pace::new(start);
-        assert_eq!(
-            run(&mut pace, start, 10, 9_000, 3_000),
-            (3_000.0, 0.0),
-            "no limit without a refusal"
-        );
-        let at = start + Duration::from_secs(10);
-        let (accepted, refused) = run(&mut pace, at, 60, 500, 3_000);
-        assert!(
-            accepted > 350.0 && refused < 50.0,
-            "{accepted} accepted and {refused} refused"
-        );
-        let at = at + Duration::from_secs(60);
-        let (accepted, refused) = run(&mut pace, at, 120, 9_000, 3_000);
-        assert!(
-            accepted > 1_500.0 && refused == 0.0,
-            "{accepted} accepted and {refused} refused"
-        );
-        assert!(pace.limit.is_none());
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_nobody_polls_blocks_no_other() {
+        let limiter = throttled();
+        let mut put_aside = Box::pin(limiter.wait());
+        assert!(futures::poll!(&mut put_aside).is_pending());
+        let began = monotonic();
+        limiter.wait().await.unwrap();
+        assert!(monotonic() - began < Duration::from_millis(50));
+
+        tokio::time::sleep(WAIT_MAX).await;
+        assert!(put_aside.await.is_err(), "its turn is too old");
     }
 
-    #[test]
-    fn one_burst_of_refusals_lowers_the_limit_once() {
-        let start = monotonic();
-        let mut pace = Pace::new(start);
-        for _ in 0..1_000 {
-            assert!(pace.delay(start).is_zero());
-        }
-        for ms in 0..50 {
-            pace.refused(start, start + Duration::from_millis(20 + ms));
-        }
-        assert_eq!(pace.limit.map(|(rate, _)| rate), Some(500.0));
+    #[tokio::test(start_paused = true)]
+    async fn clients_go_first_and_all_other_work_keeps_a_share() {
+        use Priority::{Admitted, Background, Bulk, New};
+        let limiter = throttled();
+        let order = Mutex::new(Vec::new());
+        let request = async |priority: Priority| {
+            if priority.scope(limiter.wait()).await.is_ok() {
+                order.lock().push(priority);
+            }
+        };
+        let priorities = [Bulk, Background, New, Admitted];
+        join_all(priorities.repeat(100).into_iter().map(request)).await;
+        let order = order.into_inner();
+        let turns = |priority| {
+            order[..100]
+                .iter()
+                .filter(|sent| **sent == priority)
+                .count()
+        };
+        assert_eq!(priorities.map(turns), [5, 15, 10, 70]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_overloaded_process_finishes_the_operations_that_it_begins() {
+        let limiter = throttled();
+        let operation = async |_| {
+            let mut sent = 0;
+            while sent < 5 && limiter.wait().await.is_ok() {
+                sent += 1;
+            }
+            sent
+        };
+        let sent = join_all((0..500).map(|number| Priority::New.scope(operation(number)))).await;
+        assert!(sent.contains(&0) && sent.contains(&5));
+        assert!(sent.iter().all(|sent| matches!(sent, 0 | 5)), "{sent:?}");
     }
 }

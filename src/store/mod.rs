@@ -13,12 +13,13 @@
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
 //! | `bounded` | wrapper that limits concurrent requests |
+//! | `bulk` | wrapper whose requests yield to all others while S3 throttles |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `encryption` | server-side encryption that writes to a bucket request |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
-//! | `limiter` | fewer requests while S3 throttles |
+//! | `limiter`, `pace` | the order and the rate of requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
 //! | `pages` | a listing, page by page |
 //! | `partition` | domains of the regions of AWS |
@@ -30,11 +31,13 @@
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `retrying` | wrapper that waits for the end of short outages |
 //! | `secrets` | AWS Secrets Manager |
+//! | `trouble` | why a running request takes long |
 //! | `url` | addresses of stores |
 
 mod adapter;
 mod aws;
 mod bounded;
+mod bulk;
 mod classify;
 mod copied;
 mod credentials;
@@ -47,6 +50,7 @@ mod listing;
 mod local;
 mod memory;
 mod metered;
+mod pace;
 mod pages;
 pub(crate) mod partition;
 mod place;
@@ -60,6 +64,7 @@ mod s3;
 mod secrets;
 #[cfg(test)]
 pub(crate) mod simulated_bucket;
+mod trouble;
 mod url;
 
 use std::{fmt, io, ops::Range};
@@ -70,11 +75,13 @@ use bytes::Bytes;
 pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
 pub(crate) use bounded::BoundedStore;
+pub(crate) use bulk::BulkStore;
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use credentials::{CredentialCache, credentials_expired};
 pub(crate) use delegate::delegate;
 pub(crate) use explain::{explain_denial, explain_sdk_error, xml_element};
 pub use express::WithExpress;
+pub(crate) use limiter::send_by;
 pub use local::LocalStore;
 pub(crate) use local::Purpose;
 #[cfg(test)]
@@ -88,10 +95,12 @@ pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub(crate) use quirks::Quirks;
 pub(crate) use response::root_element;
+pub(crate) use retrying::write_despite_throttling;
 pub use retrying::{OUTAGE_WAIT, Retrying};
 pub use s3::S3Options;
 pub(crate) use s3::check_endpoint;
 pub(crate) use secrets::read_secret;
+pub(crate) use trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 
 pub use crate::compat::store::*;
@@ -246,6 +255,11 @@ impl Error {
             key: key.to_owned(),
             source: source.into(),
         }
+    }
+
+    /// Whether the limiter has given the last attempt up. A conditional write has only one, so it has written nothing.
+    pub(crate) fn is_unsent(&self) -> bool {
+        matches!(self, Self::Indefinite { source, .. } if source.is::<limiter::Unsent>())
     }
 
     /// Whether nothing was written because the disk of a folder is full.

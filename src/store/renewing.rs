@@ -2,8 +2,10 @@
 //!
 //! While a function is frozen, its idle connections can be dropped, and the session of a directory bucket can expire. A
 //! request on a dead connection hangs until its timeout, and leaves a write indefinite. So both are rebuilt after a
-//! freeze, and the connections also after a request has gone unanswered. Nothing is retried here.
+//! freeze, and the connections also after a request has gone unanswered while few others got a response.
+//! Nothing is retried here.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -20,11 +22,18 @@ use crate::types::time::{Clock, Deadline};
 /// If a request ends without a response after this time, its connection counts as dead.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// Pool of connections that is emptied after a freeze, and when one of them is dead.
+/// Responses during a silent request which show that the other connections are alive. Its own hedges get fewer.
+const SIGNS_OF_LIFE_MIN: u64 = 8;
+
+/// Pool of connections that is emptied after a freeze, and when its connections seem dead.
 ///
-/// Connections usually die together. Otherwise each of them would cost one request its whole time limit.
+/// Connections usually die together. Otherwise each of them would cost one request its whole time limit. But a busy
+/// process must not open hundreds of connections because of one slow request.
 #[derive(Debug)]
-pub(super) struct Connections(RenewableClient<HttpClient, object_store::Error>);
+pub(super) struct Connections {
+    pool: RenewableClient<HttpClient, object_store::Error>,
+    responses: AtomicU64,
+}
 
 impl Connections {
     pub(super) fn client(
@@ -33,7 +42,10 @@ impl Connections {
         clock: Clock,
     ) -> object_store::Result<HttpClient> {
         let pool = RenewableClient::new(clock, move || network.connect(&options))?;
-        Ok(HttpClient::new(Self(pool)))
+        Ok(HttpClient::new(Self {
+            pool,
+            responses: AtomicU64::new(0),
+        }))
     }
 }
 
@@ -41,16 +53,18 @@ impl Connections {
 impl HttpService for Connections {
     async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
         let client = self
-            .0
+            .pool
             .current()
             .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
         let mut sent = PendingRequest {
             connections: self,
             client,
+            responses_before: self.responses.load(Ordering::Relaxed),
             response_due: Some(Deadline::after(SILENCE_MAX)),
         };
         let response = sent.client.execute(request).await?;
         sent.response_due.take();
+        self.responses.fetch_add(1, Ordering::Relaxed);
         Ok(response)
     }
 }
@@ -59,14 +73,20 @@ impl HttpService for Connections {
 struct PendingRequest<'a> {
     connections: &'a Connections,
     client: Arc<HttpClient>,
+    /// Number of responses that the pool had received when this request was sent.
+    responses_before: u64,
     /// Time after which a missing response marks the connection as dead; `None` once the response has arrived.
     response_due: Option<Deadline>,
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if self.response_due.is_some_and(|due| due.has_passed()) {
-            self.connections.0.discard(&self.client);
+        let Connections { pool, responses } = self.connections;
+        let signs_of_life = responses.load(Ordering::Relaxed) - self.responses_before;
+        if self.response_due.is_some_and(|due| due.has_passed())
+            && signs_of_life < SIGNS_OF_LIFE_MIN
+        {
+            pool.discard(&self.client);
         }
     }
 }

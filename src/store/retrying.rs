@@ -3,21 +3,28 @@
 //! Reads and unconditional PUTs are idempotent, so they are retried with exponential backoff, and clients see a delay
 //! instead of an error. Conditional writes pass through: a retry could conflict with its own first attempt, which only
 //! the commit protocol can recognise. A process that was frozen for long between two attempts sends no further one.
+//!
+//! No client waits for background work, so its requests are retried for much longer if the store throttles.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::{ops::Range, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use crate::runtime::priority::Priority;
 use crate::runtime::timeout::until;
 use crate::store::{
-    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate,
+    DELETED_ONCE, ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store,
+    Trouble, delegate, watched,
 };
 use crate::types::time::Deadline;
 
 /// Longest time for which a request waits for the end of an outage. The SDKs of S2 stop waiting for a response after 5 s.
 pub const OUTAGE_WAIT: Duration = Duration::from_secs(4);
+/// Longest time for which background work retries a request that the store keeps refusing with 503.
+const THROTTLING_WAIT: Duration = Duration::from_secs(120);
 /// Delay before the first retry. It doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause.
@@ -29,25 +36,39 @@ const TRANSFER_MAX: Duration = Duration::from_secs(26);
 
 /// Store that retries failed reads and unconditional writes of another store for up to [`OUTAGE_WAIT`].
 ///
-/// The backends retry a request for less than a second. That is enough for a single failure, but not for a store that
-/// fails for some seconds. Conditional writes are not retried, because only their caller can tell what happened.
+/// The backends retry a request for about two seconds. That is enough for single failures, but not for a store that
+/// fails for longer. Conditional writes are not retried, because only their caller can tell what happened.
 #[derive(Clone, Debug)]
 pub struct Retrying {
     inner: Arc<dyn Store>,
+    /// Timeout of a read, without the transfer of a large part.
+    read_timeout: Duration,
 }
 
 impl Retrying {
     /// Wraps a store.
     #[must_use]
     pub fn new(inner: Arc<dyn Store>) -> Self {
-        Self { inner }
+        Self {
+            inner,
+            read_timeout: OUTAGE_WAIT,
+        }
+    }
+
+    /// Wraps a store for a command that reads whole chunks, which can take long on a slow connection.
+    pub(crate) fn without_timeouts(inner: Arc<dyn Store>) -> Self {
+        Self {
+            inner,
+            read_timeout: UNLIMITED,
+        }
     }
 }
 
 /// Time limit for requests that may take longer than any outage.
 const UNLIMITED: Duration = Duration::from_secs(86_400);
 
-/// Retries a request while its outcome is indefinite. A refusal is final.
+/// Retries a request while its outcome is indefinite. A refusal is final. Deletions, copies and conditional writes are
+/// retried only if the store throttles.
 ///
 /// After a timeout, the error of the previous attempt is returned, because it says what is wrong with the store.
 async fn repeat<T, F>(
@@ -59,43 +80,132 @@ async fn repeat<T, F>(
 where
     F: Future<Output = Result<T>>,
 {
-    let outage = Deadline::after(OUTAGE_WAIT);
-    let longest = Deadline::after(time_limit);
+    let is_read = matches!(
+        operation,
+        Operation::Get | Operation::GetRange | Operation::List
+    );
+    let waits_for_outage = is_read || operation == Operation::Put;
+    let mut patience = Patience::new(time_limit);
     let mut last = None;
     let mut pause = PAUSE_MIN;
     loop {
-        match until(longest, send()).await {
+        match patience.wait_for(send()).await {
             None => return Err(last.unwrap_or_else(|| Error::unanswered(operation, key))),
-            Some(Err(error @ Error::Indefinite { .. })) if outage.remaining() > pause => {
+            Some(Err(error @ Error::Indefinite { .. })) => {
+                let may_help = waits_for_outage || patience.is_throttled;
+                if !may_help || !patience.try_again(&error, pause) {
+                    return Err(error);
+                }
                 last = Some(error);
             }
             // A refusal promises that nothing was written, but an earlier attempt may have taken effect.
-            Some(Err(Error::Refused { source, .. }))
-                if operation == Operation::Put && last.is_some() =>
-            {
+            Some(Err(Error::Refused { source, .. })) if !is_read && last.is_some() => {
                 return Err(Error::indefinite(operation, key, source));
             }
             Some(answer) => return answer,
         }
         tokio::time::sleep(pause).await;
         // Do not retry after a long freeze. A PUT that comes days late could create an object that no sweep removes.
-        if let Some(error) = last.take_if(|_| outage.has_passed()) {
+        if let Some(error) = last.take_if(|_| patience.last_retry.has_passed()) {
             return Err(error);
         }
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
+/// The deadlines of one request with all its retries.
+struct Patience {
+    /// No attempt begins after this time.
+    last_retry: Deadline,
+    /// A running attempt is given up at this time.
+    timeout: Deadline,
+    /// The time to which throttling postpones both; `None` if a client waits.
+    if_throttled: Option<Deadline>,
+    is_throttled: bool,
+}
+
+impl Patience {
+    fn new(time_limit: Duration) -> Self {
+        let is_background = !Priority::of_task().serves_client();
+        Self {
+            last_retry: Deadline::after(OUTAGE_WAIT),
+            timeout: Deadline::after(time_limit),
+            if_throttled: is_background.then(|| Deadline::after(THROTTLING_WAIT)),
+            is_throttled: false,
+        }
+    }
+
+    /// Waits for an attempt. Returns `None` after the timeout.
+    async fn wait_for<F: Future>(&mut self, attempt: F) -> Option<F::Output> {
+        let mut attempt = pin!(attempt);
+        let (answer, trouble) = watched(until(self.timeout, &mut attempt)).await;
+        if trouble != Trouble::Throttled {
+            return answer;
+        }
+        self.is_throttled = true;
+        let Some(deadline) = self.if_throttled else {
+            return answer;
+        };
+        self.postpone(deadline);
+        match answer {
+            Some(answer) => Some(answer),
+            None => until(self.timeout, attempt).await,
+        }
+    }
+
+    /// Decides whether another attempt follows this error after a pause.
+    fn try_again(&mut self, error: &Error, pause: Duration) -> bool {
+        if self.last_retry.remaining() <= pause {
+            return false;
+        }
+        if error.is_unsent() {
+            if self.if_throttled.is_none() {
+                // The process is overloaded, and sheds this client's request.
+                return false;
+            }
+            // The request has only yielded to others, which says nothing about the store.
+            self.postpone(Deadline::after(THROTTLING_WAIT));
+        }
+        true
+    }
+
+    fn postpone(&mut self, deadline: Deadline) {
+        self.last_retry = self.last_retry.max(deadline);
+        self.timeout = self.timeout.max(deadline);
+    }
+}
+
+/// Replaces the version `base` of an object, or creates it, and sends the same bytes again while the store throttles.
+///
+/// This is for objects without commit ids. A conflict may be one with an earlier attempt, so the caller must then read
+/// the object.
+pub(crate) async fn write_despite_throttling(
+    store: &dyn Store,
+    key: &str,
+    bytes: Bytes,
+    base: Option<&ETag>,
+) -> Result<ETag> {
+    let operation = base.map_or(Operation::Create, |_| Operation::Replace);
+    let send = || match base {
+        Some(base) => store.replace(key, bytes.clone(), base),
+        None => store.create(key, bytes.clone()),
+    };
+    repeat(UNLIMITED, operation, key, send).await
+}
+
 #[async_trait]
 impl Store for Retrying {
-    delegate!(create, replace, copy, delete => self.inner);
+    delegate!(create, replace => self.inner);
 
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        repeat(OUTAGE_WAIT, Operation::Get, key, || self.inner.get(key)).await
+        repeat(self.read_timeout, Operation::Get, key, || {
+            self.inner.get(key)
+        })
+        .await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        repeat(OUTAGE_WAIT, Operation::Get, key, || {
+        repeat(self.read_timeout, Operation::Get, key, || {
             self.inner.get_if_changed(key, etag)
         })
         .await
@@ -104,7 +214,7 @@ impl Store for Retrying {
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
         let bytes = range.end.saturating_sub(range.start);
         let transfer = Duration::from_secs(bytes / TRANSFER_RATE_MIN).min(TRANSFER_MAX);
-        let time_limit = OUTAGE_WAIT + transfer;
+        let time_limit = self.read_timeout + transfer;
         repeat(time_limit, Operation::GetRange, key, || {
             self.inner.get_range(key, range.clone())
         })
@@ -116,6 +226,17 @@ impl Store for Retrying {
             self.inner.put(key, bytes.clone())
         })
         .await
+    }
+
+    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
+        repeat(UNLIMITED, Operation::Copy, to, || self.inner.copy(from, to)).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<()> {
+        if key.starts_with(DELETED_ONCE) {
+            return self.inner.delete(key).await;
+        }
+        repeat(UNLIMITED, Operation::Delete, key, || self.inner.delete(key)).await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
@@ -131,6 +252,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+    use crate::store::simulated_bucket::{Fault, SimulatedBucket};
     use crate::types::time::monotonic;
 
     fn unclear() -> Error {
@@ -182,6 +304,42 @@ mod tests {
             assert!(
                 took > Duration::from_secs(3) && took <= OUTAGE_WAIT * 2,
                 "{took:?}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_background_work_waits_for_the_end_of_throttling() {
+        for (priority, fault, secs, succeeds) in [
+            (Priority::Background, Fault::RefusesPercent(100), 60, true),
+            (Priority::Background, Fault::RefusesPercent(100), 180, false),
+            (Priority::Background, Fault::Down, 10, false),
+            (Priority::New, Fault::RefusesPercent(100), 10, false),
+        ] {
+            let bucket = SimulatedBucket::default();
+            let store = Retrying::new(bucket.store());
+            bucket.set_fault(fault);
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_secs(secs)).await;
+                bucket.set_fault(Fault::None);
+            });
+            let (get, put, copy, delete, create) = tokio::join!(
+                priority.scope(store.get("a")),
+                priority.scope(store.put("b", Bytes::new())),
+                priority.scope(store.copy("c", "d")),
+                priority.scope(store.delete("e")),
+                priority.scope(write_despite_throttling(&store, "f", Bytes::new(), None)),
+            );
+            let outcomes = [
+                get.is_ok(),
+                put.is_ok(),
+                copy.is_ok(),
+                delete.is_ok(),
+                create.is_ok(),
+            ];
+            assert_eq!(
+                outcomes, [succeeds; 5],
+                "{priority:?}, {fault:?} for {secs} s"
             );
         }
     }

@@ -13,7 +13,8 @@ use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use aws_types::SdkConfig;
 use http::StatusCode;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
 };
 use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
 
@@ -26,6 +27,7 @@ use crate::store::partition::Partition;
 use crate::store::renewing::{Connections, Sessions};
 use crate::store::response::{RequestKind, correct};
 use crate::store::{Store, credentials::CredentialCache, limiter::Limiter, listing::Listing};
+use crate::store::{pace::Verdict, trouble::Trouble};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, http_date_ms};
 
@@ -214,8 +216,10 @@ fn adapter(builder: &AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Adap
     };
     let backoff = BackoffConfig {
         init_backoff: Duration::from_millis(50),
-        max_backoff: Duration::from_secs(3),
-        base: 2.0,
+        // All retries end within 3 s, so that their error reaches the caller before its timeout does.
+        max_backoff: Duration::from_millis(600),
+        // Each pause is random, up to this multiple of the previous one. With 2, the pauses would hardly grow.
+        base: 6.0,
     };
     let retrying = build(RetryConfig {
         backoff,
@@ -280,15 +284,21 @@ struct ResponseReader {
 #[async_trait]
 impl HttpService for ResponseReader {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let sent_at = self.limiter.wait().await;
+        // All requests to a directory bucket wait for its session, so the priority of the first one must not delay it.
+        if request.uri().query() != Some("session") {
+            // The library does not retry this kind of error.
+            let turn = self.limiter.wait().await;
+            turn.map_err(|unsent| HttpError::new(HttpErrorKind::Unknown, unsent))?;
+        }
         let observe = self.clock.as_ref().map(Clock::expect_date);
         let kind = RequestKind::of(&request);
         let mut response = correct(kind, self.client.execute(request).await?).await?;
-        if matches!(
-            response.status(),
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
-        ) {
-            self.limiter.refused(sent_at);
+        match response.status() {
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+                self.limiter.count_response(Verdict::Refused);
+            }
+            status if status.is_server_error() => Trouble::Failed.note(),
+            _ => self.limiter.count_response(Verdict::Accepted),
         }
         let date = response
             .headers()

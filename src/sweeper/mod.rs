@@ -46,6 +46,7 @@ use tokio::sync::Semaphore;
 pub use report::Report;
 
 use crate::engine::Settled;
+use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::{SWEEP_FAILURES, SWEEP_LAG, SWEEP_OBJECTS_REMOVED};
 use crate::runtime::timeout::{until, within};
 use crate::service::{Service, s2::DeletionProgress};
@@ -55,7 +56,7 @@ use crate::storage::format::{
 };
 use crate::storage::index_page::PageError;
 use crate::storage::key;
-use crate::store::{BoundedStore, Listed, Purpose, Store};
+use crate::store::{BoundedStore, BulkStore, Listed, Purpose, Store, Trouble, watched};
 use crate::sweeper::{due_stream::DueStream, erasure::ErasureVisit, garbage::GRACE_MS};
 use crate::sweeper::{turns::Turns, visit::DoneBy, work_list::WorkList};
 use crate::types::error::{ErrorWithCause, describe};
@@ -75,6 +76,8 @@ const CONCURRENT_LARGE_COPIES: usize = 24;
 const CONCURRENT_REQUESTS: usize = 16;
 /// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function.
 pub(crate) const REQUESTS_MAX: usize = 512;
+/// Retries of a visit that has failed while the store throttled. Its loads and commits have deadlines.
+const THROTTLED_RETRIES_MAX: usize = 3;
 /// Time after which a sweep that has only long visits left looks for further markers.
 const LIST_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// Longest time for which visits wait for the work on feeds and subscriptions. A visit after it need not collect a feed.
@@ -199,7 +202,7 @@ impl Sweeper {
     /// Creates a sweeper for the store of this service.
     #[must_use]
     pub fn new(service: Service, options: Options) -> Self {
-        let store = service.engine().store().clone();
+        let store = Arc::new(BulkStore(service.engine().store().clone()));
         let clock = service.engine().clock().clone();
         Self {
             store: Arc::new(BoundedStore::new(store, REQUESTS_MAX)),
@@ -219,7 +222,8 @@ impl Sweeper {
     ///
     /// If a visit fails, the error is logged, the sweep continues, and the next sweep repeats the visit.
     pub async fn sweep(&self, deadline: Option<Deadline>) -> Result<Report> {
-        Purpose::Reclaim.scope(self.visit_all_due(deadline)).await
+        let sweep = Purpose::Reclaim.scope(self.visit_all_due(deadline));
+        Priority::Background.scope(sweep).await
     }
 
     async fn visit_all_due(&self, deadline: Option<Deadline>) -> Result<Report> {
@@ -357,7 +361,13 @@ impl Sweeper {
     /// Processes a marker, and logs a failure.
     async fn process_and_report(&self, marker: Listed) -> FinishedVisit {
         let mut report = Report::default();
-        let processed = self.process(&marker, &mut report).await;
+        let mut retries = 0;
+        let processed = loop {
+            match watched(self.process(&marker, &mut report)).await {
+                (Err(_), Trouble::Throttled) if retries < THROTTLED_RETRIES_MAX => retries += 1,
+                (processed, _) => break processed,
+            }
+        };
         let done_by = processed.unwrap_or_else(|error| {
             report.failures += 1;
             tracing::error!(marker = %marker.key, error = %describe(&error), "a visit of the sweeper failed");
@@ -437,7 +447,7 @@ impl Sweeper {
                 incarnation,
                 is_final,
             } => {
-                let store = self.service.engine().store_of(container);
+                let store = Arc::new(BulkStore(self.service.engine().store_of(container)));
                 let due = DueStream {
                     key: listed.key.clone(),
                     written_ms: listed.last_modified_ms,

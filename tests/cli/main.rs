@@ -23,6 +23,7 @@ mod setup;
 mod store_access;
 mod sweep_and_inspect;
 mod templates;
+mod throttling;
 mod transfer;
 
 use std::process::Output;

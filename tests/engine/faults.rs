@@ -62,6 +62,44 @@ async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
     assert_eq!(b.bodies("s").await, ["first", "mine", "theirs"]);
 }
 
+/// The ring of commit ids no longer reaches back to the cached version, so only the response tells the outcome.
+#[apply(simulated_test!)]
+async fn a_slow_commit_on_an_old_version_waits_for_its_conflict() {
+    // The response arrives after the load of the manifest, or during it.
+    for load_ms in [1, 1_000] {
+        let cluster = Cluster::new();
+        let a = cluster.process_with_basin().await;
+        let b = cluster.process();
+        a.append("s", &["first"]).await.expect("created");
+        for _ in 0..140 {
+            b.append("s", &["theirs"]).await.expect("appended");
+        }
+        let delay = |ms| Fault::Delay(Duration::from_millis(ms));
+        a.faults
+            .inject(Operation::Replace, "manifest/", 1, delay(600));
+        a.faults
+            .inject(Operation::Get, "manifest/", 1, delay(load_ms));
+        let ack = a.append("s", &["mine"]).await.expect("appended");
+        assert_eq!(ack.start.seq_num, 141);
+        assert_eq!(b.tail("s").await.expect("there"), 142);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_slow_commit_goes_on_while_its_manifest_is_loaded() {
+    let process = Cluster::new().process_with_basin().await;
+    process.append("s", &["first"]).await.expect("created");
+    let slow = Fault::Delay(Duration::from_millis(600));
+    process
+        .faults
+        .inject(Operation::Replace, "manifest/", 1, slow);
+    process
+        .faults
+        .inject(Operation::Get, "manifest/", 1, Fault::Hang);
+    let ack = process.append("s", &["second"]).await.expect("appended");
+    assert_eq!(ack.start.seq_num, 1);
+}
+
 #[apply(simulated_test!)]
 async fn a_late_write_is_indefinite_and_not_failed() {
     let cluster = Cluster {

@@ -115,7 +115,8 @@ impl Committer<'_> {
             .prepare_next_during(pin!(lock.commit(change)), &base.doc)
             .await;
 
-        self.memory.has_failed = attempt.is_err();
+        // A load after each commit that the limiter has shed would add to the overload.
+        self.memory.has_failed = attempt.as_ref().is_err_and(|error| !error.is_unsent());
         let is_guess = !is_current && route.start() == Start::Known;
         if is_guess && let Ok(attempt) = &attempt {
             self.note_stale(*attempt == Attempt::Conflict);

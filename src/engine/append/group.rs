@@ -26,6 +26,7 @@ use crate::engine::append::queue::{QueuedBatch, Session};
 use crate::engine::contention::{LoadedSubmission, SubmissionId};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error};
 use crate::engine::freshness::Ticket;
+use crate::runtime::priority::Priority;
 use crate::storage::format::inbox::{BatchOutcome, PendingSubmission};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::{RunWriter, timestamps_len};
@@ -137,6 +138,12 @@ impl BatchGroup {
             .map(|batch| batch.deadline)
             .reduce(Deadline::max);
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
+    }
+
+    /// The priority of the group's most urgent caller.
+    pub(super) fn priority(&self) -> Priority {
+        let priorities = self.batches.iter().map(|batch| batch.priority);
+        priorities.min().unwrap_or_default()
     }
 
     /// Answers every caller.

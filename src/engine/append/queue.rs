@@ -20,6 +20,7 @@ use crate::engine::append::roll::Roller;
 use crate::engine::contention::{Contention, HintReader};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
+use crate::runtime::priority::Priority;
 use crate::runtime::request_memory::RequestMemory;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
@@ -128,6 +129,8 @@ pub(crate) struct QueuedBatch {
     /// Encoded size of the records, without timestamps.
     pub(crate) encoded_bytes: usize,
     pub(crate) deadline: Deadline,
+    /// The priority of the caller, which the writer takes over.
+    pub(super) priority: Priority,
     pub(crate) session: Option<Arc<Session>>,
     /// Whether the batch should go into the inbox although an earlier append of its producer is missing (`reorder.rs`).
     pub(super) is_early: bool,
@@ -159,6 +162,7 @@ impl QueuedBatch {
             input,
             encoded_bytes,
             deadline,
+            priority: Priority::of_task(),
             session,
             is_early: false,
             _memory: memory,

@@ -97,7 +97,7 @@ impl Writer {
         let bytes = group.bytes();
         self.memory.contention.turns.note_size(batches, bytes);
         let began = monotonic();
-        if let Err(error) = self.commit(&mut group).await {
+        if let Err(error) = group.priority().scope(self.commit(&mut group)).await {
             group.fail(&error);
         }
         group

@@ -59,6 +59,7 @@ use crate::engine::journal::log::Resources;
 use crate::engine::journal::recent::RecentLogs;
 use crate::engine::objects::cache::ObjectCache;
 use crate::engine::places::Places;
+use crate::runtime::priority::Priority;
 use crate::storage::Error;
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::frame::Place;
@@ -293,7 +294,8 @@ impl Journals {
         if slot.opening.is_none() && !is_closed && !is_early {
             let journals = self.clone();
             slot.opening = Some(self.tasks.spawn(async move {
-                let opened = journals.open(lane).await;
+                // A journal saves requests, so an overloaded process needs it most.
+                let opened = Priority::Admitted.scope(journals.open(lane)).await;
                 let mut lanes = journals.lanes(lane.place);
                 let slot = lanes.slot(lane);
                 slot.opening = None;

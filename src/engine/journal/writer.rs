@@ -25,6 +25,7 @@ use crate::engine::journal::feed_markers::MarkedFeeds;
 use crate::engine::journal::known::SMALL_INDEX_STREAMS;
 use crate::engine::journal::log::Log;
 use crate::engine::journal::probes::Probes;
+use crate::runtime::priority::Priority;
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::draft::Addition;
 use crate::storage::format::journal::{Content, Entry, EntryId, Portion};
@@ -352,7 +353,9 @@ impl JournalWriter {
                 .collect();
             let entry = Entry::new(id, self.log.now_ms(), Content::Append(portions));
             self.probes.note_entry(number);
-            match self.log.commit(&entry, deadline).await {
+            // An entry serves many clients, and its failure would end the journal.
+            let commit = Priority::Admitted.scope(self.log.commit(&entry, deadline));
+            match commit.await {
                 Ok(Outcome::Committed(_)) => {
                     self.committed(id.number, &waiting);
                     answer(waiting, JournalOutcome::Committed(number));
@@ -405,7 +408,7 @@ impl JournalWriter {
             let log = self.log.clone();
             let deadline = Deadline::after(INDEX_TIMEOUT);
             state.indexing = Some(self.tasks.spawn(async move {
-                if let Err(error) = log.write_index(deadline).await {
+                if let Err(error) = Priority::Background.scope(log.write_index(deadline)).await {
                     tracing::debug!(%error, "writing the index of the journal failed; it will be repeated");
                 }
             }));

@@ -1,21 +1,54 @@
 //! Hedged reads: a slow read is sent a second time.
 //!
 //! A few requests to an object store take many times as long as the others, and a second request usually overtakes them.
-//! The slower request is dropped, so only requests without effects may be hedged.
+//! The slower request is dropped, so only requests without effects may be hedged. A read that is slow because the
+//! store throttles or fails is not hedged, since that would only add to the load.
 
 use std::time::Duration;
 
 use futures::future::{Either, select};
 
 use crate::runtime::timeout::within;
+use crate::store::{Trouble, watched};
 
 /// Sends a read again if there is no answer after this time, and yields the first answer.
 pub(crate) async fn hedged<F: Future>(after: Duration, read: impl Fn() -> F) -> F::Output {
     let mut first = Box::pin(read());
-    if let Some(answer) = within(after, &mut first).await {
-        return answer;
+    match watched(within(after, &mut first)).await {
+        (Some(answer), _) => return answer,
+        (None, Trouble::Failed | Trouble::Throttled) => return first.await,
+        (None, Trouble::None) => {}
     }
     match select(first, Box::pin(read())).await {
         Either::Left((answer, _)) | Either::Right((answer, _)) => answer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::store::simulated_bucket::{Fault, SimulatedBucket};
+    use crate::store::{Retrying, Store};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_read_without_any_response_is_hedged() {
+        for (fault, expected) in [
+            (Fault::Stalls, 2),
+            (Fault::Down, 1),
+            (Fault::RefusesPercent(100), 1),
+        ] {
+            let bucket = SimulatedBucket::default();
+            bucket.set_fault(fault);
+            let store = Retrying::new(bucket.store());
+            let reads = Cell::new(0);
+            let read = || {
+                reads.set(reads.get() + 1);
+                store.get("key")
+            };
+            hedged(Duration::from_millis(250), read).await.unwrap_err();
+            assert_eq!(reads.get(), expected, "{fault:?}");
+        }
     }
 }

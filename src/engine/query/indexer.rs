@@ -22,6 +22,7 @@ use crate::engine::query::segments::Segments;
 use crate::engine::query::weight::weight_max;
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::freeze::Stopwatch;
+use crate::runtime::priority::Priority;
 use crate::storage::cas::document::load;
 use crate::storage::event_index::{EventIndex, LEVEL_MAX, LEVEL_MIN};
 use crate::storage::format::manifest::Manifest;
@@ -205,6 +206,7 @@ async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Resul
 /// Runs a build with a timeout. Returns `None` after an error or a panic, so that the calling task goes on.
 async fn run(shared: &Shared, build: impl Future<Output = Result<bool>>) -> Option<bool> {
     let build = in_time(Deadline::after(shared.options.write_timeout * 2), build);
+    let build = Priority::Background.scope(build);
     let built = AssertUnwindSafe(build).catch_unwind().await.ok()?;
     if let Err(error) = &built {
         tracing::warn!(

@@ -25,6 +25,7 @@ use crate::runtime::telemetry::{COMMITS, frequent};
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::Versioned;
 use crate::storage::format::{draft::Draft, manifest::Manifest};
+use crate::store::{Trouble, watched};
 use crate::types::time::Deadline;
 
 /// The right to commit a stream, which one task of a process has at a time.
@@ -210,9 +211,13 @@ impl<'a> CommitLock<'a> {
             limits: &options.manifest_limits,
             deadline,
         };
-        Ok(match commit.send(&**store, latency).await? {
+        let (outcome, trouble) = watched(commit.send(&**store, latency)).await;
+        Ok(match outcome? {
             Outcome::Committed(etag) => {
-                latency.observe(sent.taken);
+                // Pauses follow from this estimate, and must not stay long after the trouble has ended.
+                if trouble == Trouble::None {
+                    latency.observe(sent.taken);
+                }
                 // Only the owner knows the records that remain in its journal.
                 let is_owner = || {
                     journal.is_own(next)

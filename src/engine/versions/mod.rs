@@ -52,6 +52,7 @@ use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::spare::SpareTail;
 use crate::runtime::freeze::Stopwatch;
+use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::count_cache;
 use crate::runtime::timeout::{until, within};
 use crate::storage;
@@ -252,7 +253,10 @@ impl Versions {
             }
         };
         // Shorter than the deadline of an append that waits for it, so that the append usually fails with the reason.
-        let longest = (self.shared.options.write_timeout * 7 / 8).min(OUTAGE_WAIT);
+        let mut longest = self.shared.options.write_timeout * 7 / 8;
+        if Priority::of_task().serves_client() {
+            longest = longest.min(OUTAGE_WAIT);
+        }
         let unanswered =
             || storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()));
         within(longest, Box::pin(load))

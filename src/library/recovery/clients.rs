@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use tokio::task::JoinHandle;
@@ -23,9 +23,9 @@ pub(super) enum Kind {
 impl Kind {
     fn random() -> Self {
         match random_below(100) {
-            0..50 => Self::SmallAppend,
-            50..65 => Self::LargeAppend,
-            65..68 => Self::Event,
+            0..58 => Self::SmallAppend,
+            58..66 => Self::LargeAppend,
+            66..68 => Self::Event,
             _ => Self::Read,
         }
     }
@@ -48,6 +48,7 @@ impl Kind {
             kind: self,
             stream,
             status,
+            sent,
             latency: monotonic() - sent,
         }
     }
@@ -58,6 +59,7 @@ pub(super) struct Response {
     pub(super) kind: Kind,
     pub(super) stream: u32,
     pub(super) status: u16,
+    sent: Instant,
     latency: Duration,
 }
 
@@ -108,6 +110,24 @@ impl Responses {
         let all = self.0.iter().filter(|response| response.kind == kind);
         let successes = all.clone().filter(|response| response.status == 200);
         successes.count() as f64 / all.count() as f64
+    }
+
+    /// The store requests that the successes within this phase would need, without retries, rolls and a journal.
+    pub(super) fn useful_store_requests(&self) -> u32 {
+        let end = self.0.last().unwrap().sent;
+        let successes = self
+            .0
+            .iter()
+            .filter(|response| response.status == 200 && response.sent + response.latency <= end);
+        successes
+            .map(|response| {
+                if response.kind == Kind::LargeAppend {
+                    2
+                } else {
+                    1
+                }
+            })
+            .sum()
     }
 
     /// The median latency of the requests of a kind.

@@ -112,7 +112,7 @@ impl Scenario {
             );
         }
         // A lease that the fault has left must expire first.
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        tokio::time::sleep(Duration::from_secs(120)).await;
         assert_eq!(server.delivered(), server.length("orders").await);
         let phases = [&warm_up, &before, &during, &recovering, &after];
         let responses = phases.into_iter().flat_map(|phase| &phase.0);

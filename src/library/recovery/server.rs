@@ -68,7 +68,7 @@ impl Server {
         join_all((0..SWEPT_STREAMS).map(|number| server.leave_work_for_sweeper(number))).await;
         tokio::time::sleep(Duration::from_secs(30 * 60)).await;
         for number in 0..streams {
-            server.create(&number.to_string(), for_ever(), &[10]).await;
+            server.create(&number.to_string(), for_a_day(), &[10]).await;
         }
         server.create("orders", for_ever(), &[]).await;
         let path = format!("basins/{BASIN}/subscriptions/mailer");
@@ -82,8 +82,8 @@ impl Server {
         let chunks: Vec<_> = (0..CHUNKS_PER_SWEPT_STREAM)
             .map(|_| LARGE_RECORD_BYTES)
             .collect();
-        let for_a_day = json!({"retention_policy": {"age": 86_400}});
-        self.create(&format!("extended-{number}"), for_a_day, &chunks)
+
+        self.create(&format!("extended-{number}"), for_a_day(), &chunks)
             .await;
         self.set_up("PATCH", &format!("streams/extended-{number}"), for_ever())
             .await;
@@ -141,6 +141,10 @@ impl Server {
     pub(super) fn delivered(&self) -> u64 {
         *self.receiver.next_position.lock()
     }
+}
+
+fn for_a_day() -> Value {
+    json!({"retention_policy": {"age": 86_400}})
 }
 
 fn for_ever() -> Value {

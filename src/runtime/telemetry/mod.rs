@@ -10,6 +10,7 @@
 //! | `leat_forwarded_requests_total` | counter | `outcome` | requests that another server should handle: `answered`, `refused`, `failed` |
 //! | `leat_store_requests_total` | counter | `operation`, `outcome` | requests to the store, which the provider bills |
 //! | `leat_store_request_duration_seconds` | histogram | `operation` | time until the store responds |
+//! | `leat_store_throttled_total` | counter | `outcome` | requests that the store has `refused` with 503 or 429, or that the limiter has `delayed` or left `unsent` |
 //! | `leat_commits_total` | counter | `outcome` | `committed`; `journaled`, in the journal of this server; `conflict`; `indefinite`; `failed` |
 //! | `leat_commit_batches` | histogram | | batches in one commit |
 //! | `leat_commit_records` | histogram | | records in one commit |
@@ -46,6 +47,7 @@ pub(crate) const HTTP_REQUEST_DURATION: &str = "leat_http_request_duration_secon
 pub(crate) const FORWARDED_REQUESTS: &str = "leat_forwarded_requests_total";
 pub(crate) const STORE_REQUESTS: &str = "leat_store_requests_total";
 pub(crate) const STORE_REQUEST_DURATION: &str = "leat_store_request_duration_seconds";
+pub(crate) const STORE_THROTTLED: &str = "leat_store_throttled_total";
 pub(crate) const COMMITS: &str = "leat_commits_total";
 pub(crate) const COMMIT_BATCHES: &str = "leat_commit_batches";
 pub(crate) const COMMIT_RECORDS: &str = "leat_commit_records";

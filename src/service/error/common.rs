@@ -168,6 +168,9 @@ impl From<Arc<storage::Error>> for Error {
             E::Store(store::Error::Refused { .. }) => {
                 return Self::unavailable("the object store refused a request", error);
             }
+            E::Store(store) if store.is_unsent() => {
+                return Self::unavailable("the object store throttles requests; try again", error);
+            }
             E::Store(_) => {
                 return Self::unavailable("the object store does not answer; try again", error);
             }

@@ -17,6 +17,7 @@ use futures::FutureExt;
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::runtime::priority::Priority;
 use crate::service::error::{Cause, Error};
 use crate::service::feed::cleanup::{Cleanup, MarkerCount};
 use crate::service::feed::collection::Collection;
@@ -91,10 +92,8 @@ impl Collector {
         if !is_needed() {
             return Ok(false);
         }
-        let step = feeds
-            .context
-            .tasks
-            .spawn(run_step(feeds.clone(), feed.clone(), state).boxed());
+        let step = run_step(feeds.clone(), feed.clone(), state).boxed();
+        let step = feeds.context.tasks.spawn(Priority::of_task().scope(step));
         step.await.map_err(|error| Error::Unavailable {
             message: "collecting the feed was interrupted; try again".to_owned(),
             source: Cause::Other(Arc::new(error)),
@@ -119,7 +118,7 @@ impl Collector {
         if let Some(task) = shared.upgrade() {
             return task;
         }
-        let task = tokio::spawn(follow(feeds.clone(), feed.clone()));
+        let task = tokio::spawn(Priority::Background.scope(follow(feeds.clone(), feed.clone())));
         let task = Arc::new(AbortOnDropHandle::new(task));
         *shared = Arc::downgrade(&task);
         task
@@ -146,8 +145,9 @@ async fn run_step(
     feed.obstacles.unblock();
     let permit = collector.cleanups.clone().acquire_owned().await;
     let cleanup = Cleanup::new(&feeds, &feed);
+    let priority = Priority::of_task();
     feeds.context.tasks.spawn(async move {
-        cleanup.run(pending).boxed().await;
+        priority.scope(cleanup.run(pending)).boxed().await;
         drop(permit);
     });
     if !collection.is_finished() {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::runtime::freeze::Stopwatch;
+use crate::runtime::priority::Priority;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::service::feed::Feeds;
@@ -75,7 +76,9 @@ impl BasinDeletion {
         let name = name.clone();
         self.context
             .tasks
-            .spawn(async move { deletion.try_finish_basin_deletion(&name, incarnation).await });
+            .spawn(Priority::Background.scope(async move {
+                deletion.try_finish_basin_deletion(&name, incarnation).await
+            }));
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use tokio::{sync::mpsc, task::JoinSet};
 
+use crate::runtime::priority::Priority;
 use crate::service::error::durable;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::decisions::Next;
@@ -378,7 +379,7 @@ impl Scheduler {
                 let revised = self.revised.clone();
                 self.running.spawn(async move {
                     SenderRun {
-                        next: sender.run().await,
+                        next: Priority::Background.scope(sender.run()).await,
                         subscription,
                         sender,
                         listed,

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::runtime::priority::Priority;
 use crate::service::subscriptions::scheduler::Scheduler;
 use crate::service::subscriptions::{DeliveryQueue, LocalHandler, Subscriptions};
 use crate::storage::format::subscription::{ENTRIES, Entry, HANDED_OVER, Topic};
@@ -77,8 +78,9 @@ impl Schedulers {
         ) {
             let (signal, signals) = mpsc::channel(1);
             self.signals.insert(key, signal);
+            let scheduler = Scheduler::new(self.subscriptions.clone(), topic);
             self.tasks
-                .spawn(Scheduler::new(self.subscriptions.clone(), topic).serve(signals));
+                .spawn(Priority::Background.scope(scheduler.serve(signals)));
         }
     }
 }

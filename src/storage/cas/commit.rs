@@ -12,23 +12,18 @@
 //!
 //! `docs/design/commits.md` explains the rules.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 
 use crate::storage::Error;
 use crate::storage::cas::backoff::Backoff;
 use crate::storage::cas::document::Versioned;
 use crate::storage::cas::header::{Document, DocumentHeader};
-use crate::store::{self, ETag, Object, Store};
+use crate::storage::cas::sends::{Decision, Response, Sends};
+use crate::store::{ETag, Object, Store};
 use crate::types::time::{Deadline, monotonic};
 
-/// Sends of one PUT that may be unanswered at the same time.
-const SENDS_AT_ONCE_MAX: usize = 3;
 /// Unit of the backoff between sends of one PUT.
 const RESEND_PAUSE: Duration = Duration::from_millis(20);
 
@@ -75,16 +70,24 @@ impl<D: Document> Commit<'_, D> {
         if self.deadline.has_passed() {
             return Err(Error::Expired { key });
         }
-        let bytes = self.next.encode();
-        Put {
+        let base = self.base.map(|base| &base.etag);
+        let mut sends = Sends::start(store, &key, self.next.encode(), base, self.deadline);
+        let put = Put {
             store,
-            key,
-            bytes,
+            key: &key,
             hedge_after: latency.hedge_after(),
             commit: self,
+        };
+        match put.run(&mut sends).await {
+            ControlFlow::Break(Decision::Stored(etag)) => Ok(Outcome::Committed(Some(etag))),
+            ControlFlow::Break(Decision::NotStored(error)) => Err(Error::Store(error)),
+            ControlFlow::Continue(Ok(outcome)) => Ok(outcome),
+            ControlFlow::Continue(Err(why)) => Err(Error::Indefinite {
+                key: key.clone(),
+                why,
+                source: sends.last_error.take().map(Box::new),
+            }),
         }
-        .run()
-        .await
     }
 }
 
@@ -104,8 +107,7 @@ pub fn check_writer<D: Document>(base: &D, id: &D::Id) -> Result<(), Error> {
 /// The conditional PUT of a commit, however often it is sent.
 struct Put<'a, D: Document> {
     store: &'a dyn Store,
-    key: String,
-    bytes: Bytes,
+    key: &'a str,
     /// Time after which an unanswered PUT is sent again.
     hedge_after: Duration,
     commit: Commit<'a, D>,
@@ -113,120 +115,89 @@ struct Put<'a, D: Document> {
 
 /// Conclusion from the current version of a document about a PUT that was not answered with a success.
 enum Resolution<D> {
-    Committed(Option<ETag>),
+    Known(Outcome<D>),
     MayCommit,
-    Conflict(Versioned<D>),
     Unknown(&'static str),
 }
 
 impl<D: Document> Put<'_, D> {
-    async fn run(self) -> Result<Outcome<D>, Error> {
+    /// Breaks as soon as a response decides the commit. Otherwise yields the outcome that the document shows, or the
+    /// reason why it is unknown.
+    async fn run(
+        &self,
+        sends: &mut Sends<'_>,
+    ) -> ControlFlow<Decision, Result<Outcome<D>, &'static str>> {
         let deadline = self.commit.deadline;
         let mut backoff = Backoff::new(RESEND_PAUSE, deadline);
-        let mut sends = FuturesUnordered::from_iter([self.send()]);
-        let mut resends = 0u32;
-        let mut last_error = None;
-        // Whether the store has answered the only PUT with a conflict.
-        let mut has_conflict = false;
+        let mut is_first_round = true;
         loop {
-            let is_only_send = resends == 0;
-            match self.next_answer(&mut sends).await {
-                Some(Ok(etag)) => return Ok(Outcome::Committed(Some(etag))),
-                Some(Err(error @ store::Error::Refused { .. })) if is_only_send => {
-                    return Err(Error::Store(error));
-                }
-                Some(Err(error)) => {
-                    // After a second send, a conflict may be the answer to our own first one.
-                    has_conflict |= is_only_send && matches!(error, store::Error::Conflict { .. });
-                    if matches!(error, store::Error::Indefinite { .. }) {
-                        // The store may be overloaded: do not add to that.
-                        backoff.pause().await;
-                    }
-                    last_error = Some(error);
-                }
-                None => {}
+            if sends.wait(self.hedge_after).await? == Response::Unclear {
+                // The store may be overloaded: do not add to that.
+                sends.during(backoff.pause()).await?;
             }
             if deadline.has_passed() {
-                return Err(self.indefinite("no clear answer before the deadline", last_error));
+                break;
             }
-            match self.resolve(has_conflict).await {
-                Ok(Resolution::Committed(etag)) => return Ok(Outcome::Committed(etag)),
-                Ok(Resolution::Conflict(current)) => return Ok(Outcome::Conflict(current)),
-                Ok(Resolution::Unknown(why)) => return Err(self.indefinite(why, last_error)),
-                Ok(Resolution::MayCommit) => {
-                    // Each PUT sends the same bytes with the same commit id. However many take effect, they are one commit.
-                    resends += 1;
-                    if resends > 1 {
-                        backoff.pause().await;
-                    }
-                    if deadline.has_passed() {
-                        return Err(
-                            self.indefinite("no clear answer before the deadline", last_error)
-                        );
-                    }
-                    if sends.len() < SENDS_AT_ONCE_MAX {
-                        has_conflict = false;
-                        sends.push(self.send());
-                    }
+            let load = tokio::time::timeout(deadline.remaining(), self.store.get(self.key));
+            let found = match sends.during(load).await? {
+                Ok(Ok(found)) => found,
+                Ok(Err(error)) => {
+                    sends.last_error = Some(error);
+                    is_first_round = false;
+                    sends.during(backoff.pause()).await?;
+                    continue;
                 }
-                Err(error) => {
-                    last_error = Some(error);
-                    resends += 1;
-                    backoff.pause().await;
+                Err(_elapsed) => {
+                    return ControlFlow::Continue(Err(
+                        "the document could not be read before the deadline",
+                    ));
                 }
+            };
+            let mut resolution = self.resolve(found.as_ref(), sends.has_conflict());
+            if let Resolution::Unknown(_) = resolution {
+                // The document cannot tell the outcome, but a response that is on its way can.
+                sends.wait_for_all().await?;
+                resolution = self.resolve(found.as_ref(), sends.has_conflict());
             }
+            match resolution {
+                Resolution::Known(outcome) => return ControlFlow::Continue(Ok(outcome)),
+                Resolution::Unknown(why) => return ControlFlow::Continue(Err(why)),
+                Resolution::MayCommit => {}
+            }
+            if !is_first_round {
+                sends.during(backoff.pause()).await?;
+            }
+            is_first_round = false;
+            if deadline.has_passed() {
+                break;
+            }
+            sends.send();
         }
+        ControlFlow::Continue(Err("no clear answer before the deadline"))
     }
 
-    fn send(&self) -> BoxFuture<'_, store::Result<ETag>> {
-        let bytes = self.bytes.clone();
-        match self.commit.base {
-            None => Box::pin(self.store.create(&self.key, bytes)),
-            Some(base) => Box::pin(self.store.replace(&self.key, bytes, &base.etag)),
-        }
-    }
-
-    /// The next answer to any send, or `None` when it is time to look at the document.
-    async fn next_answer(
-        &self,
-        sends: &mut FuturesUnordered<BoxFuture<'_, store::Result<ETag>>>,
-    ) -> Option<store::Result<ETag>> {
-        if sends.is_empty() {
-            return None;
-        }
-        let timeout = self.hedge_after.min(self.commit.deadline.remaining());
-        tokio::time::timeout(timeout, sends.next())
-            .await
-            .ok()
-            .flatten()
-    }
-
-    /// Loads the current version and applies the rules. Even if the store has answered the only PUT with a conflict, our
+    /// Applies the rules to the current version. Even if the store has answered the only PUT with a conflict, our
     /// commit id may be there: a proxy may have sent the PUT twice.
-    async fn resolve(&self, has_conflict: bool) -> Result<Resolution<D>, store::Error> {
-        let remaining = self.commit.deadline.remaining();
-        let Ok(found) = tokio::time::timeout(remaining, self.store.get(&self.key)).await else {
-            return Ok(Resolution::Unknown(
-                "the document could not be read before the deadline",
-            ));
-        };
-        let Some(Object { bytes, etag, .. }) = found? else {
-            return Ok(match self.commit.base {
+    fn resolve(&self, found: Option<&Object>, has_conflict: bool) -> Resolution<D> {
+        let Some(Object { bytes, etag, .. }) = found else {
+            return match self.commit.base {
                 None => Resolution::MayCommit,
                 Some(_) => Resolution::Unknown("the document is gone"),
-            });
+            };
         };
-        Ok(match D::decode(&bytes, self.commit.id) {
+        let etag = etag.clone();
+        match D::decode(bytes, self.commit.id) {
             Ok(doc) => self.resolve_by(Versioned { doc, etag }, has_conflict),
             Err(_) => Resolution::Unknown("the document cannot be read"),
-        })
+        }
     }
 
     fn resolve_by(&self, found: Versioned<D>, has_conflict: bool) -> Resolution<D> {
         let id = self.commit.next.header().commit_id();
         let current = found.doc.header();
         if current.contains(id) {
-            return Resolution::Committed((current.commit_id() == id).then_some(found.etag));
+            let etag = (current.commit_id() == id).then_some(found.etag);
+            return Resolution::Known(Outcome::Committed(etag));
         }
         if self.commit.base.is_some_and(|base| found.etag == base.etag) {
             return Resolution::MayCommit;
@@ -238,22 +209,14 @@ impl<D: Document> Put<'_, D> {
             base.is_live() && (current.incarnation != base.incarnation || !current.is_live())
         };
         if has_conflict {
-            Resolution::Conflict(found)
+            Resolution::Known(Outcome::Conflict(found))
         } else if !current.covers_since(base_version) {
             Resolution::Unknown("too many commits have followed")
         } else if base.is_some_and(has_ended) {
             Resolution::Unknown("it was deleted meanwhile")
         } else {
             // Over a tombstone this holds for a new incarnation too: another creation has won the race.
-            Resolution::Conflict(found)
-        }
-    }
-
-    fn indefinite(&self, why: &'static str, source: Option<store::Error>) -> Error {
-        Error::Indefinite {
-            key: self.key.clone(),
-            why,
-            source: source.map(Box::new),
+            Resolution::Known(Outcome::Conflict(found))
         }
     }
 }

@@ -10,3 +10,4 @@ pub mod commit;
 pub mod document;
 mod features;
 pub mod header;
+mod sends;

@@ -1,0 +1,48 @@
+//! The priority of a task's requests to a store that throttles.
+//!
+//! Only the top layers know whom a request serves, and only the limiter of the S3 store needs to know. So the priority
+//! is a task-local value. It has no effect while the store is healthy. See `docs/design/throttling.md`.
+
+use std::cell::Cell;
+
+use tokio::task::futures::TaskLocalFuture;
+
+tokio::task_local! {
+    static PRIORITY: Cell<Priority>;
+}
+
+/// Whom the store requests of a task serve, from the most urgent to the least.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// A client's operation that has already had a turn. If it failed now, that turn would be wasted.
+    Admitted,
+    /// A client's operation before its first turn. An overloaded process refuses these.
+    #[default]
+    New,
+    /// Work for which no client waits, but which may have a deadline or hold the lock of a stream.
+    Background,
+    /// The many requests of the sweeper that have no deadline and hold no lock, such as deletions.
+    Bulk,
+}
+
+impl Priority {
+    /// Gives this priority to the requests of a future, but not to those of the tasks that it spawns.
+    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Cell<Self>, F> {
+        PRIORITY.scope(Cell::new(self), work)
+    }
+
+    pub(crate) fn of_task() -> Self {
+        PRIORITY.try_with(Cell::get).unwrap_or_default()
+    }
+
+    /// Raises the current scope from [`Self::New`] to [`Self::Admitted`]. Without a scope, each request is new.
+    pub(crate) fn admit_task() {
+        if Self::of_task() == Self::New {
+            let _ = PRIORITY.try_with(|priority| priority.set(Self::Admitted));
+        }
+    }
+
+    pub(crate) fn serves_client(self) -> bool {
+        matches!(self, Self::Admitted | Self::New)
+    }
+}
