@@ -3,12 +3,16 @@
 //! Only the top layers know whom a request serves, and only the limiter of the S3 store needs to know. So the priority
 //! is a task-local value. It has no effect while the store is healthy. See `docs/design/throttling.md`.
 
-use std::cell::Cell;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::task::futures::TaskLocalFuture;
 
+/// The priority of one operation, which all its tasks share.
+type SharedPriority = Arc<Mutex<Priority>>;
+
 tokio::task_local! {
-    static PRIORITY: Cell<Priority>;
+    static PRIORITY: SharedPriority;
 }
 
 /// Whom the store requests of a task serve, from the most urgent to the least.
@@ -27,18 +31,25 @@ pub(crate) enum Priority {
 
 impl Priority {
     /// Gives this priority to the requests of a future, but not to those of the tasks that it spawns.
-    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Cell<Self>, F> {
-        PRIORITY.scope(Cell::new(self), work)
+    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<SharedPriority, F> {
+        PRIORITY.scope(Arc::new(Mutex::new(self)), work)
+    }
+
+    /// Makes a future that will be spawned a part of the current operation.
+    pub(crate) fn inherit<F: Future>(work: F) -> TaskLocalFuture<SharedPriority, F> {
+        PRIORITY.scope(PRIORITY.try_with(Arc::clone).unwrap_or_default(), work)
     }
 
     pub(crate) fn of_task() -> Self {
-        PRIORITY.try_with(Cell::get).unwrap_or_default()
+        PRIORITY
+            .try_with(|priority| *priority.lock())
+            .unwrap_or_default()
     }
 
     /// Raises the current scope from [`Self::New`] to [`Self::Admitted`]. Without a scope, each request is new.
     pub(crate) fn admit_task() {
         if Self::of_task() == Self::New {
-            let _ = PRIORITY.try_with(|priority| priority.set(Self::Admitted));
+            let _ = PRIORITY.try_with(|priority| *priority.lock() = Self::Admitted);
         }
     }
 

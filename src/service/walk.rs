@@ -380,7 +380,7 @@ pub(crate) fn objects<'a>(
 pub(crate) fn spawned<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
-    let task = AbortOnDropHandle::new(tokio::spawn(Priority::of_task().scope(work)));
+    let task = AbortOnDropHandle::new(tokio::spawn(Priority::inherit(work)));
     task.map(|done| {
         // Only the end of the runtime cancels a task that is awaited.
         done.unwrap_or_else(|error| {

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::STORE_THROTTLED;
-use crate::runtime::timeout::until;
+use crate::runtime::timeout::within;
 use crate::store::pace::{Pace, Verdict};
 use crate::store::trouble::Trouble;
 use crate::types::time::{Deadline, monotonic};
@@ -70,6 +70,16 @@ impl Limiter {
     /// Waits until the current task may send a request.
     pub(super) async fn wait(&self) -> Result<(), Unsent> {
         let priority = Priority::of_task();
+        let mut outcome = self.wait_as(priority).await;
+        // Another request of the same operation may have had a turn meanwhile.
+        let is_late = || SEND_BY.try_with(Deadline::has_passed).unwrap_or(false);
+        if outcome.is_err() && Priority::of_task() != priority && !is_late() {
+            outcome = self.wait_as(Priority::Admitted).await;
+        }
+        outcome.inspect_err(|_| counter!(STORE_THROTTLED, "outcome" => "unsent").increment(1))
+    }
+
+    async fn wait_as(&self, priority: Priority) -> Result<(), Unsent> {
         let Some(turn) = self.enqueue(priority) else {
             return Ok(());
         };
@@ -79,10 +89,11 @@ impl Limiter {
             Priority::Admitted | Priority::Background | Priority::Bulk => WAIT_MAX,
         };
         let time_left = SEND_BY.try_with(Deadline::remaining).unwrap_or(wait_max);
-        let deadline = Deadline::after(wait_max.min(time_left));
-        // The process may have been frozen since the request got its turn.
-        if until(deadline, turn).await.is_none() || deadline.has_passed() {
-            counter!(STORE_THROTTLED, "outcome" => "unsent").increment(1);
+        let wait_max = wait_max.min(time_left);
+        // Under overload, each turn comes at the end of the wait, so its task needs some more time to wake up. But it
+        // must not send the request after a freeze.
+        let wake_by = Deadline::after(wait_max * 3 / 2);
+        if within(wait_max, turn).await.is_none() || wake_by.has_passed() {
             return Err(Unsent);
         }
         counter!(STORE_THROTTLED, "outcome" => "delayed").increment(1);

@@ -16,6 +16,8 @@ const TOLERATED_IN_BACKGROUND: f64 = 0.1;
 const EXCESS_TO_LIMIT: f64 = 20.0;
 /// Such refusals that lower an existing limit. The store is known to throttle then, so fewer are enough.
 const EXCESS_TO_LOWER: f64 = 5.0;
+/// Time over which the accepted rate is averaged, in seconds.
+const AVERAGED_SECS: f64 = 0.5;
 /// Part of the accepted rate that becomes the limit.
 const DECREASE: f64 = 0.9;
 /// Lowest limit in requests per second. S3 accepts more than that for any key prefix.
@@ -47,7 +49,7 @@ struct Limit {
 pub(super) struct Pace {
     limit: Option<Limit>,
     next_turn: Instant,
-    /// Accepted requests per second at `last_response`, as an exponential moving average over one second.
+    /// Accepted requests per second at `last_response`, as an exponential moving average.
     accepted_rate: f64,
     last_response: Instant,
     /// A leaky bucket: each refusal adds one, and each response takes the tolerated share away.
@@ -88,9 +90,9 @@ impl Pace {
     pub(super) fn count_response(&mut self, verdict: Verdict, priority: Priority, now: Instant) {
         let elapsed = now.saturating_duration_since(self.last_response);
         self.last_response = now;
-        self.accepted_rate *= (-elapsed.as_secs_f64()).exp();
+        self.accepted_rate *= (-elapsed.as_secs_f64() / AVERAGED_SECS).exp();
         match verdict {
-            Verdict::Accepted => self.accepted_rate += 1.0,
+            Verdict::Accepted => self.accepted_rate += 1.0 / AVERAGED_SECS,
             Verdict::Refused => self.excess_refusals += 1.0,
         }
         let tolerated = if priority.serves_client() {

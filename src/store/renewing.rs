@@ -105,3 +105,29 @@ impl<S> Sessions<S> {
 impl<S: Store> Store for Sessions<S> {
     delegate!(get, get_if_changed, get_range, put, create, replace, copy, delete, list => self.store(operation, key)?);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::simulated_bucket::{Fault, SimulatedBucket};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_request_discards_the_connections_unless_others_get_responses() {
+        for (responses, pools) in [(1, 2), (SIGNS_OF_LIFE_MIN, 1)] {
+            let bucket = SimulatedBucket::default();
+            let store = bucket.store();
+            bucket.set_fault(Fault::Stalls);
+            let mut silent = store.get("key");
+            tokio::time::timeout(SILENCE_MAX * 2, &mut silent)
+                .await
+                .unwrap_err();
+            bucket.set_fault(Fault::None);
+            for _ in 0..responses {
+                store.get("key").await.unwrap();
+            }
+            drop(silent);
+            store.get("key").await.unwrap();
+            assert_eq!(bucket.take_traffic().connection_pools, pools);
+        }
+    }
+}

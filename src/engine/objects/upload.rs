@@ -27,15 +27,12 @@ pub(crate) type UploadTask<T> = JoinHandle<Result<T>>;
 
 /// Waits for an upload. A panic in it is a failed upload.
 pub(crate) async fn finish<T>(uploading: UploadTask<T>) -> Result<T> {
-    let uploaded = uploading.await.unwrap_or_else(|error| {
+    uploading.await.unwrap_or_else(|error| {
         Err(Error::invariant(
             "an upload",
             format!("it ended without a result: {error}"),
         ))
-    })?;
-    // The upload has had a turn in the limiter, so its commit must not wait behind new operations.
-    Priority::admit_task();
-    Ok(uploaded)
+    })
 }
 
 /// Starts an upload with a timeout, so that a store that never responds cannot block the writer of a stream.
@@ -49,7 +46,7 @@ pub(crate) fn start<T: Send + 'static>(
             "the store did not accept an upload in time",
         )))
     };
-    let upload = Priority::of_task().scope(upload);
+    let upload = Priority::inherit(upload);
     shared.tasks.spawn(upload.in_current_span())
 }
 

@@ -73,12 +73,6 @@ fn outage(scenario: Scenario, fault: Fault) {
     assert!(outcome.traffic.requests < 14 * outcome.usual_requests);
 }
 
-fn slow_responses(scenario: Scenario) {
-    let outcome = scenario.run(|_| Fault::Delays(Duration::from_millis(1_500)));
-    // In the first second, no response tells a slow store from dead connections.
-    assert!(outcome.traffic.connection_pools <= 1);
-}
-
 #[test]
 fn three_refusals_fail_no_request() {
     three_refusals(Scenario {
@@ -143,14 +137,6 @@ fn a_server_comes_back_after_the_store_was_down() {
     outage(scenario, Fault::Down);
 }
 
-#[test]
-fn a_slow_store_keeps_its_connections() {
-    slow_responses(Scenario {
-        recovery_secs: 3,
-        ..SHORT
-    });
-}
-
 /// Runs each test for longer with a new seed, with and without a journal.
 fn at_full_size(requests_per_sec: u32, fault_secs: u32, tests: &[fn(Scenario)]) {
     for test in tests {
@@ -192,5 +178,6 @@ fn at_full_size_a_server_comes_back_after_outages() {
     let stalls = |scenario| outage(scenario, Fault::Stalls);
     let down = |scenario| outage(scenario, Fault::Down);
     let refuses_all = |scenario| outage(scenario, Fault::RefusesPercent(100));
-    at_full_size(150, 40, &[stalls, down, refuses_all]);
+    let slow = |scenario| outage(scenario, Fault::Delays(Duration::from_millis(1_500)));
+    at_full_size(150, 40, &[stalls, slow, down, refuses_all]);
 }

@@ -93,7 +93,7 @@ impl Collector {
             return Ok(false);
         }
         let step = run_step(feeds.clone(), feed.clone(), state).boxed();
-        let step = feeds.context.tasks.spawn(Priority::of_task().scope(step));
+        let step = feeds.context.tasks.spawn(Priority::inherit(step));
         step.await.map_err(|error| Error::Unavailable {
             message: "collecting the feed was interrupted; try again".to_owned(),
             source: Cause::Other(Arc::new(error)),
@@ -145,11 +145,10 @@ async fn run_step(
     feed.obstacles.unblock();
     let permit = collector.cleanups.clone().acquire_owned().await;
     let cleanup = Cleanup::new(&feeds, &feed);
-    let priority = Priority::of_task();
-    feeds.context.tasks.spawn(async move {
-        priority.scope(cleanup.run(pending)).boxed().await;
+    feeds.context.tasks.spawn(Priority::inherit(async move {
+        cleanup.run(pending).boxed().await;
         drop(permit);
-    });
+    }));
     if !collection.is_finished() {
         state.current = Some(collection);
         return Ok(true);
