@@ -17,9 +17,9 @@ use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, 
 use crate::runtime::progress::Progress;
 use crate::service::Service;
 use crate::service::walk::Container;
-use crate::storage::damaged::overwrite;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
 use crate::storage::key;
+use crate::store::write_despite_throttling;
 use crate::types::{error::describe, time::rfc3339};
 
 /// A restore that is ready to run. It never changes what exists, so it can be repeated.
@@ -250,7 +250,14 @@ impl Restore {
                     continue;
                 }
                 if mode == Mode::Apply {
-                    overwrite(&**store, &row.key, row.document(), None).await?;
+                    let written =
+                        write_despite_throttling(&**store, &row.key, row.document(), None).await;
+                    // An earlier attempt may have stored the token.
+                    if let Err(error) = written
+                        && store.get(&row.key).await?.is_none()
+                    {
+                        return Err(error.into());
+                    }
                 }
                 report.tokens += 1;
             }

@@ -317,7 +317,8 @@ async fn run_lambda(
     if subscriptions.is_delivery_function
         && let Some(queue) = subscriptions.queue
     {
-        Box::pin(lambda::run_deliveries(service, queue, clock, &metrics)).await?;
+        let deliveries = Box::pin(lambda::run_deliveries(service, queue, clock, &metrics));
+        Priority::Background.scope(deliveries).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let app = api::router(service.clone(), options);

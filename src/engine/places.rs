@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use crate::engine::error::StorageResult;
 use crate::engine::objects::upload::discard;
 use crate::engine::{Options, Shared};
+use crate::runtime::priority::Priority;
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::cas::document::Versioned;
 use crate::storage::format::manifest::Manifest;
@@ -187,14 +188,14 @@ impl CopySaver {
         *copied_at = Some(monotonic());
         let placement = shared.places.placement();
         let next = next.clone();
-        shared.tasks.spawn(async move {
+        shared.tasks.spawn(Priority::inherit(async move {
             if let Err(error) = placement.save_copy(&key::manifest(&next.hash), &next).await {
                 tracing::warn!(
                     error = describe(&error),
                     "saving a copy of an express stream in the main store failed"
                 );
             }
-        });
+        }));
     }
 }
 

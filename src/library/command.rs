@@ -25,6 +25,7 @@ use crate::library::event_error::{EventError, EventResult};
 use crate::library::folding::{Bounds, FoldState, Folding, turn_key};
 use crate::library::model::{Model, Part, Provisional, matches};
 use crate::library::turns::{HOLD_TIME_MAX, Turn};
+use crate::runtime::priority::Priority;
 use crate::service::Error;
 use crate::types::event::{Appended, Condition, Declined, NewEvent, StoredEvent};
 use crate::types::id::{random_below, random_hex};
@@ -128,7 +129,7 @@ impl<'a, S> Command<'a, S> {
         };
         let mut failures = 0;
         loop {
-            let parts = self.fold(bounds).await?;
+            let parts = Priority::inherit(self.fold(bounds)).await?;
             let events = next_position(&parts);
             if let Some(after) = last.filter(|last| *last >= events) {
                 return Err(Declined::BeyondEnd { after, events }.into());
@@ -166,7 +167,7 @@ impl<'a, S> Command<'a, S> {
                 Duration::ZERO
             };
             needs_current_state = true;
-            let conflict = match self.attempt(turn, max_age, &mut decide).await {
+            let conflict = match Priority::inherit(self.attempt(turn, max_age, &mut decide)).await {
                 Ok(Attempt::Appended(appended)) => return Ok(Ok(Some(appended))),
                 Ok(Attempt::Refused(error)) => return Ok(error.map_or(Ok(None), Err)),
                 Ok(Attempt::RefusedOnOldState) => continue,

@@ -171,11 +171,13 @@ impl Leat {
             let deliveries = async move { run_deliveries(deliverer.subscriptions(), stop).await };
             tokio::spawn(Priority::Background.scope(deliveries));
             let successor = service.clone();
-            tasks.spawn(async move { take_over_deliveries(successor.subscriptions()).await });
+            let takeovers = async move { take_over_deliveries(successor.subscriptions()).await };
+            tasks.spawn(Priority::Background.scope(takeovers));
         }
         if matches!(process, Process::Server { .. } | Process::WebFunction) {
             let usage = service.metering().writer().clone();
-            tasks.spawn(async move { usage.write_usage_regularly().await });
+            let writes = async move { usage.write_usage_regularly().await };
+            tasks.spawn(Priority::Background.scope(writes));
         }
         Self::assemble(service, process, stop_deliveries, tasks)
     }

@@ -14,6 +14,7 @@ use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
 use crate::library::{CommandInput, Leat, ReadStream, closed, invalid};
+use crate::runtime::priority::Priority;
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{Error, Result, ServiceError};
 use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
@@ -79,11 +80,7 @@ impl Stream {
     pub async fn ensure(&self, config: StreamConfigLayer) -> Result<()> {
         let StreamRef { basin, name, .. } = &self.target;
         let service = self.leat.open_service()?;
-        service
-            .streams()
-            .ensure_config(basin, name, config)
-            .boxed()
-            .await?;
+        Priority::inherit(service.streams().ensure_config(basin, name, config).boxed()).await?;
         Ok(())
     }
 
@@ -156,7 +153,8 @@ impl Stream {
         let input =
             AppendInput::new(records, seq_num, self.fencing_token.clone()).map_err(invalid)?;
         let service = self.leat.open_service()?;
-        let appended = service.records().append(&self.target, input).boxed().await;
+        let appended =
+            Priority::inherit(service.records().append(&self.target, input).boxed()).await;
         self.leat.announce_appends().await;
         Ok(appended?)
     }
@@ -255,7 +253,8 @@ impl Stream {
         let append = service
             .events()
             .append_events(&self.target, events, condition);
-        Ok(append.boxed().await.map_err(Error::from)??)
+        let appended = Priority::inherit(append.boxed()).await;
+        Ok(appended.map_err(Error::from)??)
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would
@@ -416,10 +415,8 @@ impl Stream {
         let name = &self.target.name;
         loop {
             let erasures = self.leat.open_service()?.erasures();
-            let erased = erasures
-                .erase_records(&basin, name, &request)
-                .boxed()
-                .await?;
+            let erase = erasures.erase_records(&basin, name, &request).boxed();
+            let erased = Priority::inherit(erase).await?;
             if erased.is_complete || request.is_dry_run {
                 return Ok(erased);
             }

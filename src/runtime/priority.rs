@@ -35,7 +35,7 @@ impl Priority {
         PRIORITY.scope(Arc::new(Mutex::new(self)), work)
     }
 
-    /// Makes a future that will be spawned a part of the current operation.
+    /// Makes a future a part of the current operation, even if it is spawned. Outside any scope, it is a new operation.
     pub(crate) fn inherit<F: Future>(work: F) -> TaskLocalFuture<SharedPriority, F> {
         PRIORITY.scope(PRIORITY.try_with(Arc::clone).unwrap_or_default(), work)
     }

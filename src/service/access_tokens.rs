@@ -317,10 +317,10 @@ fn is_claimed(stored: &StoredToken, now_ms: u64) -> bool {
     claimed_at_ms.is_some_and(|at_ms| at_ms.abs_diff(now_ms) < CLAIM_MS)
 }
 
-/// Converts the error of a PUT or DELETE that may still take effect, unless the store has refused it.
+/// Converts the error of a PUT or DELETE that may still take effect, unless it was refused or never sent.
 fn write_error(error: store::Error) -> Error {
     match error {
-        store::Error::Indefinite { .. } => Error::Indefinite {
+        store::Error::Indefinite { .. } if !error.is_unsent() => Error::Indefinite {
             message: "it is unknown whether the access token was changed; list the tokens before trying again".to_owned(),
             source: Arc::new(error),
         },

@@ -49,7 +49,11 @@ pub(crate) async fn overwrite(
     bytes: Bytes,
     base: Option<&ETag>,
 ) -> Result<(), Error> {
-    match store::write_despite_throttling(store, key, bytes.clone(), base).await {
+    let written = match base {
+        Some(base) => store.replace(key, bytes.clone(), base).await,
+        None => store.create(key, bytes.clone()).await,
+    };
+    match written {
         Ok(_) => Ok(()),
         Err(error @ store::Error::Refused { .. }) => Err(Error::Store(error)),
         Err(error) => match store.get(key).await {

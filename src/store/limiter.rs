@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -18,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::STORE_THROTTLED;
-use crate::runtime::timeout::within;
+use crate::runtime::timeout::{until, within};
 use crate::store::pace::{Pace, Verdict};
 use crate::store::trouble::Trouble;
 use crate::types::time::{Deadline, monotonic};
@@ -70,35 +71,45 @@ impl Limiter {
     /// Waits until the current task may send a request.
     pub(super) async fn wait(&self) -> Result<(), Unsent> {
         let priority = Priority::of_task();
-        let mut outcome = self.wait_as(priority).await;
-        // Another request of the same operation may have had a turn meanwhile.
-        let is_late = || SEND_BY.try_with(Deadline::has_passed).unwrap_or(false);
-        if outcome.is_err() && Priority::of_task() != priority && !is_late() {
-            outcome = self.wait_as(Priority::Admitted).await;
+        if let Some(turn) = self.enqueue(priority) {
+            Trouble::Throttled.note();
+            let waited = self.wait_for(turn, priority).await;
+            let outcome = if waited.is_ok() { "delayed" } else { "unsent" };
+            counter!(STORE_THROTTLED, "outcome" => outcome).increment(1);
+            waited?;
         }
-        outcome.inspect_err(|_| counter!(STORE_THROTTLED, "outcome" => "unsent").increment(1))
+        Priority::admit_task();
+        Ok(())
     }
 
-    async fn wait_as(&self, priority: Priority) -> Result<(), Unsent> {
-        let Some(turn) = self.enqueue(priority) else {
-            return Ok(());
-        };
-        Trouble::Throttled.note();
-        let wait_max = match priority {
-            Priority::New => ADMISSION_WAIT_MAX,
-            Priority::Admitted | Priority::Background | Priority::Bulk => WAIT_MAX,
-        };
-        let time_left = SEND_BY.try_with(Deadline::remaining).unwrap_or(wait_max);
-        let wait_max = wait_max.min(time_left);
+    async fn wait_for(
+        &self,
+        turn: oneshot::Receiver<()>,
+        priority: Priority,
+    ) -> Result<(), Unsent> {
+        let wait_max = SEND_BY
+            .try_with(Deadline::remaining)
+            .unwrap_or(WAIT_MAX)
+            .min(WAIT_MAX);
+        let deadline = Deadline::after(wait_max);
         // Under overload, each turn comes at the end of the wait, so its task needs some more time to wake up. But it
         // must not send the request after a freeze.
         let wake_by = Deadline::after(wait_max * 3 / 2);
-        if within(wait_max, turn).await.is_none() || wake_by.has_passed() {
-            return Err(Unsent);
+        let first_wait = match priority {
+            Priority::New => wait_max.min(ADMISSION_WAIT_MAX),
+            Priority::Admitted | Priority::Background | Priority::Bulk => wait_max,
+        };
+        let mut has_turn = within(first_wait, turn).await.is_some();
+        // Another request of the same operation may have had a turn meanwhile.
+        if !has_turn && Priority::of_task() != priority {
+            let turn = OptionFuture::from(self.enqueue(Priority::Admitted));
+            has_turn = until(deadline, turn).await.is_some();
         }
-        counter!(STORE_THROTTLED, "outcome" => "delayed").increment(1);
-        Priority::admit_task();
-        Ok(())
+        if has_turn && !wake_by.has_passed() {
+            Ok(())
+        } else {
+            Err(Unsent)
+        }
     }
 
     /// Adds a request to its queue. Returns `None` if it may be sent at once.
@@ -210,8 +221,17 @@ mod tests {
         limiter.wait().await.unwrap();
         assert!(monotonic() - began < Duration::from_millis(50));
 
-        tokio::time::sleep(WAIT_MAX).await;
+        tokio::time::sleep(WAIT_MAX * 2).await;
         assert!(put_aside.await.is_err(), "its turn is too old");
+    }
+
+    /// A write of several steps wraps the error of a later step, because an earlier one has taken effect.
+    #[test]
+    fn an_error_that_wraps_an_unsent_request_is_not_unsent() {
+        use crate::store::{Error, Operation::Replace};
+        let unsent = Error::indefinite(Replace, "key", Unsent);
+        assert!(unsent.is_unsent());
+        assert!(!Error::indefinite(Replace, "key", unsent).is_unsent());
     }
 
     #[tokio::test(start_paused = true)]

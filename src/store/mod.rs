@@ -257,7 +257,8 @@ impl Error {
         }
     }
 
-    /// Whether the limiter has given the last attempt up. A conditional write has only one, so it has written nothing.
+    /// Whether the limiter has given the last attempt up. If a request is not retried, such as [`Store::create`], it
+    /// has written nothing.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self, Self::Indefinite { source, .. } if source.is::<limiter::Unsent>())
     }

@@ -178,7 +178,7 @@ impl Patience {
 /// Replaces the version `base` of an object, or creates it, and sends the same bytes again while the store throttles.
 ///
 /// This is for objects without commit ids. A conflict may be one with an earlier attempt, so the caller must then read
-/// the object.
+/// the object. An earlier attempt can also still arrive, so never use this for a catalog entry (I-20).
 pub(crate) async fn write_despite_throttling(
     store: &dyn Store,
     key: &str,

@@ -12,6 +12,8 @@ use futures::stream;
 use http::{HeaderName, HeaderValue, header};
 use tracing::{Instrument, Span};
 
+use crate::runtime::priority::Priority;
+
 /// Response extension that marks a streamed body.
 #[derive(Clone, Copy, Debug)]
 pub struct Streamed;
@@ -24,7 +26,10 @@ pub(crate) trait StreamedBody: Send + Sized + 'static {
     /// Responds with this body. What it logs belongs to the current request.
     fn respond(self, content_type: &'static str) -> Response {
         let parts = stream::unfold((self, Span::current()), |(mut body, span)| async move {
-            let part = body.next().instrument(span.clone()).await?;
+            let part = Priority::New
+                .scope(body.next())
+                .instrument(span.clone())
+                .await?;
             Some((Ok::<_, Infallible>(part), (body, span)))
         });
         // Proxies must neither buffer nor transform the body.

@@ -364,6 +364,10 @@ impl JournalWriter {
                 // Another process took this entry number. The log has read that entry, so the next round checks it for
                 // releases.
                 Ok(Outcome::Conflict(_)) => {}
+                // The entry has never left the process, so its number is still free.
+                Err(error) if error.is_unsent() => {
+                    return answer(waiting, JournalOutcome::Refused);
+                }
                 Err(error) => {
                     tracing::warn!(
                         error = describe(&error),

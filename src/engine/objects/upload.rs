@@ -53,11 +53,11 @@ pub(crate) fn start<T: Send + 'static>(
 /// Removes an uploaded object that no manifest names and none will. If that fails, the sweeper removes it.
 pub(crate) fn discard(shared: &Shared, key: String) {
     let store = shared.store.clone();
-    shared.tasks.spawn(async move {
+    shared.tasks.spawn(Priority::inherit(async move {
         if let Err(error) = store.delete(&key).await {
             tracing::debug!(%error, "removing an unused upload failed; the sweeper will repeat it");
         }
-    });
+    }));
 }
 
 /// State of a stream under which an upload began.

@@ -169,7 +169,9 @@ pub(crate) async fn run_handler(
 /// Tells the other servers to check all subscriptions.
 pub(crate) async fn hand_over_deliveries(subscriptions: Subscriptions) {
     let store = subscriptions.context.store();
-    if let Err(error) = store.put(HANDED_OVER, random_hex().into()).await {
+    // The process is about to end, so this request cannot wait behind others.
+    let put = Priority::Admitted.scope(store.put(HANDED_OVER, random_hex().into()));
+    if let Err(error) = put.await {
         tracing::warn!(
             error = describe(&error),
             "cannot hand over the subscriptions; they wait for an append or a sweep"
