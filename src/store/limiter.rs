@@ -7,11 +7,11 @@
 //! request that waits too long fails as [`Unsent`]. Otherwise each request of an overloaded process would be sent just
 //! before its deadline, and none would succeed. See `docs/design/throttling.md`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::future::OptionFuture;
+use futures::FutureExt;
 use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -19,13 +19,16 @@ use tokio::task::JoinHandle;
 
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::STORE_THROTTLED;
-use crate::runtime::timeout::{until, within};
+use crate::runtime::timeout::within;
 use crate::store::pace::{Pace, Verdict};
 use crate::store::trouble::Trouble;
+use crate::types::id::random_below;
 use crate::types::time::{Deadline, monotonic};
 
 /// Longest wait of a client's first request. It leaves half of the client's time for the rest of its operation.
 const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Random part of that wait. Under a regular load, the same clients would otherwise lose each time.
+const ADMISSION_JITTER_MS: u64 = 100;
 /// Longest wait of other requests. They are already signed, and their credentials may end in a minute.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -47,11 +50,17 @@ pub(super) struct Unsent;
 #[derive(Debug)]
 pub(super) struct Limiter(Arc<Mutex<State>>);
 
+/// Waiting requests by the end of their wait, and then by their arrival. In the order of arrival alone, a commit with
+/// little time left would never reach the front of a full queue.
+type Queue = BTreeMap<(Instant, u64), oneshot::Sender<()>>;
+
 #[derive(Debug)]
 struct State {
     pace: Pace,
-    /// The waiting requests, oldest first. No queue is empty.
-    queues: BTreeMap<Priority, VecDeque<oneshot::Sender<()>>>,
+    /// The queues that are not empty.
+    queues: BTreeMap<Priority, Queue>,
+    /// Number of requests that have joined a queue.
+    arrivals: u64,
     /// Number of turns that waiting requests have got.
     turns: u64,
     /// The task that hands out turns, while any request waits.
@@ -63,6 +72,7 @@ impl Limiter {
         Self(Arc::new(Mutex::new(State {
             pace: Pace::new(monotonic()),
             queues: BTreeMap::new(),
+            arrivals: 0,
             turns: 0,
             dispatcher: None,
         })))
@@ -70,10 +80,9 @@ impl Limiter {
 
     /// Waits until the current task may send a request.
     pub(super) async fn wait(&self) -> Result<(), Unsent> {
-        let priority = Priority::of_task();
-        if let Some(turn) = self.enqueue(priority) {
+        if !self.0.lock().try_send_at_once() {
             Trouble::Throttled.note();
-            let waited = self.wait_for(turn, priority).await;
+            let waited = self.wait_in_queue().await;
             let outcome = if waited.is_ok() { "delayed" } else { "unsent" };
             counter!(STORE_THROTTLED, "outcome" => outcome).increment(1);
             waited?;
@@ -82,46 +91,39 @@ impl Limiter {
         Ok(())
     }
 
-    async fn wait_for(
-        &self,
-        turn: oneshot::Receiver<()>,
-        priority: Priority,
-    ) -> Result<(), Unsent> {
-        let wait_max = SEND_BY
-            .try_with(Deadline::remaining)
-            .unwrap_or(WAIT_MAX)
-            .min(WAIT_MAX);
-        let deadline = Deadline::after(wait_max);
+    async fn wait_in_queue(&self) -> Result<(), Unsent> {
+        let time_left = SEND_BY.try_with(Deadline::remaining).unwrap_or(WAIT_MAX);
+        let wait_max = time_left.min(WAIT_MAX);
         // Under overload, each turn comes at the end of the wait, so its task needs some more time to wake up. But it
         // must not send the request after a freeze.
         let wake_by = Deadline::after(wait_max * 3 / 2);
-        let first_wait = match priority {
-            Priority::New => wait_max.min(ADMISSION_WAIT_MAX),
-            Priority::Admitted | Priority::Background | Priority::Bulk => wait_max,
-        };
-        let mut has_turn = within(first_wait, turn).await.is_some();
+        let priority = Priority::of_task();
+        let mut first_wait = wait_max;
+        if priority == Priority::New {
+            let jitter = Duration::from_millis(random_below(ADMISSION_JITTER_MS));
+            first_wait = wait_max.min(ADMISSION_WAIT_MAX - jitter);
+        }
+        let mut turn = self.enqueue(priority, first_wait).await;
         // Another request of the same operation may have had a turn meanwhile.
-        if !has_turn && Priority::of_task() != priority {
-            let turn = OptionFuture::from(self.enqueue(Priority::Admitted));
-            has_turn = until(deadline, turn).await.is_some();
+        if turn.is_none() && Priority::of_task() != priority {
+            turn = self
+                .enqueue(Priority::Admitted, wait_max - first_wait)
+                .await;
         }
-        if has_turn && !wake_by.has_passed() {
-            Ok(())
-        } else {
-            Err(Unsent)
-        }
+        turn.filter(|()| !wake_by.has_passed()).ok_or(Unsent)
     }
 
-    /// Adds a request to its queue. Returns `None` if it may be sent at once.
-    fn enqueue(&self, priority: Priority) -> Option<oneshot::Receiver<()>> {
-        let mut state = self.0.lock();
-        let now = monotonic();
-        if state.queues.is_empty() && state.pace.delay(now).is_zero() {
-            state.pace.count_request(now);
-            return None;
-        }
+    /// Adds a request to its queue. The future yields `None` if its turn does not come in time.
+    fn enqueue(&self, priority: Priority, wait_max: Duration) -> impl Future<Output = Option<()>> {
         let (sender, turn) = oneshot::channel();
-        state.queues.entry(priority).or_default().push_back(sender);
+        let mut state = self.0.lock();
+        state.arrivals += 1;
+        let place = (monotonic() + wait_max, state.arrivals);
+        state
+            .queues
+            .entry(priority)
+            .or_default()
+            .insert(place, sender);
         // A dispatcher also ends with its runtime, which the store can outlive.
         if state
             .dispatcher
@@ -130,7 +132,7 @@ impl Limiter {
         {
             state.dispatcher = Some(tokio::spawn(dispatch(self.0.clone())));
         }
-        Some(turn)
+        within(wait_max, turn.map(drop))
     }
 
     /// Adjusts the rate to the response that the current task has got.
@@ -154,6 +156,16 @@ async fn dispatch(state: Arc<Mutex<State>>) {
 }
 
 impl State {
+    /// Counts a request as sent, unless it must wait.
+    fn try_send_at_once(&mut self) -> bool {
+        let now = monotonic();
+        let is_free = self.queues.is_empty() && self.pace.delay(now).is_zero();
+        if is_free {
+            self.pace.count_request(now);
+        }
+        is_free
+    }
+
     /// Wakes the requests that may be sent now. Returns the time until the next turn, or `None` if no request is left.
     fn give_due_turns(&mut self) -> Option<Duration> {
         let now = monotonic();
@@ -171,14 +183,14 @@ impl State {
         Some(self.pace.delay(now))
     }
 
-    /// Takes the oldest request of the priority for which this turn is reserved, or else of the highest one.
+    /// Takes the first request of the priority for which this turn is reserved, or else of the highest one.
     fn take_next(&mut self) -> Option<oneshot::Sender<()>> {
         let highest = *self.queues.keys().next()?;
         let reserved =
             reserved_for(self.turns).filter(|priority| self.queues.contains_key(priority));
         let priority = reserved.unwrap_or(highest);
         let queue = self.queues.get_mut(&priority)?;
-        let request = queue.pop_front();
+        let request = queue.pop_first().map(|(_, request)| request);
         if queue.is_empty() {
             self.queues.remove(&priority);
         }
@@ -208,7 +220,7 @@ mod tests {
         for _ in 0..100 {
             limiter.count_response(Verdict::Refused);
         }
-        while limiter.enqueue(Priority::New).is_none() {}
+        while limiter.0.lock().try_send_at_once() {}
         limiter
     }
 
@@ -232,6 +244,16 @@ mod tests {
         let unsent = Error::indefinite(Replace, "key", Unsent);
         assert!(unsent.is_unsent());
         assert!(!Error::indefinite(Replace, "key", unsent).is_unsent());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_with_little_time_left_passes_the_others() {
+        let limiter = throttled();
+        let others = join_all((0..25).map(|_| limiter.wait()));
+        let hurried = send_by(Deadline::after(Duration::from_millis(200)), limiter.wait());
+        let began = monotonic();
+        let (_, waited) = futures::join!(others, hurried.map(|_| monotonic() - began));
+        assert!(waited < Duration::from_millis(50));
     }
 
     #[tokio::test(start_paused = true)]
