@@ -3,7 +3,7 @@
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 
 use crate::feeds::assert_busy_feed;
-use crate::fixture::{BASIN, EVENTS_BASIN, Recorded, TIMERS_BASIN, WALLETS_BASIN};
+use crate::fixture::{BASIN, EVENTS_BASIN, HANDLERS_BASIN, Recorded, TIMERS_BASIN, WALLETS_BASIN};
 use crate::support::client::records;
 use crate::upgrade::{DAY_MS, Upgraded, assert_contains, in_memory, later_releases};
 
@@ -37,7 +37,8 @@ pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
     };
     let count = 3 + count_of(EVENTS_BASIN);
     // These basins have a subscription, but no feed.
-    let mut without_feed = count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN);
+    let mut without_feed =
+        count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN) + count_of(HANDLERS_BASIN);
     // The stream of the subscription with a warning.
     let mut answers = store.fixture.answers.iter();
     without_feed += u64::from(answers.any(|answer| answer.path.contains("/streams/reminders")));

@@ -40,6 +40,10 @@ pub(crate) const RENEWALS: &str = "/v1/basins/timers-basin/subscriptions/renewal
 /// A subscription that has sent a timer early.
 pub(crate) const HASTY: &str = "/v1/basins/timers-basin/subscriptions/hasty";
 pub(crate) const ADDRESS: &str = "ann@example.com";
+/// Basin with the subscription [`WELCOMES`].
+pub(crate) const HANDLERS_BASIN: &str = "handlers-basin";
+/// A subscription for a handler in the process. The second of two events waits for that handler.
+pub(crate) const WELCOMES: &str = "/v1/basins/handlers-basin/subscriptions/welcomes";
 /// Subscription that wakes a worker for the bucket `chats`.
 pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";
 /// Each is also the name of a basin that uses it.

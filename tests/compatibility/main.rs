@@ -24,6 +24,7 @@ mod events;
 mod feeds;
 mod fixture;
 mod folder;
+mod handlers;
 mod library;
 mod library_67c712e;
 mod record;

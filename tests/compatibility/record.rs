@@ -8,7 +8,7 @@ use leat::store::{self, S3Options, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{ADDRESS, HASTY, RENEWALS, TIMERS_BASIN};
+use crate::fixture::{ADDRESS, HANDLERS_BASIN, HASTY, RENEWALS, TIMERS_BASIN, WELCOMES};
 use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
@@ -35,6 +35,8 @@ const WITHOUT_LASTING_STATES: [&str; 4] = [WITHOUT_EVENTS, "b62a749", "ac5da25",
 const LAST_WITHOUT_TIMERS: &str = "37e94525";
 /// The later releases with lasting states whose subscriptions have no warnings.
 const WITHOUT_WARNINGS: [&str; 2] = [LAST_WITHOUT_TIMERS, "d4960d93"];
+/// The later releases with lasting states that have no handlers in the process.
+const WITHOUT_HANDLERS: [&str; 3] = [LAST_WITHOUT_TIMERS, "d4960d93", "ae76cd5e"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -142,6 +144,9 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
             }
             if !WITHOUT_WARNINGS.contains(&release) {
                 recorder.cause_warning().await;
+            }
+            if !WITHOUT_HANDLERS.contains(&release) {
+                recorder.subscribe_handler().await;
             }
         }
         recorder.write_feeds().await;
@@ -596,6 +601,20 @@ impl Recorder {
             send(call("GET", HASTY)).await.contains("is a timer")
         })
         .await;
+    }
+
+    /// Subscribes a handler in the process between two events. The server has no such handler, so the second event waits.
+    async fn subscribe_handler(&self) {
+        self.create_basin(HANDLERS_BASIN, None).await;
+        let call = |method, path| in_basin(self.client.root(method, path), HANDLERS_BASIN);
+        let join = |member: u64| {
+            let body = json!({"events": [{"type": "joined", "data": {"member": member}}]});
+            send(call("POST", "/v1/streams/club/events").json(&body))
+        };
+        join(1).await;
+        let settings = json!({"url": "leat:handler", "stream": "club", "format": "events"});
+        send(call("PUT", WELCOMES).json(&settings)).await;
+        join(2).await;
     }
 
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.

@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 16] = [
+const RELEASES: [&str; 18] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -38,6 +38,8 @@ const RELEASES: [&str; 16] = [
     "d4960d93-folder",
     "ae76cd5e",
     "ae76cd5e-folder",
+    "a63531e8",
+    "a63531e8-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -79,6 +81,11 @@ pub(crate) fn releases_with_left_answers() -> &'static [&'static str] {
 /// The fixtures that also have a subscription with a warning.
 pub(crate) fn releases_with_warnings() -> &'static [&'static str] {
     &RELEASES[14..]
+}
+
+/// The fixtures that also have a subscription for a handler in the process.
+pub(crate) fn releases_with_handlers() -> &'static [&'static str] {
+    &RELEASES[16..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
