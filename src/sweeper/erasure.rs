@@ -22,6 +22,7 @@ use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::states::{Goal, ListedStates, StateTests};
 use crate::sweeper::{Error, Result, due_stream::ATTEMPTS_MAX, report::Report, turns::Turns};
+use crate::types::limits::REQUEST_DELAY_MS_MAX;
 use crate::types::{error::ErrorWithCause, time::Deadline};
 
 /// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
@@ -29,7 +30,7 @@ const WORK_TIME_MAX: Duration = Duration::from_secs(20);
 /// Interval at which a cleanup polls whether the objects that it waits for are gone.
 const RETRY_MS: u64 = 60 * 60 * 1_000;
 /// Longer than a request can be late, and than the entries of a journal stay after its end.
-const LATE_MS_MAX: u64 = 26 * 60 * 60 * 1_000;
+const LATE_MS_MAX: u64 = REQUEST_DELAY_MS_MAX + 60 * 60 * 1_000;
 
 /// How far a visit has got with removing objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

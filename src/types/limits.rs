@@ -134,6 +134,9 @@ pub const CHUNK_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Age at which an uploaded chunk may no longer be committed, because the sweeper may have deleted it as an orphan.
 pub const UPLOAD_AGE_MS_MAX: u64 = 60 * 60 * 1_000;
+/// Time within which a request is assumed to reach the store, if it ever does. A timeout cannot recall a request, so every
+/// cleanup that must come after late writes waits at least this long. See `docs/design/failures.md`.
+pub(crate) const REQUEST_DELAY_MS_MAX: u64 = 25 * 60 * 60 * 1_000;
 
 /// Size of the appends that wait for a commit, per stream and process.
 pub const WRITER_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -44,12 +44,13 @@ use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::types::id::{Incarnation, ObjectId};
+use crate::types::limits::REQUEST_DELAY_MS_MAX;
 use crate::types::record::{AppendAck, AppendInput, ReadLimits, ReadRequest};
 use crate::types::time::Deadline;
 use crate::{storage, store};
 
 /// Time between the end of an incarnation and the final visit to it, which removes uploads that arrived late.
-const FINAL_VISIT_AFTER_MS: u64 = 25 * 60 * 60 * 1_000;
+const FINAL_VISIT_AFTER_MS: u64 = REQUEST_DELAY_MS_MAX;
 
 /// Handle of a stream, which need not exist.
 #[derive(Debug)]

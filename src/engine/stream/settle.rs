@@ -22,12 +22,13 @@ use crate::storage::journal_survey;
 use crate::storage::key;
 use crate::store::{ETag, Listed, Store, list_all};
 use crate::types::id::{Incarnation, StreamHash};
+use crate::types::limits::REQUEST_DELAY_MS_MAX;
 use crate::types::time::Deadline;
 
 /// Time without a new entry after which the sweeper ends a journal, because its owner has probably stopped.
 const IDLE_MS_MAX: u64 = 60 * 60 * 1_000;
 /// Time for which the entries stay after the end. A PUT that arrives even later leaves an entry that does not count.
-const KEPT_MS: u64 = 25 * 60 * 60 * 1_000;
+const KEPT_MS: u64 = REQUEST_DELAY_MS_MAX;
 /// Streams that are changed, or entries that are removed, at the same time.
 const CHANGES_AT_ONCE: usize = 16;
 

@@ -16,11 +16,11 @@ use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
 use crate::storage::{self, key};
 use crate::store::{ListQuery, Listed, list_all};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
+use crate::types::limits::REQUEST_DELAY_MS_MAX;
 
 pub(super) const PAGE_KEYS: usize = 1_000;
-/// Age at which the sweeper removes a marker of [`Markers::mark_feed`]. Leat assumes throughout that a delayed request
-/// reaches the store within 25 hours, so until then the announced commit may still arrive.
-const GRACE_MS: u64 = 25 * 60 * 60 * 1_000;
+/// Age at which the sweeper removes a marker of [`Markers::mark_feed`]. Until then, the announced commit may still arrive.
+const GRACE_MS: u64 = REQUEST_DELAY_MS_MAX;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Markers<'a> {

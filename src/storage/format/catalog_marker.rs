@@ -11,11 +11,12 @@
 
 use crate::storage::key::{self, DUE_CATALOGS, DUE_SLOT_MS};
 use crate::types::id::Incarnation;
+use crate::types::limits::REQUEST_DELAY_MS_MAX;
 
 /// Time that one marker stands for. Each check lists the whole catalog of its basin.
 const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Time after which no request of a creation is expected any more.
-pub(crate) const CREATION_MS_MAX: u64 = 25 * 60 * 60 * 1_000;
+pub(crate) const CREATION_MS_MAX: u64 = REQUEST_DELAY_MS_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CatalogMarker {

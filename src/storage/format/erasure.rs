@@ -27,12 +27,13 @@ use crate::storage::key::{self, StreamKind};
 use crate::types::erasure::Erased;
 use crate::types::event::History;
 use crate::types::id::Incarnation;
+use crate::types::limits::REQUEST_DELAY_MS_MAX;
 use crate::types::name::{BasinName, BucketName, ContainerName};
 use crate::types::query::Query;
 
 const KIND: u8 = b'r';
-/// Time from the last commit of an erasure until its cleanup. Late requests and entries of journals are gone after 25 hours.
-pub(crate) const CLEANUP_AFTER_MS: u64 = 26 * 60 * 60 * 1_000;
+/// Time from the last commit of an erasure until its cleanup. Late requests and entries of journals are gone an hour earlier.
+pub(crate) const CLEANUP_AFTER_MS: u64 = REQUEST_DELAY_MS_MAX + 60 * 60 * 1_000;
 
 /// The steps of an erasure. The cleanup repeats the first three, and then goes on with `Chunks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
