@@ -436,6 +436,12 @@ pub(crate) fn due_search(at_ms: u64, hash: &StreamHash, incarnation: Incarnation
     format!("{DUE}{slot:010}/search-{hash}-{incarnation}-{nonce}")
 }
 
+/// Like [`due_search`], but all writers get the same key for a slot, so that their requests lead to one search.
+pub(crate) fn due_shared_search(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {
+    let slot = at_ms / DUE_SLOT_MS;
+    format!("{DUE}{slot:010}/search-{hash}-{incarnation}-000000000000")
+}
+
 /// Whether a due marker asks for a search for orphans.
 pub(crate) fn is_due_search(key: &str) -> bool {
     key.contains("/search-")

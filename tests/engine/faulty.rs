@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     Conflict,
     /// A proxy sends the request twice and returns the second response, which is a conflict with the first.
     SentTwice,
+    /// Like `SentTwice`, and later GETs of that key wait for [`Faulty::release`].
+    SentTwiceBeforeHeldGet,
     /// The response is lost at once, and the request is executed after this time.
     ApplyLate(Duration),
     /// The request is executed after this time.
@@ -226,8 +228,11 @@ impl Faulty {
                 operation,
                 key: key.to_owned(),
             }),
-            Some(Fault::SentTwice) => {
+            Some(fault @ (Fault::SentTwice | Fault::SentTwiceBeforeHeldGet)) => {
                 request.await?;
+                if fault == Fault::SentTwiceBeforeHeldGet {
+                    self.hold(Operation::Get, key);
+                }
                 Err(Error::Conflict {
                     operation,
                     key: key.to_owned(),

@@ -29,6 +29,7 @@ mod creation;
 mod damage;
 mod deadlines;
 mod deletion;
+mod doubled_puts;
 mod durable;
 mod encryption;
 mod erasure;

@@ -4,8 +4,8 @@
 //! answers the callers. To save a GET it usually starts from the cached version, which may be outdated. A successful commit
 //! proves that it was current. If it rejects all batches there is no commit, so the stream is loaded before they fail (I-7).
 //!
-//! After a lost race nobody is answered, and the uploads that still fit are kept for the next attempt. After an error they
-//! are left to the sweeper, because a commit that names them may still take effect. See `docs/design/commits.md`.
+//! After a lost race nobody is answered, and the uploads that still fit are kept for the next attempt. After an error or an
+//! unconfirmed [`Conflict`] they are left to the sweeper, because the manifest may name them. See `docs/design/commits.md`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,9 +23,12 @@ use crate::engine::deadline::{in_time, unless_late};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::query::Indexer;
-use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Start, Versions};
+use crate::engine::versions::{
+    Attempt, Change, CommitOutcome, ManifestVersion, Purpose, Start, Versions,
+};
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::frequent::{BATCHES_OF_COMMITS, RECORDS_OF_COMMITS};
+use crate::storage::cas::conflict::Conflict;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
@@ -118,10 +121,10 @@ impl Committer<'_> {
         self.memory.has_failed = attempt.is_err();
         let is_guess = !is_current && route.start() == Start::Known;
         if is_guess && let Ok(attempt) = &attempt {
-            self.note_stale(*attempt == Attempt::Conflict);
+            self.note_stale(*attempt != CommitOutcome::Committed);
         }
         match attempt {
-            Ok(Attempt::Committed) => {
+            Ok(CommitOutcome::Committed) => {
                 let records = next.log.next_seq_num - base.doc.log.next_seq_num;
                 count_commit(shared, &next, admission.accepted().count(), records);
                 self.memory.committed(&base.doc, &next);
@@ -135,8 +138,14 @@ impl Committer<'_> {
                 group.answer(outcomes(&admission, Some(&next)));
                 versions.recycle(base);
             }
-            Ok(Attempt::Conflict) => {
-                self.memory.roller.keep_applied(shared, &base.doc);
+            Ok(CommitOutcome::Conflict(conflict)) => {
+                match conflict {
+                    Conflict::Confirmed => self.memory.roller.keep_applied(shared, &base.doc),
+                    Conflict::Unconfirmed => {
+                        self.memory.roller.unknown(shared, &base.doc);
+                        group.chunk.discard(shared, Some(&next));
+                    }
+                }
                 let contention = &mut self.memory.contention;
                 // A version from before a pause may have been replaced long ago, which shows no competition.
                 if !is_guess || contention.follows_at_once(versions.latency().estimate()) {
@@ -153,7 +162,7 @@ impl Committer<'_> {
                 group.chunk.forget();
             }
         }
-        Ok(attempt?)
+        Ok(attempt?.attempt())
     }
 
     /// The version to replace: the known one if that is worth a try, or else the current one.

@@ -18,7 +18,8 @@ use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
-use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions};
+use crate::engine::versions::{Change, CommitOutcome, ManifestVersion, Purpose, Versions};
+use crate::storage::cas::conflict::Conflict;
 use crate::storage::format::durable_state::Stage;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
@@ -160,13 +161,17 @@ impl ChunkCopier<'_> {
                 deadline,
             };
             match lock.commit(change).await? {
-                Attempt::Committed => return Ok(CopyOutcome::Committed),
-                Attempt::Conflict if deadline.has_passed() => {
+                CommitOutcome::Committed => return Ok(CopyOutcome::Committed),
+                // Another attempt could add the copies twice.
+                CommitOutcome::Conflict(Conflict::Unconfirmed) => {
+                    return Err(Conflict::indefinite(key::manifest(&base.doc.hash)).into());
+                }
+                CommitOutcome::Conflict(Conflict::Confirmed) if deadline.has_passed() => {
                     return Err(Error::Overloaded(
                         "other writers came first until the deadline",
                     ));
                 }
-                Attempt::Conflict => {
+                CommitOutcome::Conflict(Conflict::Confirmed) => {
                     roller.keep_applied(&self.target.shared, &base.doc);
                     let Some(newer) = self.target.known() else {
                         return Ok(CopyOutcome::Ended);

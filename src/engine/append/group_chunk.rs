@@ -88,8 +88,8 @@ impl GroupChunk {
         self.0 = Some(finish(uploading).boxed().shared());
     }
 
-    /// Removes the uploaded chunk, unless the manifest that was just committed names it. No commit that names it may be under
-    /// way.
+    /// Gives up the uploaded chunk. Removes it unless it is named by the manifest that was, or may have been, just committed.
+    /// No commit that names it may be under way.
     pub(super) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
         let Some(chunk) = self.0.take() else { return };
         let newest = committed

@@ -9,6 +9,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{UploadContext, put_chunk};
 use crate::engine::versions::{Purpose, Start, Updated, Versions};
 use crate::runtime::freeze::Stopwatch;
+use crate::storage::cas::conflict::Attempts;
 use crate::storage::format::chunk::ChunkWriter;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
@@ -33,13 +34,17 @@ pub(crate) async fn commit_side_object(
         let context = UploadContext::new(&base.doc, clock.now_ms());
         let object = put_side_object(versions, context, bytes).await?;
         let mut is_invalid = false;
+        let mut attempts = Attempts::default();
         let updated = versions.update(Purpose::Other, Start::Current, |manifest| {
-            is_invalid = !context.permits(manifest, clock.now_ms());
+            // If an attempt has succeeded unnoticed, a later version may have replaced and removed the object.
+            is_invalid = !context.permits(manifest, clock.now_ms())
+                || attempts.may_have_committed(&manifest.header);
             if is_invalid {
                 return None;
             }
             let mut next = change(manifest, object)?;
             next.classes_used |= context.class.bit();
+            attempts.note_base(&manifest.header);
             Some(next)
         });
         let updated = updated.await?;

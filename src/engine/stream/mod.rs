@@ -155,7 +155,8 @@ impl Stream {
             next: &mut next.clone().into(),
             deadline,
         };
-        self.versions.lock(deadline).await?.commit(change).await
+        let outcome = self.versions.lock(deadline).await?.commit(change).await?;
+        Ok(outcome.attempt())
     }
 
     /// Adds a batch to the manifest that will create the stream, if it fits and is accepted. The acknowledgement is valid once

@@ -17,7 +17,8 @@ use crate::engine::append::Roller;
 use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, load_page, put_page};
 use crate::engine::stream::Stream;
-use crate::engine::versions::Updated;
+use crate::engine::versions::{Updated, due};
+use crate::storage::cas::conflict::Attempts;
 use crate::storage::erasure_list::{Cause, ErasedRanges};
 use crate::storage::format::index::{Page, Ref};
 use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
@@ -129,6 +130,7 @@ impl<'a> Rewrite<'a> {
     pub(super) async fn try_replace(mut self, chunks: &[Replacement]) -> Result<bool> {
         let erased = chunks.iter().flat_map(|chunk| chunk.erased.as_slice());
         self.cause = Cause::Erasure(erased.copied().collect());
+        let mut attempts = Attempts::default();
         for _ in 0..ATTEMPTS_MAX {
             let newest = self.stream.known_live()?;
             if !self
@@ -156,13 +158,23 @@ impl<'a> Rewrite<'a> {
                 let replaced_refs = replace_objects(&mut next, &top);
                 (replaced_refs == top.len()).then_some(next)
             };
+            attempts.note_base(&newest.doc.header);
             if self.commit(swap).await?.is_some() {
                 self.remove(replaced).await;
                 return Ok(true);
             }
         }
-        self.remove(chunks.iter().map(|chunk| chunk.new).collect())
-            .await;
+        let known = self.stream.known();
+        if known.is_none_or(|known| attempts.may_have_committed(&known.doc.header)) {
+            due::leave_to_search(
+                self.stream.shared(),
+                &self.stream.identity,
+                self.context.incarnation,
+            );
+        } else {
+            self.remove(chunks.iter().map(|chunk| chunk.new).collect())
+                .await;
+        }
         Ok(false)
     }
 

@@ -1,11 +1,12 @@
 //! The input and the outcomes of a commit to a stream.
 //!
-//! A [`Change`] pairs the next version with the base from which it was derived. After a conflict, nothing was written,
-//! and the caller must derive the change again from the newer version. The [`Purpose`] decides whether the stream must
+//! A [`Change`] pairs the next version with the base from which it was derived. After a [`Conflict`],
+//! the caller must derive the change again from the newer version. The [`Purpose`] decides whether the stream must
 //! first be released from another server's journal, so a change to the records must never pass as maintenance.
 
 use std::sync::Arc;
 
+use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::Versioned;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
@@ -21,6 +22,22 @@ pub enum Attempt {
     Committed,
     /// Another writer came first, and nothing was written. The known version now includes that writer's commit.
     Conflict,
+}
+
+/// Like [`Attempt`], for callers that remove or reuse their uploads after a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CommitOutcome {
+    Committed,
+    Conflict(Conflict),
+}
+
+impl CommitOutcome {
+    pub(crate) fn attempt(self) -> Attempt {
+        match self {
+            Self::Committed => Attempt::Committed,
+            Self::Conflict(_) => Attempt::Conflict,
+        }
+    }
 }
 
 /// Outcome of an update.

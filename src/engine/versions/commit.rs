@@ -7,6 +7,7 @@
 //! The lock only keeps the tasks of one process from racing each other. Between processes the conditional PUT decides, and
 //! the loser knows the current version when it returns. See `docs/design/commits.md`.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use metrics::counter;
@@ -19,10 +20,11 @@ use crate::engine::objects::upload::discard;
 use crate::engine::places;
 use crate::engine::versions::attachment::{Base, Destination, keeps_journal};
 use crate::engine::versions::commit_times::CommitTimes;
-use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions, due};
+use crate::engine::versions::{Change, CommitOutcome, ManifestVersion, Purpose, Versions, due};
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::{COMMITS, frequent};
 use crate::storage::cas::commit::{Commit, Outcome};
+use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::Versioned;
 use crate::storage::format::{draft::Draft, manifest::Manifest};
 use crate::types::time::Deadline;
@@ -35,7 +37,7 @@ pub(crate) struct CommitLock<'a> {
 
 /// What the store says about a commit.
 struct WriteOutcome {
-    attempt: Attempt,
+    attempt: CommitOutcome,
     /// The stream's version after the attempt, whoever has won. It is `None` if that version must be loaded first.
     current: Option<Arc<ManifestVersion>>,
 }
@@ -50,7 +52,7 @@ impl<'a> CommitLock<'a> {
 
     /// Tries once to commit a version. Every change of a stream goes through here. An error that is not indefinite means that
     /// nothing was written.
-    pub(crate) async fn commit(&self, change: Change<'_>) -> StorageResult<Attempt> {
+    pub(crate) async fn commit(&self, change: Change<'_>) -> StorageResult<CommitOutcome> {
         let Change {
             purpose,
             base,
@@ -66,7 +68,7 @@ impl<'a> CommitLock<'a> {
         } = self.versions;
         let number = |version: &ManifestVersion| version.doc.header.version;
         if versions.known().as_deref().map(number) > base.map(number) {
-            return Ok(Attempt::Conflict);
+            return Ok(CommitOutcome::Conflict(Conflict::Confirmed));
         }
 
         // Before: the place, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24) of the next version.
@@ -99,7 +101,7 @@ impl<'a> CommitLock<'a> {
         let WriteOutcome { attempt, current } = written.inspect_err(|_| newest.doubt())?;
 
         // After: usage, objects that nothing names any more, and the known version.
-        if attempt == Attempt::Committed {
+        if attempt == CommitOutcome::Committed {
             let committed = current.as_ref().map_or(&**next, |current| &current.doc);
             match destination {
                 Destination::Journal(..) => shared.meter.count_newest_commit(committed),
@@ -110,17 +112,24 @@ impl<'a> CommitLock<'a> {
                 .await;
         }
         if let Some(base) = live {
-            let unnamed = if attempt == Attempt::Committed {
-                base
-            } else {
-                &**next
-            };
-            if has_advanced && unnamed.has_marker() {
-                discard(shared, unnamed.due.clone());
-            }
-            if attempt == Attempt::Committed {
-                places::discard_replaced(shared, base, next);
-                versions.copies.committed(shared, base, next);
+            match attempt {
+                CommitOutcome::Committed => {
+                    if has_advanced && base.has_marker() {
+                        discard(shared, base.due.clone());
+                    }
+                    places::discard_replaced(shared, base, next);
+                    versions.copies.committed(shared, base, next);
+                }
+                CommitOutcome::Conflict(Conflict::Confirmed) if has_advanced => {
+                    discard(shared, next.due.clone());
+                }
+                // The sweeper writes a search marker of its own before it uploads.
+                CommitOutcome::Conflict(Conflict::Unconfirmed)
+                    if purpose != Purpose::Maintenance && names_uploads(base, next) =>
+                {
+                    due::leave_to_search(shared, identity, base.header.incarnation);
+                }
+                CommitOutcome::Conflict(_) => {}
             }
         }
         if current.is_some_and(|current| newest.offer(current)) {
@@ -128,14 +137,22 @@ impl<'a> CommitLock<'a> {
             // since.
             newest.freshness.answer(sent);
             newest.set_age(age);
-            if attempt == Attempt::Committed {
+            if attempt == CommitOutcome::Committed {
                 journal.committed(destination);
             }
             return Ok(attempt);
         }
         newest.doubt();
         match Box::pin(versions.in_time(deadline, versions.load())).await {
-            Err(error) if attempt == Attempt::Conflict => return Err(error),
+            // The known version is still the base, by which the sweeper would take its uploads for unused.
+            Err(error)
+                if attempt == CommitOutcome::Conflict(Conflict::Unconfirmed)
+                    && purpose == Purpose::Maintenance =>
+            {
+                tracing::debug!(%error, "loading the version after a conflict failed");
+                return Err(Conflict::indefinite(versions.key()));
+            }
+            Err(error) if attempt != CommitOutcome::Committed => return Err(error),
             Err(error) => tracing::debug!(%error, "loading the version after a commit failed"),
             Ok(()) => {}
         }
@@ -161,7 +178,7 @@ impl<'a> CommitLock<'a> {
                 .unless_moved(Some(base), journal.release(&base.doc, deadline));
             if versions.in_time(deadline, released).await? != Some(Base::Complete) {
                 return Ok(WriteOutcome {
-                    attempt: Attempt::Conflict,
+                    attempt: CommitOutcome::Conflict(Conflict::Confirmed),
                     current: None,
                 });
             }
@@ -170,9 +187,9 @@ impl<'a> CommitLock<'a> {
                     .append((own, addition.clone()), base, next, deadline)
                     .await?;
                 let attempt = if current.is_some() {
-                    Attempt::Committed
+                    CommitOutcome::Committed
                 } else {
-                    Attempt::Conflict
+                    CommitOutcome::Conflict(Conflict::Confirmed)
                 };
                 return Ok(WriteOutcome { attempt, current });
             }
@@ -228,18 +245,20 @@ impl<'a> CommitLock<'a> {
                     _ => None,
                 };
                 WriteOutcome {
-                    attempt: Attempt::Committed,
+                    attempt: CommitOutcome::Committed,
                     current,
                 }
             }
             Outcome::Conflict(found) => {
+                let base = base.map(|base| &base.doc);
                 if let Some(base) = base {
-                    newest.forget_if_lost(&base.doc, Some(&found.doc));
+                    newest.forget_if_lost(base, Some(&found.doc));
                 }
+                let conflict = Conflict::check(identity, base, next, &found.doc)?;
                 let current = Some(Arc::new(versions.accept(found)))
                     .filter(|found| found.doc.journal.is_none());
                 WriteOutcome {
-                    attempt: Attempt::Conflict,
+                    attempt: CommitOutcome::Conflict(conflict),
                     current,
                 }
             }
@@ -247,14 +266,23 @@ impl<'a> CommitLock<'a> {
     }
 }
 
+/// Whether `next` names a chunk, an index page or a side object that `base` does not.
+fn names_uploads(base: &Manifest, next: &Manifest) -> bool {
+    let ids = |version: &Manifest| -> HashSet<_> {
+        let objects = version.refs().copied().chain(version.side_objects());
+        objects.map(|object| object.id).collect()
+    };
+    !ids(next).is_subset(&ids(base))
+}
+
 /// Counts the outcome of a commit.
 fn count(destination: &Destination, written: &StorageResult<WriteOutcome>) {
     let outcome = match written.as_ref().map(|written| written.attempt) {
-        Ok(Attempt::Committed) if matches!(destination, Destination::Journal(..)) => {
+        Ok(CommitOutcome::Committed) if matches!(destination, Destination::Journal(..)) => {
             return frequent::JOURNALED_COMMITS.with(|counter| counter.increment(1));
         }
-        Ok(Attempt::Committed) => "committed",
-        Ok(Attempt::Conflict) => "conflict",
+        Ok(CommitOutcome::Committed) => "committed",
+        Ok(CommitOutcome::Conflict(_)) => "conflict",
         Err(error) if error.is_indefinite() => "indefinite",
         Err(_) => "failed",
     };

@@ -12,6 +12,7 @@ use crate::storage::format::{
 };
 use crate::storage::{Error, key};
 use crate::store;
+use crate::types::{error::describe, id::Incarnation};
 
 /// A planned visit that is too late by less than this stays as it is.
 const TOLERANCE_MS: u64 = 60 * 60 * 1_000;
@@ -20,6 +21,10 @@ const FIRST_UPLOAD_VISIT_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Time after which a marker that is due may not be named any more. The sweeper removes markers that nothing names, and
 /// looks for late commits only once, a day later.
 const OVERDUE_MS_MAX: u64 = 2 * 60 * 60 * 1_000;
+/// Time until the search for uploads that a writer has left. It exceeds the sweeper's grace period for orphans.
+const SEARCH_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
+/// Shortest time between two such searches of a stream. Each lists all its objects.
+const SEARCH_INTERVAL_MS: u64 = 60 * 60 * 1_000;
 
 /// Asks the sweeper for a visit, not before `at_ms`. Returns the key of the marker.
 pub(crate) async fn put_marker(
@@ -30,6 +35,22 @@ pub(crate) async fn put_marker(
     let key = marker.key(at_ms);
     shared.store.put(&key, marker.encode()).await?;
     Ok(key)
+}
+
+/// Asks for a search for orphans, in the background, because the manifest may or may not name some finished uploads.
+pub(crate) fn leave_to_search(shared: &Shared, identity: &Identity, incarnation: Incarnation) {
+    let at_ms = (shared.clock.now_ms() + SEARCH_AFTER_MS).next_multiple_of(SEARCH_INTERVAL_MS);
+    let key = key::due_shared_search(at_ms, &identity.hash(), incarnation);
+    let marker = DueMarker::stream(identity, incarnation, false).encode();
+    let store = shared.store.clone();
+    shared.tasks.spawn(async move {
+        if let Err(error) = store.put(&key, marker).await {
+            tracing::warn!(
+                error = describe(&error),
+                "cannot schedule a search for unused uploads; they stay until the next regular search, or `leat sweep --orphans`"
+            );
+        }
+    });
 }
 
 /// Gives the next version of a stream its first due marker, before an object is uploaded for it (I-13). If that version is never

@@ -37,7 +37,7 @@ use tokio::sync::{Mutex, watch};
 pub(crate) use arrival_clock::ArrivalClock;
 pub(crate) use attachment::APPEND_BYTES_MAX as JOURNAL_APPEND_BYTES_MAX;
 pub use change::{Attempt, ManifestVersion, Updated};
-pub(crate) use change::{Change, Purpose, Start};
+pub(crate) use change::{Change, CommitOutcome, Purpose, Start};
 pub(crate) use newest::OnResize;
 
 use crate::engine::Shared;
@@ -402,6 +402,7 @@ impl Versions {
                     deadline,
                 })
                 .await?
+                .attempt()
             {
                 Attempt::Committed => return Ok(Updated::Changed(next.into_manifest())),
                 Attempt::Conflict if deadline.has_passed() => {

@@ -21,6 +21,7 @@ use crate::service::context::Context;
 use crate::service::error::{Error as ServiceError, durable, stream_error};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
+use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
@@ -194,10 +195,14 @@ impl Containers {
                     }
                     return Ok(next);
                 }
-                Outcome::Conflict(_) if deadline.has_passed() => {
-                    return Err(ServiceError::TransactionConflict(name.to_string()).into());
+                Outcome::Conflict(current) => {
+                    let replaced = base.as_ref().map(|base| &base.doc);
+                    Conflict::check(name, replaced, &next, &current.doc)?;
+                    if deadline.has_passed() {
+                        return Err(ServiceError::TransactionConflict(name.to_string()).into());
+                    }
+                    base = Some(current);
                 }
-                Outcome::Conflict(current) => base = Some(current),
             }
         }
     }

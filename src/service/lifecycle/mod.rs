@@ -108,8 +108,12 @@ impl Lifecycle {
                 self.unlist(stream, &tombstone).await?;
                 Ok(true)
             }
-            Ok(Updated::Unchanged(_)) => {
-                self.context.remove_unused(&due).await;
+            Ok(Updated::Unchanged(found)) => {
+                // If the incarnation has ended, an unconfirmed conflict may hide that this call has ended it. Then no other
+                // marker leads the sweeper to its objects in time.
+                if found.doc.header.incarnation == incarnation {
+                    self.context.remove_unused(&due).await;
+                }
                 Ok(false)
             }
             Err(engine::Error::NoStream) => Ok(false),

@@ -18,6 +18,7 @@ use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::{Removal, check_not_feed, check_stream_config};
 use crate::service::s2::expired_chunks::ExpiredChunks;
 use crate::service::s2::settings::{Defaults, Settings};
+use crate::storage::cas::conflict::Attempts;
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::storage::key::creation_digest;
 use crate::store::Purpose;
@@ -252,6 +253,7 @@ impl Streams {
         let mut expired = self.expired_chunks(&stream, &found.doc, wanted).await?;
         let deadline = self.context.deadline();
         let mut due: Option<(Incarnation, String)> = None;
+        let mut attempts = Attempts::default();
         loop {
             // A new retention needs an immediate visit by the sweeper. The due marker for that must exist before the
             // commit that names it.
@@ -260,6 +262,10 @@ impl Streams {
             let mut allowed = Ok(());
             let mut provision = Provision::Noop;
             let change = |manifest: &Manifest| {
+                // A later version may have replaced and removed the marker of such a commit.
+                if attempts.may_have_committed(&manifest.header) {
+                    due = None;
+                }
                 if !expired.is_valid_for(manifest) {
                     return None;
                 }
@@ -293,6 +299,7 @@ impl Streams {
                 let mut next = manifest.reconfigured(config, due, self.context.now_ms());
                 settings.write_to(&mut next);
                 next.log.trim_point = next.log.trim_point.max(expired.end_seq);
+                attempts.note_base(&manifest.header);
                 Some(next)
             };
             let updated = stream
@@ -324,6 +331,7 @@ impl Streams {
                     let next = Box::new(found.doc.reconfigured(config, None, now_ms));
                     let key = stream.schedule_visit_of(&next, now_ms).await?;
                     due = Some((incarnation, key));
+                    attempts = Attempts::default();
                 }
                 Updated::Unchanged(found) => return Ok((found.doc.clone(), Provision::Noop)),
             }

@@ -18,6 +18,7 @@ use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::{Subscriptions, timers};
 use crate::storage::cas::commit::{Commit, Outcome};
+use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::{Versioned, load};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::format::manifest::Manifest;
@@ -153,7 +154,11 @@ impl Documents<'_> {
             store.put(&new.entry().key(), Bytes::new()).await?;
             match self.commit(base.as_ref(), new).await? {
                 Outcome::Committed(_) => return Ok(new.clone()),
-                Outcome::Conflict(_) => store.delete(&new.entry().key()).await?,
+                Outcome::Conflict(found) => {
+                    let base = base.as_ref().map(|base| &base.doc);
+                    Conflict::check(&new.entry().document(), base, &*new, &found.doc)?;
+                    store.delete(&new.entry().key()).await?;
+                }
             }
         }
         Err(busy(&new.entry()))

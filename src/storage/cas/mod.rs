@@ -7,6 +7,7 @@
 
 pub mod backoff;
 pub mod commit;
+pub(crate) mod conflict;
 pub mod document;
 mod features;
 pub mod header;

@@ -21,7 +21,7 @@ const BASIN: &str = "ticket-shop";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum ShopEvent {
+pub(crate) enum ShopEvent {
     Paid { order: u64 },
     Mailed { order: u64 },
     RenewalDue { at: u64 },
@@ -52,7 +52,7 @@ fn paid(order: u64) -> ShopEvent {
     ShopEvent::Paid { order }
 }
 
-async fn shop_in(leat: &Leat) -> Shop {
+pub(crate) async fn shop_in(leat: &Leat) -> Shop {
     let shop = Shop::new(leat, BASIN, "shop").expect("valid");
     shop.set_up().await.expect("created");
     shop
