@@ -6,6 +6,7 @@
 //! first may be gone. See `docs/design/sweeper.md`.
 
 use crate::engine::Shared;
+use crate::runtime::priority::Priority;
 use crate::storage::format::{
     draft::Draft, due_marker::DueMarker, expiry::next_visit_ms, identity::Identity,
     manifest::Manifest,
@@ -43,14 +44,11 @@ pub(crate) fn leave_to_search(shared: &Shared, identity: &Identity, incarnation:
     let key = key::due_shared_search(at_ms, &identity.hash(), incarnation);
     let marker = DueMarker::stream(identity, incarnation, false).encode();
     let store = shared.store.clone();
-    shared.tasks.spawn(async move {
+    shared.tasks.spawn(Priority::inherit(async move {
         if let Err(error) = store.put(&key, marker).await {
             tracing::warn!(
                 error = describe(&error),
-                "cannot schedule a search for unused uploads; they stay until the next regular search, or `leat sweep --orphans`"
-            );
-        }
-    });
+                "cannot schedule a search for unused uploads; they stay until the next regular search, or `leat sweep --orphans`" ); } }));
 }
 
 /// Gives the next version of a stream its first due marker, before an object is uploaded for it (I-13). If that version is never

@@ -47,7 +47,8 @@ pub struct Commit<'a, D: Document> {
 pub enum Outcome<D> {
     /// The new version is committed. Contains its ETag, unless a later version has already replaced it.
     Committed(Option<ETag>),
-    /// Another writer came first: nothing was written, and nothing can be any more. Contains the current version.
+    /// Another writer came first, and the PUT cannot take effect any more. Contains the current version. Before you
+    /// remove anything that the commit names, ask `Conflict::check`.
     Conflict(Versioned<D>),
 }
 
