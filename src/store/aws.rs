@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use aws_config::environment::EnvironmentVariableCredentialsProvider;
 use aws_config::identity::IdentityCache;
 use aws_config::imds::region::ImdsRegionProvider;
 use aws_config::meta::region::ProvideRegion as _;
@@ -22,6 +23,7 @@ use aws_types::service_config::{LoadServiceConfig, ServiceConfigKey};
 use tokio::sync::OnceCell;
 
 use crate::store::credentials::NoCredentials;
+use crate::store::profile_keys::with_reloaded_keys;
 
 /// Region if none is configured. S3-compatible services usually ignore it.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
@@ -36,7 +38,8 @@ const TLS: tls::Provider = tls::Provider::Rustls(tls::rustls_provider::CryptoMod
 /// Loads the configuration from the same sources as other AWS tools: variables, profiles, web identity, container and
 /// instance metadata. The region is always set.
 ///
-/// The configuration is loaded once per process. The SDK gets credentials when they are first needed.
+/// The configuration is loaded once per process. The SDK gets credentials when they are first needed. Access keys in a
+/// profile are read again, so that they can be rotated.
 pub async fn sdk_config() -> SdkConfig {
     static LOADED: OnceCell<SdkConfig> = OnceCell::const_new();
     LOADED.get_or_init(load).await.clone()
@@ -73,7 +76,7 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     if setting("services").is_none() {
         config.set_service_config(Some(NoServices));
     }
-    config.build()
+    Box::pin(with_reloaded_keys(config.build(), Some(name))).await
 }
 
 /// Hides the endpoints that variables set for single services.
@@ -111,7 +114,13 @@ async fn load() -> SdkConfig {
             .await
             .unwrap_or_else(|| Region::from_static(DEFAULT_REGION)),
     };
-    loader().region(region).load().await
+    let config = loader().region(region).load().await;
+    // Keys in variables take precedence over the profile, and cannot change.
+    let variables = EnvironmentVariableCredentialsProvider::new();
+    if variables.provide_credentials().await.is_ok() {
+        return config;
+    }
+    Box::pin(with_reloaded_keys(config, None)).await
 }
 
 /// Region from a variable or profile. Empty values are ignored.

@@ -51,6 +51,7 @@ mod pages;
 pub(crate) mod partition;
 mod place;
 mod probe;
+mod profile_keys;
 mod queue;
 mod quirks;
 mod renewing;

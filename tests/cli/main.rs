@@ -12,6 +12,7 @@ mod support;
 
 mod backup;
 mod completions;
+mod credentials;
 mod events;
 mod migration;
 mod places;

@@ -171,7 +171,10 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ),
     ("object_store", &["src/store/*", "src/compat/aws_client.rs"]),
     ("lambda_runtime", &["src/lambda*"]),
-    ("aws_config", &["src/store/aws.rs"]),
+    (
+        "aws_config",
+        &["src/store/aws.rs", "src/store/profile_keys.rs"],
+    ),
     ("aws_credential_types", &["src/store/*"]),
     ("aws_smithy_http_client", &["src/store/aws.rs"]),
     ("aws_types", &["src/store/*"]),

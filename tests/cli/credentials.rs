@@ -1,0 +1,120 @@
+//! The file with the AWS credentials is replaced while a server runs.
+
+use std::io::Write;
+use std::path::Path;
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use crate::support::client::{Client, eventually};
+use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
+use crate::support::process::request;
+use crate::support::s3_server;
+use crate::support::server::ServerOptions;
+use crate::variables;
+
+fn replace(file: &Path, content: &str) {
+    let mut new = NamedTempFile::new_in(file.parent().unwrap()).unwrap();
+    new.write_all(content.as_bytes()).unwrap();
+    new.persist(file).unwrap();
+}
+
+fn profile(name: &str, key_id: &str) -> String {
+    format!("[{name}]\naws_access_key_id = {key_id}\naws_secret_access_key = hush\n")
+}
+
+async fn bucket() -> FaultProxy {
+    let address = s3_server::start_demanding(&[]);
+    assert_eq!(request(&address, "PUT", "/bucket"), Some(200));
+    FaultProxy::before(&address).await
+}
+
+fn server_options(store: &str, aws: &FaultProxy, file: &Path) -> ServerOptions {
+    ServerOptions::on(store).variables(&variables([
+        ("AWS_ENDPOINT_URL", &format!("http://{}", aws.address)),
+        ("AWS_REGION", "us-east-1"),
+        ("AWS_SHARED_CREDENTIALS_FILE", file.to_str().unwrap()),
+    ]))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_to_s3_use_the_last_keys_that_the_file_had() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("credentials");
+    replace(&file, &profile("default", "first"));
+    let s3 = bucket().await;
+    let server = server_options("s3://bucket", &s3, &file).start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    client.stream("s").await;
+
+    replace(&file, &profile("default", "second"));
+    eventually("S3 gets the new key", async || {
+        client.append_bodies("s", &["x"]).await;
+        s3.signers() == ["first", "second"]
+    })
+    .await;
+
+    replace(&file, "");
+    eventually("the empty file is noticed", async || {
+        client.append_bodies("s", &["x"]).await;
+        server.log().contains("cannot reload the AWS profile")
+    })
+    .await;
+    client.append_bodies("s", &["x"]).await;
+    let log = server.log();
+    assert!(!log.contains("hush"), "{log}");
+}
+
+/// SQS stands for the clients of the SDK, which share their configuration. The second profile assumes a role, so its
+/// keys sign the requests to STS.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_to_sqs_and_sts_use_the_new_keys_of_the_file() {
+    const ROLE: &str =
+        "[role]\nrole_arn = arn:aws:iam::123456789012:role/leat\nsource_profile = keys\n";
+    for selected in ["keys", "role"] {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("credentials");
+        replace(&file, &(profile("keys", "first") + ROLE));
+        let aws = bucket().await;
+        aws.inject_every(1, ANY, "", Fault::Refuse(400, "ExpiredToken"));
+        let queue = format!("http://{}/123456789012/jobs", aws.address);
+        let server = server_options("memory:", &aws, &file)
+            .variables(&variables([("AWS_PROFILE", selected)]))
+            .flag("--subscription-queues", &queue)
+            .start();
+        let client = Client::with_basin_on(&server, "demo-basin").await;
+        client.stream("s").await;
+        client.append_bodies("s", &["x"]).await;
+
+        for key_id in ["first", "second"] {
+            replace(&file, &(profile("keys", key_id) + ROLE));
+            let path = format!("/v1/basins/demo-basin/subscriptions/{key_id}");
+            let settings = json!({"queue": "jobs", "stream": "s", "position": 0});
+            client
+                .root("PUT", &path)
+                .json(&settings)
+                .send()
+                .await
+                .is(201);
+            let has_signed = async || aws.signers().iter().any(|signer| signer == key_id);
+            eventually("AWS gets the key", has_signed).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_in_variables_take_precedence_over_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("credentials");
+    replace(&file, &profile("default", "file"));
+    let s3 = bucket().await;
+    let keys = variables([
+        ("AWS_ACCESS_KEY_ID", "variable"),
+        ("AWS_SECRET_ACCESS_KEY", "hush"),
+    ]);
+    let server = server_options("s3://bucket", &s3, &file)
+        .variables(&keys)
+        .start();
+    Client::with_basin_on(&server, "demo-basin").await;
+    assert_eq!(s3.signers(), ["variable"]);
+}
