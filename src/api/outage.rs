@@ -14,6 +14,7 @@ use futures::{FutureExt, future::BoxFuture};
 
 use crate::api::http::{gateway::GatewayLimits, streamed::StreamedBody};
 use crate::api::state::Api;
+use crate::runtime::task::keep_polling;
 
 /// Comment that keeps a connection open.
 pub(crate) const COMMENT: Bytes = Bytes::from_static(b": waiting for the object store\n\n");
@@ -77,7 +78,8 @@ where
         }
     };
     DelayedBody::Opening {
-        opened: opened.boxed(),
+        // The client may stop reading after a comment, while an attempt has locked the stream for its load.
+        opened: keep_polling(opened).boxed(),
         comment_after: Duration::ZERO,
     }
     .respond("text/event-stream")

@@ -10,6 +10,7 @@ use futures::TryStreamExt;
 
 use crate::backup::Result;
 use crate::engine::{Engine, FoundByHash, ManifestVersion};
+use crate::runtime::task::spawned;
 use crate::service::walk::{self, STREAMS_AT_ONCE};
 use crate::storage::feed_role::FeedRef;
 use crate::storage::format::feed_backlog::{MarkedStream, SavedBacklog};
@@ -27,7 +28,7 @@ pub(super) async fn load_backlog(source: &Engine, feed: &FeedRef) -> Result<Save
     let markers = walk::objects(&**source.store(), &prefix, None);
     let loads = markers.map_ok(|listed| {
         let source = source.clone();
-        walk::spawned(async move {
+        spawned(async move {
             let Some((_, MarkerSubject::Stream(hash, id))) = MarkerSubject::parse(&listed.key)
             else {
                 return Ok(None);

@@ -20,7 +20,8 @@ use crate::backup::restorer::Restorer;
 use crate::backup::subscriptions::SavedSubscriptions;
 use crate::backup::table::{container_in, manifest_in};
 use crate::backup::{Error, Mode, Restored, Result};
-use crate::service::walk::{self, Container};
+use crate::runtime::task::spawned;
+use crate::service::walk::Container;
 use crate::storage::cas::header::State;
 use crate::storage::feed_role::FeedCoverage;
 use crate::storage::format::backup::{Generation, Row, Subject};
@@ -256,7 +257,7 @@ impl Pass {
 
     async fn start(&mut self, job: Job) -> Result<()> {
         let restorer = self.restorer.clone();
-        let task = walk::spawned(async move {
+        let task = spawned(async move {
             let outcome = restorer.restore(&job).await;
             restorer.progress.add(1);
             (job, outcome)

@@ -21,6 +21,7 @@ use crate::backup::feed_backlog::load_backlog;
 use crate::backup::table::{self, TableWriter};
 use crate::backup::{Error, Findings, Result, archive::missing};
 use crate::engine::Engine;
+use crate::runtime::task::spawned;
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
 use crate::storage::format::subscription::Subscription;
@@ -329,7 +330,7 @@ impl Run {
 
     fn start_copy(&mut self, key: String, mut found: FoundStream, earlier: Vec<EarlierRow>) {
         let copier = self.copier.clone();
-        let copy = walk::spawned(async move {
+        let copy = spawned(async move {
             if found.entries.is_empty() {
                 found.version = walk::load_stream(&copier.source, &found.identity).await;
             }
@@ -439,10 +440,11 @@ impl Run {
 
     async fn save_tokens(&mut self, after: Option<String>) -> Result<()> {
         let store = self.source.store().clone();
-        let loads = walk::objects(&*store, key::TOKENS, after).map_ok(|listed| {
-            let store = store.clone();
-            walk::spawned(async move { Ok((store.get(&listed.key).await, listed.key)) })
-        });
+        let loads =
+            walk::objects_for_read_ahead(store.clone(), key::TOKENS, after).map_ok(|listed| {
+                let store = store.clone();
+                spawned(async move { Ok((store.get(&listed.key).await, listed.key)) })
+            });
         let mut tokens = loads.try_buffered(STREAMS_AT_ONCE);
         while let Some((found, key)) = tokens.try_next().await? {
             let row = found.map_err(Error::from).and_then(|found| {

@@ -8,9 +8,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::future::poll_immediate;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
-use tokio_util::task::AbortOnDropHandle;
+
+use crate::runtime::task::keep_polling;
 
 /// An untyped read as a [`futures::Stream`]; typed events come from an [`EventReader`](crate::typed::EventReader).
 ///
@@ -40,24 +40,5 @@ impl<T, E> futures::Stream for ReadStream<T, E> {
 impl<T, E> fmt::Debug for ReadStream<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReadStream").finish_non_exhaustive()
-    }
-}
-
-/// Runs `work`, which goes on even if the caller stops polling. Dropping the future cancels the work.
-async fn keep_polling<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-    let mut work = Box::pin(work);
-    if let Some(output) = poll_immediate(&mut work).await {
-        return output;
-    }
-    output_of(AbortOnDropHandle::new(tokio::spawn(work))).await
-}
-
-/// Waits for a task, and passes its panic on to the caller.
-pub(super) async fn output_of<T>(task: AbortOnDropHandle<T>) -> T {
-    match task.await {
-        Ok(output) => output,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and drops the caller, too.
-        Err(_cancelled) => std::future::pending().await,
     }
 }

@@ -12,5 +12,6 @@ pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod request_memory;
 pub(crate) mod reserve;
+pub(crate) mod task;
 pub mod telemetry;
 pub(crate) mod timeout;

@@ -12,15 +12,14 @@
 //! The error of one stream is yielded with that stream, so that it does not hide the others. Only a failed listing ends
 //! the walk. See `docs/design/backup.md`.
 
-use std::panic::resume_unwind;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt, TryStreamExt, future::ready};
-use tokio_util::task::AbortOnDropHandle;
+use futures::{StreamExt, TryStreamExt, future::ready};
 
 use crate::engine::{self, Engine, ManifestVersion};
+use crate::runtime::task::{keep_polling, spawned};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::format::{
@@ -275,18 +274,18 @@ pub(crate) fn streams<'a>(
             Ok(found)
         })
     };
-    catalog(&**engine.store(), container, names)
+    catalog(engine.store().clone(), container, names)
         .map_ok(load)
         .try_buffered(STREAMS_AT_ONCE)
         .boxed()
 }
 
 /// The names in a catalog with their entries, not loaded yet.
-fn catalog<'a>(
-    store: &'a dyn Store,
-    container: &'a Container,
+fn catalog(
+    store: Arc<dyn Store>,
+    container: &Container,
     names: Names,
-) -> BoxStream<'a, Result<CatalogItem, Error>> {
+) -> BoxStream<'_, Result<CatalogItem, Error>> {
     let id = container.header().incarnation;
     let named = |name: &StreamName, entries| FoundStream {
         identity: container.identity(name),
@@ -327,7 +326,7 @@ fn catalog<'a>(
                 .map(CatalogItem::Stream),
         }
     };
-    let with_end = objects(store, &prefix, after)
+    let with_end = objects_for_read_ahead(store, &prefix, after)
         .map_ok(Some)
         .chain(stream::iter([Ok(None)]));
     with_end
@@ -362,32 +361,37 @@ pub(crate) fn objects<'a>(
     prefix: &str,
     start_after: Option<String>,
 ) -> BoxStream<'a, Result<Listed, Error>> {
-    let first = ListQuery {
-        prefix: prefix.to_owned(),
-        start_after,
-        limit: LIST_PAGE_NAMES_MAX,
-    };
-    let pages = stream::try_unfold(Pages::new(first), move |mut pages| async move {
+    let pages = stream::try_unfold(pages_of(prefix, start_after), move |mut pages| async move {
         let page = pages.next(store).await.map_err(Error::Store)?;
         Ok::<_, Error>(page.map(|page| (stream::iter(page).map(Ok), pages)))
     });
     pages.try_flatten().boxed()
 }
 
-/// Spawns `work` as a task, which is aborted when the returned future is dropped. A plain future in a buffered stream
-/// is not polled while the consumer is busy, so its requests would time out.
-pub(crate) fn spawned<T: Send + 'static>(
-    work: impl Future<Output = T> + Send + 'static,
-) -> impl Future<Output = T> + Send + 'static {
-    let task = AbortOnDropHandle::new(tokio::spawn(work));
-    task.map(|done| {
-        // Only the end of the runtime cancels a task that is awaited.
-        done.unwrap_or_else(|error| {
-            resume_unwind(
-                error
-                    .try_into_panic()
-                    .unwrap_or_else(|error| Box::new(error)),
-            )
+/// Like [`objects`], as the source of a buffered stream whose consumer also awaits other things. Such a stream asks for
+/// the next page early, and does not poll that request while the consumer is busy.
+pub(crate) fn objects_for_read_ahead(
+    store: Arc<dyn Store>,
+    prefix: &str,
+    start_after: Option<String>,
+) -> BoxStream<'static, Result<Listed, Error>> {
+    let pages = stream::try_unfold(pages_of(prefix, start_after), move |mut pages| {
+        let store = store.clone();
+        keep_polling(async move {
+            let page = pages.next(&*store).await.map_err(Error::Store)?;
+            Ok::<_, Error>(page.map(|page| (page, pages)))
         })
+    });
+    pages
+        .map_ok(|page| stream::iter(page).map(Ok))
+        .try_flatten()
+        .boxed()
+}
+
+fn pages_of(prefix: &str, start_after: Option<String>) -> Pages {
+    Pages::new(ListQuery {
+        prefix: prefix.to_owned(),
+        start_after,
+        limit: LIST_PAGE_NAMES_MAX,
     })
 }

@@ -15,6 +15,7 @@ use object_store::{CredentialProvider, aws::AwsCredential};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
+use crate::runtime::task::keep_polling;
 use crate::types::error::{describe, root_cause};
 use crate::types::time::Clock;
 
@@ -87,13 +88,14 @@ struct CachedCredentials {
     expires_ms: u64,
 }
 
-/// Credentials provider of the SDK with a cache.
+/// Credentials provider of the SDK with a cache. Clones share the cache.
+#[derive(Clone)]
 pub(crate) struct CredentialCache {
     provider: SharedCredentialsProvider,
     clock: Clock,
-    cached: Mutex<Option<CachedCredentials>>,
-    /// Held during a renewal.
-    renewal: tokio::sync::Mutex<()>,
+    cached: Arc<Mutex<Option<CachedCredentials>>>,
+    /// Held during a renewal. All requests may need this lock, so it is held and awaited only within [`keep_polling`].
+    renewal: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl std::fmt::Debug for CredentialCache {
@@ -108,8 +110,8 @@ impl CredentialCache {
         Self {
             provider,
             clock,
-            cached: Mutex::default(),
-            renewal: tokio::sync::Mutex::default(),
+            cached: Arc::default(),
+            renewal: Arc::default(),
         }
     }
 
@@ -145,7 +147,11 @@ impl CredentialCache {
     }
 
     /// Renews credentials that are still valid. Returns the `current` ones if this fails.
-    async fn renew_early(&self, current: Arc<AwsCredential>) -> Arc<AwsCredential> {
+    async fn renew_early(self, current: Arc<AwsCredential>) -> Arc<AwsCredential> {
+        let Ok(_guard) = self.renewal.try_lock() else {
+            // Another request is renewing the credentials.
+            return current;
+        };
         let why = match tokio::time::timeout(RENEWAL_TIMEOUT, self.renew()).await {
             Ok(Ok(renewed)) => return renewed,
             Ok(Err(error)) => describe(&error),
@@ -159,6 +165,16 @@ impl CredentialCache {
             cached.renew_ms = self.clock.local_ms().saturating_add(RENEWAL_PAUSE_MS);
         }
         current
+    }
+
+    /// Renews credentials that are missing or have expired.
+    async fn renew_expired(self) -> Result<Arc<AwsCredential>, CredentialsError> {
+        let _guard = self.renewal.lock().await;
+        // Another request may have renewed them while this one waited.
+        if let Some(cached) = self.unexpired() {
+            return Ok(cached.credential);
+        }
+        self.renew().await
     }
 }
 
@@ -176,18 +192,10 @@ impl CredentialProvider for CredentialCache {
             if self.clock.local_ms() < renew_ms {
                 return Ok(credential);
             }
-            return Ok(match self.renewal.try_lock() {
-                Ok(_guard) => self.renew_early(credential).await,
-                // Another request is renewing the credentials, and the cached ones are still valid.
-                Err(_) => credential,
-            });
+            return Ok(keep_polling(self.clone().renew_early(credential)).await);
         }
-        let _guard = self.renewal.lock().await;
-        // Another request may have renewed them while this one waited.
-        if let Some(cached) = self.unexpired() {
-            return Ok(cached.credential);
-        }
-        self.renew().await.map_err(|error| {
+        let renewed = keep_polling(self.clone().renew_expired()).await;
+        renewed.map_err(|error| {
             let source = Box::new(NoCredentials::new(&error));
             object_store::Error::Unauthenticated {
                 path: String::new(),
@@ -304,6 +312,23 @@ mod tests {
             (all, calls.load(Ordering::SeqCst)),
             (vec!["2".to_owned(); 20], 3)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_nobody_polls_block_no_renewal() {
+        // The first renewal begins before the expiry, or after it.
+        for age_minutes in [57, 61] {
+            let (cache, clock, _) = cache(60 * MINUTE_MS, u64::MAX);
+            assert_eq!(number(&cache).await, "0");
+            clock.advance_ms(age_minutes * MINUTE_MS);
+            let mut renewing = cache.get_credential();
+            assert!(futures::poll!(&mut renewing).is_pending());
+            clock.advance_ms(4 * MINUTE_MS);
+            let mut waiting = cache.get_credential();
+            assert!(futures::poll!(&mut waiting).is_pending());
+            let other = tokio::time::timeout(Duration::from_secs(1), number(&cache)).await;
+            assert_eq!(other.unwrap(), "1");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -87,6 +87,11 @@ impl Faulty {
         self.released.send_replace(true);
     }
 
+    /// Number of requests that are held, or that nobody has polled since their release.
+    pub(crate) fn held(&self) -> usize {
+        self.released.receiver_count()
+    }
+
     /// Waits until there were this many such requests, held or not.
     pub(crate) async fn seen(&self, times: usize, operation: Operation, prefix: &str) {
         while self.count(operation, prefix) < times {

@@ -92,6 +92,7 @@ mod sweep_turns;
 mod sweeps;
 mod timed;
 mod typed;
+mod unpolled;
 mod uploads;
 mod usage;
 mod versions;

@@ -25,6 +25,7 @@ use crate::api::http::{
     link::{Claims, Link},
     uri::Query,
 };
+use crate::runtime::task::keep_polling;
 use crate::types::access::StoredToken;
 use crate::types::name::TokenId;
 use crate::types::secret::{PublicKey, SigningKey, token_id};
@@ -145,8 +146,9 @@ impl Grant<'_> {
         }
         let own = authentication.clone();
         let root = root.clone();
-        let ended =
-            Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at_ms).await });
+        let invalid = async move { own.wait_until_invalid(&root, credential, ends_at_ms).await };
+        // The client may stop reading while the token is being loaded.
+        let ended = Box::pin(keep_polling(invalid));
         response.map(|body| Body::new(Revocable { body, ended }))
     }
 }

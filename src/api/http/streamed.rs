@@ -19,6 +19,9 @@ pub struct Streamed;
 /// A body that is produced over time.
 pub(crate) trait StreamedBody: Send + Sized + 'static {
     /// Returns the next part of the body; `None` at its end.
+    ///
+    /// If the client stops reading, the next call never comes. So a future that the body keeps between two calls needs
+    /// [`keep_polling`](crate::runtime::task::keep_polling), unless it can hold nothing that others wait for.
     fn next(&mut self) -> impl Future<Output = Option<Bytes>> + Send;
 
     /// Responds with this body. What it logs belongs to the current request.

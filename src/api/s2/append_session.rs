@@ -9,6 +9,7 @@
 //! the connection breaks, unacknowledged inputs may or may not be stored.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
 use axum::{body::Body, response::Response};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -27,9 +28,9 @@ use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::{frame, proto, proto::EncodedAppend};
 use crate::api::state::{Api, drained};
 use crate::api::v1::error::{Code, Error, Result};
-use crate::runtime::memory::{Held, Share};
+use crate::runtime::task::keep_polling;
 use crate::service::ServiceResult;
-use crate::service::s2::{AppendSession, PreparedBatch};
+use crate::service::s2::AppendSession;
 use crate::types::record::AppendAck;
 
 /// Largest size of the unacknowledged inputs of one session.
@@ -51,14 +52,12 @@ struct InputOutcome {
 }
 
 /// An input that waits for memory, or is being checked or encrypted.
-type PendingInput = BoxFuture<'static, Result<PreparedInput>>;
+type PendingInput = BoxFuture<'static, Result<SubmittedInput>>;
 
-/// An input that can be submitted.
-struct PreparedInput {
-    batch: PreparedBatch,
-    held: Held,
+/// An input in the queue of its stream.
+struct SubmittedInput {
+    ack: Ack,
     bytes: usize,
-    trim_point: Option<u64>,
 }
 
 /// Starts a session: responds with status 200 at once, then sends one frame for each input.
@@ -77,13 +76,14 @@ pub(crate) fn respond(
         waiting: None,
         acks: FuturesOrdered::new(),
         bytes_in_flight: 0,
-        memory: session.memory().clone(),
         draining: api.options.draining.clone(),
         coding,
         is_over: false,
-        session,
-        access,
-        trims,
+        submitter: Arc::new(Submitter {
+            session,
+            access,
+            trims,
+        }),
     };
     exchange.respond(SESSION)
 }
@@ -97,11 +97,38 @@ enum Ending {
     Failed(Error),
 }
 
-struct Exchange {
+/// Hands the inputs of a session to the service.
+struct Submitter {
     session: AppendSession,
     access: Access,
     /// Line of the audit log for inputs that trim.
     trims: Audit,
+}
+
+impl Submitter {
+    /// Decodes an input as soon as there is memory for it, encrypts it if the stream needs that, and submits it.
+    async fn submit(self: Arc<Self>, encoded: EncodedAppend) -> Result<SubmittedInput> {
+        let bytes = encoded.decoded_bytes() + INPUT_OVERHEAD_BYTES;
+        let held = self.session.memory().take(bytes).await;
+        let input = encoded.decode()?;
+        content::check_records(&self.access, &input)?;
+        let trim_point = input.trim_point();
+        let batch = self.session.prepare(input).await;
+        let outcome = self.session.submit(batch, Some(held));
+        let with_bytes = move |outcome| InputOutcome { outcome, bytes };
+        let ack = match trim_point {
+            Some(seq_num) => {
+                let audit = self.trims.clone().detail(seq_num.to_string());
+                audit.run(outcome).map(with_bytes).boxed()
+            }
+            None => outcome.map(with_bytes).boxed(),
+        };
+        Ok(SubmittedInput { ack, bytes })
+    }
+}
+
+struct Exchange {
+    submitter: Arc<Submitter>,
     body: Body,
     decoder: frame::Decoder,
     /// How the session will end. Once this is set, no more input is accepted.
@@ -109,8 +136,6 @@ struct Exchange {
     waiting: Option<PendingInput>,
     acks: FuturesOrdered<Ack>,
     bytes_in_flight: usize,
-    /// Memory for inputs.
-    memory: Share,
     draining: watch::Receiver<bool>,
     coding: Option<Coding>,
     is_over: bool,
@@ -149,9 +174,9 @@ impl Exchange {
                     self.ending = Some(Ending::Failed(HttpError::draining().into()));
                 }
                 Some(first) = self.acks.next(), if !self.acks.is_empty() => return Some(self.acks_from(first)),
-                prepared = ready(&mut self.waiting), if self.waiting.is_some() => {
+                submitted = ready(&mut self.waiting), if self.waiting.is_some() => {
                     self.waiting = None;
-                    self.submit_or_end(prepared);
+                    self.expect_ack_or_end(submitted);
                 }
                 piece = self.body.frame(), if reads => self.take_piece(piece),
             }
@@ -222,63 +247,29 @@ impl Exchange {
         }
     }
 
-    /// Decodes an input as soon as there is memory for it, encrypts it if the stream needs that, and submits it.
+    /// Submits an input. One that has to wait goes on even if the client stops reading, because it holds memory.
     fn admit(&mut self, encoded: EncodedAppend) {
-        let session = self.session.clone();
-        let memory = self.memory.clone();
-        let access = self.access.clone();
-        let bytes = encoded.decoded_bytes() + INPUT_OVERHEAD_BYTES;
-        let mut waiting: PendingInput = Box::pin(async move {
-            let held = memory.take(bytes).await;
-            let input = encoded.decode()?;
-            content::check_records(&access, &input)?;
-            Ok(PreparedInput {
-                trim_point: input.trim_point(),
-                batch: session.prepare(input).await,
-                held,
-                bytes,
-            })
-        });
+        let mut waiting = keep_polling(self.submitter.clone().submit(encoded)).boxed();
         match (&mut waiting).now_or_never() {
-            Some(prepared) => self.submit_or_end(prepared),
+            Some(submitted) => self.expect_ack_or_end(submitted),
             None => self.waiting = Some(waiting),
         }
     }
 
-    fn submit_or_end(&mut self, prepared: Result<PreparedInput>) {
-        match prepared {
-            Ok(prepared) => self.submit(prepared),
+    fn expect_ack_or_end(&mut self, submitted: Result<SubmittedInput>) {
+        match submitted {
+            Ok(SubmittedInput { ack, bytes }) => {
+                self.bytes_in_flight += bytes;
+                self.acks.push_back(ack);
+            }
             Err(error) => self.ending = Some(Ending::Failed(error)),
         }
     }
 
-    fn submit(
-        &mut self,
-        PreparedInput {
-            batch,
-            held,
-            bytes,
-            trim_point,
-        }: PreparedInput,
-    ) {
-        self.bytes_in_flight += bytes;
-        let outcome = self.session.submit(batch, Some(held));
-        let with_bytes = move |outcome| InputOutcome { outcome, bytes };
-        self.acks.push_back(match trim_point {
-            Some(seq_num) => self
-                .trims
-                .clone()
-                .detail(seq_num.to_string())
-                .run(outcome)
-                .map(with_bytes)
-                .boxed(),
-            None => outcome.map(with_bytes).boxed(),
-        });
-    }
-
     fn fail(&mut self, error: &Error) -> Bytes {
         self.is_over = true;
-        self.session.abandon();
+        self.submitter.session.abandon();
+        self.waiting = None;
         frame::encode_terminal(error)
     }
 }
@@ -287,12 +278,12 @@ impl Exchange {
 /// fewer are stored twice.
 impl Drop for Exchange {
     fn drop(&mut self) {
-        self.session.abandon();
+        self.submitter.session.abandon();
     }
 }
 
-/// Completes when the waiting input can be submitted; never if there is none.
-async fn ready(waiting: &mut Option<PendingInput>) -> Result<PreparedInput> {
+/// Completes when the waiting input was submitted; never if there is none.
+async fn ready(waiting: &mut Option<PendingInput>) -> Result<SubmittedInput> {
     match waiting {
         Some(waiting) => waiting.await,
         None => std::future::pending().await,

@@ -347,6 +347,8 @@ impl Frames {
 
     fn fail(&mut self, error: &Error) -> Bytes {
         self.is_over = true;
+        // Cancel an unfinished read now, because the client may never take this last frame.
+        self.events = stream::empty().boxed();
         self.writer.error(error)
     }
 }

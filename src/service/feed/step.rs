@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{FutureExt, StreamExt};
+use tokio::sync::Mutex;
 
 use crate::engine::{HeldRange, Stream};
 use crate::runtime::memory::Held;
@@ -76,6 +77,14 @@ impl BulkStreams {
     }
 }
 
+/// What a step knows about a stream after loading its manifest.
+enum LoadedStream {
+    Unchanged,
+    /// All changes were in the manifest.
+    Read(Changes),
+    InChunks(Box<Backlog>),
+}
+
 impl Step {
     /// A step that takes no change which has arrived after `until_ms`.
     pub(super) fn new(feed: &Feed, until_ms: u64) -> Self {
@@ -104,21 +113,32 @@ impl Step {
     ) {
         let until_ms = &AtomicU64::new(self.merge.until_ms());
         let mut in_chunks = Vec::new();
-        let load = |hash| async move { (hash, Backlog::load(feed, hash, hints.get(&hash)).await) };
+        // The read of a restored stream searches the feed, which takes memory and time. So one read runs at a time, and
+        // not in the loop below, where it would leave the other loads unpolled with their streams locked.
+        let reading = &Mutex::new(());
+        let load = |hash| async move {
+            match Backlog::load(feed, hash, hints.get(&hash)).await? {
+                None => Ok(LoadedStream::Unchanged),
+                Some(backlog) if backlog.has_chunks() => {
+                    Ok(LoadedStream::InChunks(Box::new(backlog)))
+                }
+                Some(backlog) => {
+                    let _one_at_a_time = reading.lock().await;
+                    let changes = Box::pin(backlog.read(feed, Amount::BATCH, until_ms)).await;
+                    changes.map(LoadedStream::Read)
+                }
+            }
+        };
         let mut loads = futures::stream::iter(streams)
-            .map(load)
+            .map(|hash| load(hash).map(move |loaded| (hash, loaded)))
             .buffer_unordered(4 * STREAMS_AT_ONCE);
         while !self.is_blocked()
             && let Some((hash, loaded)) = loads.next().await
         {
             match loaded {
-                Ok(None) => {}
-                Ok(Some(backlog)) if backlog.has_chunks() => in_chunks.push((hash, backlog)),
-                // All these changes are in the manifest, so there are no chunks to wait for.
-                Ok(Some(backlog)) => {
-                    let changes = backlog.read(feed, Amount::BATCH, until_ms).await;
-                    self.add(hash, changes, until_ms);
-                }
+                Ok(LoadedStream::Unchanged) => {}
+                Ok(LoadedStream::Read(changes)) => self.add(hash, Ok(changes), until_ms),
+                Ok(LoadedStream::InChunks(backlog)) => in_chunks.push((hash, *backlog)),
                 Err(error) => self.failed.push((hash, error)),
             }
         }

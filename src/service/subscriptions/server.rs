@@ -99,7 +99,7 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
 
     let mut schedulers = Schedulers::new(subscriptions.clone());
     let unknown_change = Notify::new();
-    let mut search = std::pin::pin!(search_subscriptions(subscriptions, &unknown_change));
+    let mut search = Box::pin(search_subscriptions(subscriptions, &unknown_change));
     let mut is_draining = false;
     loop {
         tokio::select! {
@@ -128,6 +128,8 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
             }
         }
     }
+    // Nothing polls the search from here on, and the last attempts may need the permit of its request.
+    drop(search);
     schedulers.signals.clear();
     schedulers.hand_over();
     while schedulers.tasks.join_next().await.is_some() {}

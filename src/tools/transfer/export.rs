@@ -15,6 +15,7 @@ use futures::{TryStreamExt, future::ready};
 use crate::config::tools::transfer::{Cursor, ExportConfig};
 use crate::engine::ManifestVersion;
 use crate::runtime::progress::Progress;
+use crate::runtime::task::spawned;
 use crate::service::durable::{self, DurableRef};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names};
@@ -126,7 +127,7 @@ impl<'a> Export<'a> {
         let read_ahead = |found| {
             let service = self.service.clone();
             let selection = Selection::of(self.config);
-            walk::spawned(async move {
+            spawned(async move {
                 Ok(match found {
                     CatalogItem::Stream(found) => {
                         Ok(ListedStream::load(&service, found, selection).await)

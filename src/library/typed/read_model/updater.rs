@@ -13,10 +13,10 @@ use futures::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::read_stream::output_of;
 use crate::library::typed::read_model::checkpoint::{Checkpoint, Progress};
 use crate::library::typed::read_model::contract::{ReadModel, Step};
 use crate::library::typed::read_model::source::{Batch, RECENT, Source};
+use crate::runtime::task::output_of;
 use crate::service::Error;
 
 /// How often one call begins again because the tables were emptied.

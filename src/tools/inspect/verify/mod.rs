@@ -33,6 +33,7 @@ pub use finding::{Problem, Verification};
 
 use crate::engine::Engine;
 use crate::runtime::progress::Progress;
+use crate::runtime::task::spawned;
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::storage::{self, cas::header::State, format::usage::UsageStream, key};
 use crate::store::Store;
@@ -287,7 +288,7 @@ impl Run {
                     )))
                     .boxed();
                 }
-                walk::spawned(StreamCheck::run(
+                spawned(StreamCheck::run(
                     shared.clone(),
                     Some(name.clone()),
                     feed.clone(),
