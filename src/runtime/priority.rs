@@ -20,10 +20,12 @@ tokio::task_local! {
 pub(crate) enum Priority {
     /// A client's operation that has already had a turn. If it failed now, that turn would be wasted.
     Admitted,
+    /// Background work while it holds a lock that clients need. It shares the queue of admitted operations.
+    Blocking,
     /// A client's operation before its first turn. An overloaded process refuses these.
     #[default]
     New,
-    /// Work for which no client waits, but which may have a deadline or hold the lock of a stream.
+    /// Work for which no client waits, but which should not fall far behind.
     Background,
     /// The many requests of the sweeper that have no deadline and hold no lock, such as deletions.
     Bulk,
@@ -38,6 +40,16 @@ impl Priority {
     /// Makes a future a part of the current operation, even if it is spawned. Outside any scope, it is a new operation.
     pub(crate) fn inherit<F: Future>(work: F) -> TaskLocalFuture<SharedPriority, F> {
         PRIORITY.scope(PRIORITY.try_with(Arc::clone).unwrap_or_default(), work)
+    }
+
+    /// Runs a short step that holds a lock which clients need. With a low priority, it would make them wait (priority
+    /// inversion).
+    pub(crate) fn under_lock<F: Future>(step: F) -> TaskLocalFuture<SharedPriority, F> {
+        if Self::of_task().serves_client() {
+            Self::inherit(step)
+        } else {
+            Self::Blocking.scope(step)
+        }
     }
 
     pub(crate) fn of_task() -> Self {

@@ -115,6 +115,10 @@ impl Limiter {
 
     /// Adds a request to its queue. The future yields `None` if its turn does not come in time.
     fn enqueue(&self, priority: Priority, wait_max: Duration) -> impl Future<Output = Option<()>> {
+        let priority = match priority {
+            Priority::Blocking => Priority::Admitted,
+            other => other,
+        };
         let (sender, turn) = oneshot::channel();
         let mut state = self.0.lock();
         state.arrivals += 1;

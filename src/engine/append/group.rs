@@ -140,10 +140,13 @@ impl BatchGroup {
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
     }
 
-    /// The priority of the group's most urgent caller.
+    /// The priority of the group's most urgent caller. Clients may queue up behind the commit of background work.
     pub(super) fn priority(&self) -> Priority {
         let priorities = self.batches.iter().map(|batch| batch.priority);
-        priorities.min().unwrap_or_default()
+        priorities
+            .min()
+            .filter(|priority| priority.serves_client())
+            .unwrap_or(Priority::Blocking)
     }
 
     /// Answers every caller.

@@ -23,6 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::engine::freshness::{Freshness, Ticket};
 use crate::engine::journal::known::{LogSummary, Role};
 use crate::engine::objects::cache::ObjectCache;
+use crate::runtime::priority::Priority;
 use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Versioned, load};
@@ -254,6 +255,10 @@ impl Log {
         if is_done() {
             return Ok(());
         }
+        Priority::under_lock(self.read_to_end()).await
+    }
+
+    async fn read_to_end(&self) -> Result<()> {
         let sent = Ticket::take();
         let before_index = self.known().begin_reading(self.now_ms());
         // Start with one request at a time, because there are usually few new entries or none.

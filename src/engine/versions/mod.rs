@@ -61,7 +61,7 @@ use crate::storage::cas::document::{Reloaded, load, reload};
 use crate::storage::format::identity::Identity;
 use crate::storage::format::{draft::Draft, manifest::Manifest, tail::Tail};
 use crate::storage::key;
-use crate::store::{self, OUTAGE_WAIT, Operation};
+use crate::store::{self, OUTAGE_WAIT, Operation, Trouble, watched};
 use crate::types::id::StreamHash;
 use crate::types::time::Deadline;
 
@@ -81,6 +81,8 @@ pub(crate) struct Versions {
     copies: CopySaver,
     spare: SpareTail,
     loading: Mutex<()>,
+    /// Like `loading`. While the store throttles, these loads wait long, and must not hold up those of clients.
+    loading_in_background: Mutex<()>,
     committing: Mutex<()>,
 }
 
@@ -89,7 +91,7 @@ impl Versions {
         let hash = identity.hash();
         let newest = Newest::new(on_resize);
         let journal = StreamJournal::new(shared.clone(), hash);
-        let (copies, spare, loading, committing) = Default::default();
+        let (copies, spare, loading, loading_in_background, committing) = Default::default();
         Self {
             shared,
             identity,
@@ -99,6 +101,7 @@ impl Versions {
             copies,
             spare,
             loading,
+            loading_in_background,
             committing,
         }
     }
@@ -234,8 +237,15 @@ impl Versions {
     /// Makes the current version known. Calls that meet a load share the next one.
     async fn load(&self) -> StorageResult<()> {
         let arrived = Ticket::take();
+        let priority = Priority::of_task();
+        let is_background = priority >= Priority::Background;
+        let loading = if is_background {
+            &self.loading_in_background
+        } else {
+            &self.loading
+        };
         let load = async {
-            let _one_at_a_time = self.loading.lock().await;
+            let _one_at_a_time = loading.lock().await;
             if !self.newest.is_in_doubt() && self.is_known_since(arrived) {
                 return Ok(());
             }
@@ -254,14 +264,18 @@ impl Versions {
         };
         // Shorter than the deadline of an append that waits for it, so that the append usually fails with the reason.
         let mut longest = self.shared.options.write_timeout * 7 / 8;
-        if Priority::of_task().serves_client() {
+        if priority.serves_client() {
             longest = longest.min(OUTAGE_WAIT);
         }
         let unanswered =
             || storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()));
-        within(longest, Box::pin(load))
-            .await
-            .unwrap_or_else(|| Err(unanswered()))?;
+        let mut load = Box::pin(load);
+        match watched(within(longest, &mut load)).await {
+            (Some(loaded), _) => loaded?,
+            // The retries of each request have a limit of their own.
+            (None, Trouble::Throttled) if is_background => load.await?,
+            (None, _) => return Err(unanswered()),
+        }
         self.shared.measure_after_jump(longest).await
     }
 
@@ -371,6 +385,20 @@ impl Versions {
     /// Changes a live stream: commits what `change` makes of a version, and starts over while other writers come first.
     /// `change` returns `None` if there is nothing to change.
     pub(crate) async fn update(
+        &self,
+        purpose: Purpose,
+        mut start: Start,
+        change: impl FnMut(&Manifest) -> Option<Manifest>,
+    ) -> Result<Updated> {
+        // Background work waits for a throttling store before it takes the lock, and before its deadline begins.
+        if start == Start::Current && !Priority::of_task().serves_client() {
+            self.load().await?;
+            start = Start::Known;
+        }
+        Priority::under_lock(self.lock_and_update(purpose, start, change)).await
+    }
+
+    async fn lock_and_update(
         &self,
         purpose: Purpose,
         start: Start,

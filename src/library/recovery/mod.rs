@@ -22,6 +22,7 @@ const SHORT: Scenario = Scenario {
     requests_per_sec: 150,
     streams: 60,
     has_journal: true,
+    has_feed: false,
     fault_secs: 6,
     recovery_secs: 6,
 };
@@ -65,6 +66,20 @@ fn little_spare_rate(scenario: Scenario) {
     let outcome = scenario.run(|needed| Fault::AllowsRate(needed * 3 / 2));
     assert_eq!(outcome.responses.failures(), 0);
     assert!(outcome.responses.median(Kind::SmallAppend) < Duration::from_millis(300));
+    outcome.assert_complete_sweep();
+}
+
+fn half_the_rate_with_a_feed(scenario: Scenario) {
+    let scenario = Scenario {
+        has_feed: true,
+        ..scenario
+    };
+    let outcome = scenario.run(|needed| Fault::AllowsRate(needed / 2));
+    assert!(outcome.responses.success_share(Kind::SmallAppend) >= 0.35);
+    assert!(
+        outcome.delivered_events > 2 * u64::from(scenario.requests_per_sec),
+        "the feed has stopped"
+    );
     outcome.assert_complete_sweep();
 }
 
@@ -147,6 +162,7 @@ fn at_full_size(requests_per_sec: u32, fault_secs: u32, tests: &[fn(Scenario)]) 
                 requests_per_sec,
                 streams,
                 has_journal,
+                has_feed: false,
                 fault_secs,
                 recovery_secs: 30,
             });
@@ -164,6 +180,12 @@ fn at_full_size_single_refusals_do_no_harm() {
 #[ignore = "takes minutes"]
 fn at_full_size_a_limited_rate_is_used_well() {
     at_full_size(250, 60, &[half_the_rate, little_spare_rate]);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn at_full_size_a_feed_goes_on_at_a_limited_rate() {
+    at_full_size(150, 60, &[half_the_rate_with_a_feed]);
 }
 
 #[test]

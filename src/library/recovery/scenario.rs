@@ -7,7 +7,9 @@ use parking_lot::Mutex;
 
 use crate::engine::JournalOptions;
 use crate::library::recovery::clients::{Clients, Kind, Response, Responses};
-use crate::library::recovery::server::{CHUNKS_PER_SWEPT_STREAM, SWEPT_STREAMS, Server};
+use crate::library::recovery::server::{
+    CHUNKS_PER_SWEPT_STREAM, FEED_RECEIVER, ORDERS_RECEIVER, SWEPT_STREAMS, Server,
+};
 use crate::store::simulated_bucket::{Fault, SimulatedBucket, Traffic};
 use crate::sweeper::{self, Report};
 use crate::types::machine::{Machine, simulate};
@@ -22,6 +24,7 @@ pub(super) struct Scenario {
     pub(super) requests_per_sec: u32,
     pub(super) streams: u32,
     pub(super) has_journal: bool,
+    pub(super) has_feed: bool,
     pub(super) fault_secs: u32,
     /// Time after the fault from which on the server must work as before.
     pub(super) recovery_secs: u32,
@@ -73,6 +76,12 @@ impl Scenario {
         let bucket = SimulatedBucket::default();
         let journal = self.has_journal.then(JournalOptions::default);
         let server = Box::pin(Server::start(&bucket, journal, self.streams)).await;
+        let (source, receiver) = if self.has_feed {
+            Box::pin(server.subscribe_to_feed()).await;
+            ("$all", FEED_RECEIVER)
+        } else {
+            ("orders", ORDERS_RECEIVER)
+        };
         let mut clients = Clients {
             server: server.clone(),
             requests_per_sec: self.requests_per_sec,
@@ -86,10 +95,10 @@ impl Scenario {
         let fault = fault(usual_rate);
         bucket.set_fault(fault);
         let sweep = server.start_sweep();
-        let delivered_before = server.delivered();
+        let delivered_before = server.delivered(receiver);
         let during = clients.send_for(self.fault_secs).await;
         let traffic = bucket.take_traffic();
-        let delivered_events = server.delivered() - delivered_before;
+        let delivered_events = server.delivered(receiver) - delivered_before;
         let has_sweep_ended = sweep.is_finished();
 
         bucket.set_fault(Fault::None);
@@ -113,7 +122,7 @@ impl Scenario {
         }
         // A lease that the fault has left must expire first.
         tokio::time::sleep(Duration::from_secs(120)).await;
-        assert_eq!(server.delivered(), server.length("orders").await);
+        assert_eq!(server.delivered(receiver), server.length(source).await);
         let phases = [&warm_up, &before, &during, &recovering, &after];
         let responses = phases.into_iter().flat_map(|phase| &phase.0);
         assert_truthful(&server, responses.collect()).await;

@@ -1,5 +1,6 @@
 //! The server of the recovery tests, with its streams, its subscription and the work for its sweeper.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use crate::sweeper::{self, Report, Sweeper};
 use crate::types::{record::Record, secret::SigningKey, time::Clock};
 
 const BASIN: &str = "recovery";
+pub(super) const ORDERS_RECEIVER: &str = "https://mailer.invalid/";
+pub(super) const FEED_RECEIVER: &str = "https://archive.invalid/";
 /// A record of this size gets a chunk of its own.
 pub(super) const LARGE_RECORD_BYTES: usize = 33_000;
 /// Number of streams that the sweeper must purge. It must copy the chunks of as many others.
@@ -72,10 +75,25 @@ impl Server {
         }
         server.create("orders", for_ever(), &[]).await;
         let path = format!("basins/{BASIN}/subscriptions/mailer");
-        let settings =
-            json!({"url": "https://mailer.invalid/", "stream": "orders", "format": "events"});
+        let settings = json!({"url": ORDERS_RECEIVER, "stream": "orders", "format": "events"});
         server.set_up("PUT", &path, settings).await;
         server
+    }
+
+    /// Gives the basin a feed with a subscription.
+    pub(super) async fn subscribe_to_feed(&self) {
+        let basin = self.leat.basin(BASIN).unwrap();
+        basin
+            .enable_feed(&crate::FeedConfig::default())
+            .await
+            .unwrap();
+        let path = format!("basins/{BASIN}/subscriptions/archive");
+        self.set_up(
+            "PUT",
+            &path,
+            json!({"url": FEED_RECEIVER, "format": "events", "position": 0}),
+        )
+        .await;
     }
 
     async fn leave_work_for_sweeper(&self, number: u64) {
@@ -137,9 +155,10 @@ impl Server {
         tokio::spawn(async move { Box::pin(sweeper.sweep(None)).await })
     }
 
-    /// The number of events that the subscription has delivered without a gap.
-    pub(super) fn delivered(&self) -> u64 {
-        *self.receiver.next_position.lock()
+    /// The number of events that a receiver has got without a gap.
+    pub(super) fn delivered(&self, url: &str) -> u64 {
+        let positions = self.receiver.next_positions.lock();
+        positions.get(url).copied().unwrap_or(0)
     }
 }
 
@@ -153,7 +172,7 @@ fn for_ever() -> Value {
 
 #[derive(Debug, Default)]
 struct Receiver {
-    next_position: Mutex<u64>,
+    next_positions: Mutex<HashMap<String, u64>>,
 }
 
 #[async_trait]
@@ -166,9 +185,10 @@ impl Webhooks for Receiver {
         Ok(())
     }
 
-    async fn post(&self, _url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
         let batch: Value = serde_json::from_slice(&body).unwrap();
-        let mut next_position = self.next_position.lock();
+        let mut positions = self.next_positions.lock();
+        let next_position = positions.entry(url.to_owned()).or_default();
         for event in batch["events"].as_array().unwrap() {
             if event["position"] == *next_position {
                 *next_position += 1;
