@@ -205,7 +205,7 @@ impl State {
 /// The priority that gets a turn even if higher ones wait, so that no work starves.
 fn reserved_for(turn: u64) -> Option<Priority> {
     match turn % 20 {
-        0 | 7 | 14 => Some(Priority::Background),
+        0 | 10 => Some(Priority::Background),
         2 | 12 => Some(Priority::New),
         17 => Some(Priority::Bulk),
         _ => None,
@@ -279,7 +279,7 @@ mod tests {
                 .filter(|sent| **sent == priority)
                 .count()
         };
-        assert_eq!(priorities.map(turns), [5, 15, 10, 70]);
+        assert_eq!(priorities.map(turns), [5, 10, 10, 75]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -122,7 +122,7 @@ fn half_of_the_needed_rate_mostly_serves_requests_that_succeed() {
         requests_per_sec: 200,
         streams: 500,
         has_journal: false,
-        fault_secs: 12,
+        fault_secs: 15,
         recovery_secs: 8,
         ..SHORT
     });

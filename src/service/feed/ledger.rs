@@ -202,8 +202,9 @@ impl Ledger {
         self.checkpointed.store(collected.end, Ordering::Relaxed);
         self.appended_bytes.store(0, Ordering::Relaxed);
         self.is_checkpoint_wanted.store(false, Ordering::Relaxed);
+        let stored = store.get(&Checkpoint::key(&id)).await?;
         let deadline = Deadline::after(feed.engine.options().write_timeout);
-        let base = match store.get(&Checkpoint::key(&id)).await? {
+        let base = match stored {
             // A damaged checkpoint counts as an empty one.
             Some(Object { bytes, etag, .. }) => {
                 let empty = || Checkpoint {

@@ -60,7 +60,7 @@ mod step;
 mod sweep;
 mod view;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join, ready};
 use quick_cache::sync::Cache;
@@ -101,6 +101,7 @@ use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::id::Incarnation;
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::record::ReadLimits;
+use crate::types::time::Deadline;
 
 /// Feeds whose positions stay in memory.
 const FEEDS_CACHED_MAX: usize = 256;
@@ -480,6 +481,25 @@ impl Feeds {
         FeedReading::new(self, feed.clone())
             .collect(u64::MAX, ReadLimits::default())
             .await
+    }
+
+    /// Like [`Feeds::catch_up`], but waits about this long for a collection that only needs more time.
+    pub(crate) async fn catch_up_within(
+        &self,
+        feed: &Arc<Feed>,
+        time: Duration,
+    ) -> Result<Arc<ManifestVersion>> {
+        let deadline = Deadline::after(time);
+        let mut reading = FeedReading::new(self, feed.clone());
+        loop {
+            let timeout = self.context.deadline();
+            let collected = reading.collect(u64::MAX, ReadLimits::default()).await;
+            let was_too_slow =
+                timeout.has_passed() && collected.as_ref().is_err_and(Error::is_unfinished);
+            if !was_too_slow || deadline.has_passed() {
+                return collected;
+            }
+        }
     }
 
     /// Like [`Feeds::catch_up`], for a caller that can do with the stored events. Also returns why changes are missing.

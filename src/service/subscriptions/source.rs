@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures::FutureExt;
 
@@ -65,10 +66,20 @@ impl Source {
 
     /// Makes all acknowledged changes readable, by collecting the feed or loading the stream. Returns the tail.
     pub(super) async fn collect(&self) -> Result<u64> {
+        self.collect_within(Duration::ZERO).await
+    }
+
+    /// Like [`Source::collect`], but waits about this much longer for a slow collection.
+    pub(super) async fn collect_within(&self, time: Duration) -> Result<u64> {
         let Some(feed) = &self.feed else {
             return self.refresh().await;
         };
-        let version = self.subscriptions.feeds.catch_up(feed).boxed().await?;
+        let version = self
+            .subscriptions
+            .feeds
+            .catch_up_within(feed, time)
+            .boxed()
+            .await?;
         Ok(version.doc.log.next_seq_num)
     }
 

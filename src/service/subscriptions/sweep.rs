@@ -34,6 +34,8 @@ const TIME_MIN: Duration = Duration::from_secs(5);
 const ABANDONED_MS: u64 = 60_000;
 /// Containers, and subscriptions of each, that are visited at the same time.
 const VISITS_AT_ONCE: usize = 16;
+/// Time after which a slow collection of a feed counts as a failure. A store that throttles can delay it for long.
+const COLLECT_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// What a sweep has found in one or more subscriptions: their largest lag, and their totals.
 #[derive(Clone, Copy, Default)]
@@ -134,7 +136,7 @@ async fn visit_topic(
     let mut failures = 0;
     if let Some(source) = source {
         // A failed collection is counted, but the visits go on, so that the lag is still reported.
-        if let Err(error) = source.collect().await {
+        if let Err(error) = source.collect_within(COLLECT_TIME_MAX).await {
             failures = SweepSummary::failure(&error, &format!("the feed of {container}")).failures;
             source.refresh().await?;
         }
