@@ -30,6 +30,7 @@
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `retrying` | wrapper that waits for the end of short outages |
 //! | `secrets` | AWS Secrets Manager |
+//! | `sockets` | the HTTP client of a bucket, which limits handshakes and idle connections |
 //! | `url` | addresses of stores |
 
 mod adapter;
@@ -58,6 +59,7 @@ mod response;
 mod retrying;
 mod s3;
 mod secrets;
+mod sockets;
 mod url;
 
 use std::{fmt, io, ops::Range};

@@ -10,11 +10,10 @@ use async_trait::async_trait;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 
 use crate::runtime::freeze::RenewableClient;
-use crate::store::{Error, Operation, Result, Store, delegate};
+use crate::store::{Error, Operation, Result, Store, delegate, sockets::Sockets};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};
 
@@ -29,8 +28,7 @@ pub(super) struct Connections(RenewableClient<HttpClient, object_store::Error>);
 
 impl Connections {
     pub(super) fn client(options: ClientOptions, clock: Clock) -> object_store::Result<HttpClient> {
-        let pool =
-            RenewableClient::new(clock, move || ReqwestConnector::default().connect(&options))?;
+        let pool = RenewableClient::new(clock, move || Sockets.connect(&options))?;
         Ok(HttpClient::new(Self(pool)))
     }
 }

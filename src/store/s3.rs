@@ -20,7 +20,7 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Build
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
-use crate::store::aws::{DEFAULT_REGION, POOL_IDLE_TIMEOUT, endpoint};
+use crate::store::aws::{DEFAULT_REGION, endpoint};
 use crate::store::encryption::ServerSideEncryption;
 use crate::store::partition::Partition;
 use crate::store::renewing::{Connections, Sessions};
@@ -29,9 +29,6 @@ use crate::store::{Store, credentials::CredentialCache, limiter::Limiter, listin
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, http_date_ms};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of one attempt. Long enough to transfer the largest chunk over a slow connection.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retries of one request.
 const RETRIES_MAX: usize = 6;
 /// No retry starts later than this after the first attempt.
@@ -152,11 +149,8 @@ pub(super) fn s3(
             "cannot talk to bucket `{bucket}`: there are no credentials"
         )));
     };
-    let client = ClientOptions::new()
-        .with_allow_http(options.endpoint_url().starts_with("http://"))
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        .with_timeout(REQUEST_TIMEOUT)
-        .with_pool_idle_timeout(POOL_IDLE_TIMEOUT);
+    let client =
+        ClientOptions::new().with_allow_http(options.endpoint_url().starts_with("http://"));
     let mut builder = options
         .builder(bucket)?
         .with_credentials(Arc::new(CredentialCache::new(provider, Clock::system())))
@@ -328,7 +322,7 @@ mod tests {
                 .unwrap();
             // Shows the URL without a request.
             let url = client
-                .signed_url(http::Method::GET, &"k".into(), REQUEST_TIMEOUT)
+                .signed_url(http::Method::GET, &"k".into(), RETRY_TIMEOUT)
                 .await
                 .unwrap();
             assert!(

@@ -18,6 +18,7 @@ mod behaviours;
 mod folder_releases;
 mod folder_sequences;
 mod local_folder;
+mod sockets;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{any::Any, sync::Arc};

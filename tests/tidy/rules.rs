@@ -138,6 +138,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     (
         "tower",
         &[
+            "src/store/sockets.rs",
             "src/api/*",
             "src/serve*",
             "src/commands/mod.rs",
@@ -190,7 +191,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("clap", &["src/config/*"]),
     // A program that uses the library chooses its own allocator.
     ("tikv_jemallocator", &["src/main.rs"]),
-    ("rlimit", &["src/serve/limits.rs"]),
+    ("rlimit", &["src/serve/limits.rs", "src/store/sockets.rs"]),
     ("tracing_subscriber", &["src/runtime/telemetry*"]),
     (
         "metrics_exporter_prometheus",
