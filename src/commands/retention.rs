@@ -25,7 +25,7 @@ pub(super) async fn run(config: RetentionConfig, stores: &Stores) -> Result<(), 
     let changed = Box::pin(plan.apply()).await?;
     writeln!(
         Stdout,
-        "Changed {}. The whole basin has this retention now.",
+        "Changed {}. All existing streams have this retention now.",
         count(changed, "stream")
     )?;
     if plan.lengthens() && stores.main.bucket().is_some() {

@@ -45,7 +45,11 @@ async fn one_command_changes_all_streams_the_feed_and_the_default_and_asks_befor
             .contains("shorter for 3 streams")
     );
     all_have(json!({"age": 604_800})).await;
-    folder.ok("retention demo-basin 12h --yes", "");
+    let output = folder.ok("retention demo-basin 12h --yes", "");
+    assert!(
+        output.contains("append of events keeps them for ever"),
+        "{output}"
+    );
     all_have(json!({"age": 43_200})).await;
 
     client
