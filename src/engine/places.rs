@@ -137,23 +137,25 @@ impl Places {
         }
     }
 
-    /// Removes what earlier versions of a manifest have left in the express store.
+    /// Removes what earlier versions of a manifest have left in the express store: see
+    /// [`Placement::remove_outdated_except`].
     pub(crate) async fn remove_outdated(
         &self,
         manifest: &Manifest,
+        known: Option<&store::ETag>,
         now_ms: u64,
-    ) -> store::Result<()> {
+    ) -> store::Result<Option<u64>> {
         // `has_used_express` is not enough: a process may have crashed after writing to the express store, but before
         // the manifest recorded that.
         let may_be_express = manifest.has_used_express()
             || !manifest.header.is_live()
             || manifest.config.storage_class == StorageClass::Express;
         if !self.has_express_store || !may_be_express {
-            return Ok(());
+            return Ok(None);
         }
         match self
             .placement()
-            .remove_outdated(&key::manifest(&manifest.hash), now_ms)
+            .remove_outdated_except(&key::manifest(&manifest.hash), known, now_ms)
             .await
         {
             // An outage of the express store must not stop the visits to other streams.
@@ -162,7 +164,7 @@ impl Places {
                     error = describe(&error),
                     "looking for remains in the express store failed"
                 );
-                Ok(())
+                Ok(None)
             }
             done => done,
         }

@@ -533,6 +533,11 @@ pub fn class(class: DataClass) -> String {
     format!("data/{}/", class.as_str())
 }
 
+/// Whether a key lies in a data class.
+pub(crate) fn is_chunk(key: &str) -> bool {
+    key.starts_with("data/")
+}
+
 /// Prefix of the chunks of an incarnation in a data class.
 #[must_use]
 pub fn chunks(class: DataClass, hash: &StreamHash, incarnation: Incarnation) -> String {

@@ -13,11 +13,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::storage::{Error, cas::document::load};
-use crate::store::{self, ListQuery, Listed, Store, list_all};
+use crate::store::{self, ListQuery, Listed, Pages, Store, list_all};
 use crate::types::id::Incarnation;
 
 /// Objects that are removed at the same time.
 const REMOVALS_AT_ONCE: usize = 16;
+/// Keys in one LIST request.
+const LIST_KEYS: usize = 1_000;
 
 /// An incarnation of a stream that has chunks, but no manifest.
 #[derive(Debug, thiserror::Error)]
@@ -113,11 +115,18 @@ impl LostStream {
     /// Removes the chunks and index pages.
     pub(crate) async fn remove(self, store: &dyn Store) -> store::Result<()> {
         for prefix in self.prefixes {
-            let objects = stream::iter(list_all(store, prefix).await?).map(Ok);
-            let remove = |object: Listed| async move { store.delete(&object.key).await };
-            objects
-                .try_for_each_concurrent(REMOVALS_AT_ONCE, remove)
-                .await?;
+            let mut pages = Pages::new(ListQuery {
+                prefix,
+                start_after: None,
+                limit: LIST_KEYS,
+            });
+            while let Some(page) = pages.next(store).await? {
+                let remove = |object: Listed| async move { store.delete(&object.key).await };
+                stream::iter(page)
+                    .map(Ok)
+                    .try_for_each_concurrent(REMOVALS_AT_ONCE, remove)
+                    .await?;
+            }
         }
         Ok(())
     }

@@ -314,11 +314,30 @@ impl Placement {
 
     /// Removes versions of a manifest from the express store that have not been in use for a day.
     pub async fn remove_outdated(&self, key: &str, now_ms: u64) -> Result<()> {
-        let listed = list_all(&*self.inner, all_in_express(key)).await?;
-        let is_old =
-            |listed: &&Listed| listed.last_modified_ms.saturating_add(OUTDATED_MS) < now_ms;
-        if !listed.iter().any(|listed| is_old(&listed)) {
-            return Ok(());
+        self.remove_outdated_except(key, None, now_ms)
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Self::remove_outdated`], but ignores the version with the ETag `known`. Returns the time at which the first
+    /// of the younger versions can be removed.
+    pub(crate) async fn remove_outdated_except(
+        &self,
+        key: &str,
+        known: Option<&ETag>,
+        now_ms: u64,
+    ) -> Result<Option<u64>> {
+        let mut listed = list_all(&*self.inner, all_in_express(key)).await?;
+        if let Some((id, _)) = known.and_then(split) {
+            listed.retain(|listed| listed.key != in_express(key, id));
+        }
+        let old_from_ms = |listed: &Listed| listed.last_modified_ms.saturating_add(OUTDATED_MS + 1);
+        let (old, young): (Vec<_>, Vec<_>) = listed
+            .into_iter()
+            .partition(|listed| old_from_ms(listed) <= now_ms);
+        let next_ms = young.iter().map(old_from_ms).min();
+        if old.is_empty() {
+            return Ok(next_ms);
         }
         // Reading the manifest completes an interrupted move between the stores.
         self.get(key).await?;
@@ -328,14 +347,13 @@ impl Placement {
             .transpose()?
             .flatten();
         let in_use = pointer.map(|pointer| in_express(key, pointer.id));
-        for listed in listed
+        for listed in old
             .iter()
-            .filter(is_old)
             .filter(|listed| in_use.as_ref() != Some(&listed.key))
         {
             self.inner.delete(&listed.key).await?;
         }
-        Ok(())
+        Ok(next_ms)
     }
 }
 

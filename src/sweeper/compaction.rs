@@ -14,13 +14,15 @@
 use futures::{StreamExt, TryStreamExt};
 
 use crate::engine;
-use crate::storage::format::expiry::Removable;
+use crate::storage::format::expiry::{Removable, SLACK_MS};
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::spare_chunks;
+use crate::storage::index_page::IndexWalk;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, DueStream, is_unchanged};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::index_edit::{IndexChange, IndexEdit, Replacement};
-use crate::sweeper::plan::{Progress, has_late_copies};
+use crate::sweeper::plan::{Progress, has_late_copies, needs_copy};
 use crate::sweeper::rewrites::Rewrites;
 use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{CONCURRENT_REQUESTS, Error, Result, Sweeper, report::Report};
@@ -139,7 +141,41 @@ impl Compaction<'_> {
                 self.report.chunks_merged += old.len() as u64;
             }
         }
+        self.report_lost(&rewrites.missing).await?;
         Ok(Some(progress))
+    }
+
+    /// Reports the missing chunks that the stream still needs. The others were removed by another sweeper, an erasure or
+    /// a lifecycle rule, which is no error.
+    async fn report_lost(&mut self, missing: &[Ref]) -> Result<()> {
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let Some(current) = self.due.reload().await? else {
+            return Ok(());
+        };
+        let current = &current.doc;
+        let removable = Removable::new(current, self.sweeper.clock.now_ms() + SLACK_MS);
+        let skips = |object: &Ref| {
+            let is_below = |chunk: &Ref| object.seq_nums().contains(&chunk.base_seq);
+            removable.contains_all(object) || !missing.iter().any(is_below)
+        };
+        let mut walk = IndexWalk::new(&*self.due.store, current, current.levels.concat());
+        while let Some(object) = walk.next_skipping(skips).await? {
+            if !missing.contains(&object) {
+                continue;
+            }
+            let stream = &self.due.stream.identity.name;
+            let key = current.key_of(&object);
+            if needs_copy(&object, current.data_class()) {
+                tracing::error!(%stream, key, "a chunk is missing and cannot be copied, so its records are lost: restore a backup, or run `leat repair`");
+                // This is the report of one visit, which goes on with the other chunks.
+                self.report.failures = 1;
+            } else {
+                tracing::error!(%stream, key, "a chunk is missing and cannot be merged");
+            }
+        }
+        Ok(())
     }
 
     fn report_late_copies(&mut self, progress: Progress) {
@@ -203,6 +239,7 @@ impl Compaction<'_> {
             let is_valid =
                 age_ms <= UPLOAD_AGE_MS_MAX && edit.edits.iter().all(|edit| edit.apply(&mut next));
             Removable::new(self.base, self.started_ms).remove_inline(&mut next);
+            spare_chunks::note_removal(now, &mut next, self.sweeper.manifest_limits());
             is_valid.then_some(next)
         };
         match self.due.change(self.base, apply).await {

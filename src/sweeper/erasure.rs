@@ -20,6 +20,7 @@ use crate::storage::lost_stream::catalog_entries;
 use crate::storage::{cas::header::State, journal_survey, key};
 use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::garbage::{self, UnusedObject};
+use crate::sweeper::orphans::Candidates;
 use crate::sweeper::states::{Goal, ListedStates, StateTests};
 use crate::sweeper::{Error, Result, due_stream::ATTEMPTS_MAX, report::Report, turns::Turns};
 use crate::types::{error::ErrorWithCause, time::Deadline};
@@ -196,23 +197,31 @@ impl<'a> ErasureVisit<'a> {
             return Ok(Removal::done_if(part.end == 0));
         };
         stream.remove_outdated_versions(&found.doc).await?;
-        let mut listed = garbage::list_incarnation(store, &found.doc, part.incarnation()).await?;
-        let submissions = list_first_submissions(store, &found.doc, part).await?;
+        let mut prefixes = garbage::prefixes(&found.doc, part.incarnation());
+        let inboxes = unused_inboxes(&found.doc, part);
         if !found.doc.header.is_live() || found.doc.header.incarnation != part.incarnation() {
-            let submissions: Vec<_> = submissions.into_iter().map(UnusedObject::from).collect();
-            garbage::remove(store, &submissions, self.report).await?;
+            for inbox in inboxes {
+                let listed = list_all(store, inbox).await?;
+                let submissions: Vec<_> = listed.into_iter().map(UnusedObject::from).collect();
+                garbage::remove(store, &submissions, self.report).await?;
+            }
             // The sweeper's ordinary visits to a deleted stream remove its other objects.
             if found.doc.header.state == State::Deleting {
                 return Ok(Removal::Waiting);
             }
-            if !listed.is_empty() && !is_in_catalog(store, part).await? {
+            let has_objects = garbage::has_objects(store, prefixes).await?;
+            if has_objects && !is_in_catalog(store, part).await? {
                 // Schedule a visit for the remaining objects, because their due marker may be lost.
                 stream.schedule_visit(part.incarnation(), now_ms).await?;
             }
-            return Ok(Removal::done_if(listed.is_empty()));
+            return Ok(Removal::done_if(!has_objects));
         }
-        let states = ListedStates::new(&stream, &found.doc, &listed, now_ms).await;
-        garbage::remove(store, &states.outdated, self.report).await?;
+        prefixes.extend(inboxes);
+        let mut candidates = Candidates::list(store, &found.doc, prefixes, now_ms).await?;
+        let mut states = ListedStates::new(&stream, &found.doc, candidates.states.take(), now_ms);
+        while let Some(outdated) = states.next_outdated(store).await? {
+            garbage::remove(store, &outdated, self.report).await?;
+        }
         let tests = StateTests {
             stream: &stream,
             store,
@@ -223,11 +232,7 @@ impl<'a> ErasureVisit<'a> {
         if !Box::pin(tests.run(&states, goal)).await? {
             return Ok(Removal::Unfinished);
         }
-        listed.extend(submissions);
-        if garbage::orphans(store, &found.doc, &listed, now_ms)
-            .await?
-            .is_empty()
-        {
+        if candidates.objects.is_empty() {
             return Ok(Removal::Done);
         }
         let committed = match async {
@@ -242,11 +247,14 @@ impl<'a> ErasureVisit<'a> {
             Ok(None) | Err(engine::Error::NoStream) => return Ok(Removal::Waiting),
             Err(error) => return Err(failed(key, error)),
         };
-        let orphans = garbage::orphans(store, &committed, &listed, now_ms).await?;
-        self.report.orphans_removed += orphans.len() as u64;
-        garbage::remove(store, &orphans, self.report)
-            .await
-            .map(|()| Removal::Done)
+        candidates
+            .remove_orphans(store, &committed, self.report)
+            .await?;
+        Ok(if candidates.is_partial {
+            Removal::Unfinished
+        } else {
+            Removal::Done
+        })
     }
 }
 
@@ -258,22 +266,17 @@ async fn is_in_catalog(store: &dyn Store, part: &Part) -> Result<bool> {
         .any(|entry| entry.incarnation == part.incarnation()))
 }
 
-/// Lists the inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process
+/// The inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process
 /// that has stopped.
-async fn list_first_submissions(
-    store: &dyn Store,
-    current: &Manifest,
-    part: &Part,
-) -> Result<Vec<Listed>> {
+fn unused_inboxes(current: &Manifest, part: &Part) -> Vec<String> {
     if current.inbox.epoch > 0 {
-        return Ok(Vec::new());
+        return Vec::new();
     }
-    let mut listed = list_all(store, key::inbox(&current.hash, part.incarnation())).await?;
+    let mut inboxes = vec![key::inbox(&current.hash, part.incarnation())];
     if current.has_used_express() {
-        listed
-            .extend(list_all(store, key::express_inbox(&current.hash, part.incarnation())).await?);
+        inboxes.push(key::express_inbox(&current.hash, part.incarnation()));
     }
-    Ok(listed)
+    inboxes
 }
 
 fn failed(key: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {

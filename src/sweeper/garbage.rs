@@ -1,29 +1,13 @@
-//! Finds and removes objects that no manifest refers to.
+//! Lists the objects of an incarnation, and removes objects.
 //!
-//! Such an object is an orphan, or a writer has uploaded it and is about to commit it. Therefore the sweeper
-//!
-//! 1. lists the objects of the stream,
-//! 2. raises the collection epoch of the stream by a commit, whatever others commit meanwhile,
-//! 3. selects the listed objects that the manifest of exactly this commit does not refer to and that are older than the
-//!    grace period,
-//! 4. removes them.
-//!
-//! A writer does not commit objects that it uploaded under an earlier collection epoch; it uploads them again.
-//!
-//! So a racing writer either commits before step 2, and its object is kept, or can no longer commit that object (I-8,
-//! I-12). This module has steps 1, 3 and 4, and its callers make the commit. After a crash, the next search finds the
-//! remaining orphans.
-
-use std::collections::HashSet;
+//! A stream can have millions of objects, and many streams are visited at once. So every listing goes page by page.
 
 use futures::{StreamExt, TryStreamExt};
 
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::segment_set::SegmentKeys;
-use crate::storage::index_page::IndexWalk;
 use crate::storage::key::{self, DataClass};
-use crate::store::{Listed, Store, list_all};
-use crate::sweeper::{CONCURRENT_REQUESTS, Result, report::Report};
+use crate::store::{ListQuery, Listed, Pages, Store};
+use crate::sweeper::{CONCURRENT_REQUESTS, LIST_KEYS, Result, report::Report};
 use crate::types::id::Incarnation;
 
 /// Grace period: age that an object must have before it can be removed as an orphan.
@@ -49,13 +33,9 @@ impl From<Listed> for UnusedObject {
     }
 }
 
-/// Lists all chunks, index pages, segments and submissions of an incarnation. `manifest` is the current manifest of the stream name,
-/// possibly of a later incarnation.
-pub(crate) async fn list_incarnation(
-    store: &dyn Store,
-    manifest: &Manifest,
-    incarnation: Incarnation,
-) -> Result<Vec<Listed>> {
+/// The prefixes of all chunks, index pages, segments and submissions of an incarnation. `manifest` is the current manifest
+/// of the stream name, possibly of a later incarnation.
+pub(super) fn prefixes(manifest: &Manifest, incarnation: Incarnation) -> Vec<String> {
     let hash = &manifest.hash;
     // Uploads that were never committed are in the class of the current configuration.
     let current = if manifest.header.is_live() {
@@ -97,42 +77,31 @@ pub(crate) async fn list_incarnation(
             prefixes.push(key::express_inbox(hash, incarnation));
         }
     }
-    let mut listed = Vec::new();
+    prefixes
+}
+
+/// The listing of a prefix.
+pub(super) fn pages(prefix: String) -> Pages {
+    Pages::new(ListQuery {
+        prefix,
+        start_after: None,
+        limit: LIST_KEYS,
+    })
+}
+
+/// Whether any object lies below these prefixes.
+pub(super) async fn has_objects(store: &dyn Store, prefixes: Vec<String>) -> Result<bool> {
     for prefix in prefixes {
-        listed.append(&mut list_all(store, prefix).await?);
+        let query = ListQuery {
+            prefix,
+            start_after: None,
+            limit: 1,
+        };
+        if !store.list(query).await?.is_empty() {
+            return Ok(true);
+        }
     }
-    Ok(listed)
-}
-
-/// Raises the collection epoch of the next version, so that writers commit no upload that was listed before.
-pub(crate) fn end_uploads(next: &mut Manifest) {
-    next.collection_epoch += 1;
-    next.header.count_orphan_epoch();
-}
-
-/// Selects the listed objects that are older than the grace period and that this version of the manifest does not refer
-/// to, neither directly nor through index pages. Segments count if they belong to a former event index.
-pub(crate) async fn orphans(
-    store: &dyn Store,
-    manifest: &Manifest,
-    listed: &[Listed],
-    now_ms: u64,
-) -> Result<Vec<UnusedObject>> {
-    let is_old = |listed: &&Listed| listed.last_modified_ms.saturating_add(GRACE_MS) < now_ms;
-    // If no object is old enough, the index pages need not be read.
-    if !listed.iter().any(|listed| is_old(&listed)) {
-        return Ok(Vec::new());
-    }
-    let mut used: HashSet<_> = manifest.side_objects().map(|object| object.id).collect();
-    let mut walk = IndexWalk::new(store, manifest, manifest.levels.concat());
-    while let Some(object) = walk.next().await? {
-        used.insert(object.id);
-    }
-    let unused = listed.iter().filter(is_old).filter(|listed| {
-        key::object_id(&listed.key).is_some_and(|id| !used.contains(&id))
-            || SegmentKeys::is_of_former_index(manifest, &listed.key)
-    });
-    Ok(unused.cloned().map(UnusedObject::from).collect())
+    Ok(false)
 }
 
 /// Removes objects and adds them to the report.

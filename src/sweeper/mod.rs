@@ -17,7 +17,8 @@
 //! | `rewrites` | selects the chunks to copy or merge, and uploads their replacements |
 //! | `index_edit` | builds the index pages for such a commit |
 //! | `search` | searches for the orphans of an interrupted visit, or on request |
-//! | `garbage` | finds and removes objects that no manifest refers to |
+//! | `orphans` | finds the objects that no manifest refers to |
+//! | `garbage` | lists and removes objects |
 //! | `erasure` | finishes erasures, and removes their last bytes |
 //! | `states` | removes saved states that are outdated, or that an erasure has touched |
 //! | `report` | result of a sweep |
@@ -29,6 +30,7 @@ mod erasure;
 mod event_index;
 mod garbage;
 mod index_edit;
+mod orphans;
 mod plan;
 mod report;
 mod rewrites;
@@ -73,7 +75,8 @@ const CONCURRENT_LARGE_VISITS: usize = 8;
 const CONCURRENT_LARGE_COPIES: usize = 24;
 /// Number of objects that one visit reads or removes at the same time.
 const CONCURRENT_REQUESTS: usize = 16;
-/// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function.
+/// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function,
+/// which must also suffice for the handshakes and idle connections of two stores (`store/sockets.rs`).
 pub(crate) const REQUESTS_MAX: usize = 512;
 /// Time after which a sweep that has only long visits left looks for further markers.
 const LIST_AGAIN_AFTER: Duration = Duration::from_secs(10);

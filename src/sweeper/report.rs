@@ -36,7 +36,7 @@ pub struct Report {
     pub chunks_copied: u64,
     /// Streams with chunks that have waited for such a copy for more than a day.
     pub copies_late: u64,
-    /// Visits that failed. The next sweep repeats them.
+    /// Visits that failed, which the next sweep repeats, or that found chunks lost before they were copied.
     pub failures: u64,
     /// How long the oldest marker has been due.
     pub lag_seconds: u64,
@@ -142,7 +142,7 @@ impl fmt::Display for Report {
         if self.failures > 0 {
             writeln!(
                 f,
-                "{} failed; the next sweep tries again. The log has the errors.",
+                "{} failed; the next sweep tries again. The log has the errors, and says if records are lost.",
                 count(self.failures, "stream")
             )?;
         }

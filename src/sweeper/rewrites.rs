@@ -5,6 +5,8 @@
 //! count only when `compaction.rs` has committed them. The work of one visit is bounded, and damaged chunks stay as they
 //! are.
 
+use std::collections::HashSet;
+
 use futures::{StreamExt, TryStreamExt, future::BoxFuture};
 
 use crate::storage;
@@ -37,6 +39,8 @@ pub(super) struct Rewrites<'a> {
     pub(super) copies: Vec<Ref>,
     /// Adjacent chunks that become one.
     pub(super) merges: Vec<Vec<Ref>>,
+    /// Chunks that the uploads have not found. They are lost only if the stream still names them.
+    pub(super) missing: Vec<Ref>,
     /// How far the stream is when all replacements are committed.
     pub(super) progress: Progress,
     merged_bytes: u64,
@@ -56,6 +60,7 @@ impl<'a> Rewrites<'a> {
             now_ms,
             copies: Vec::new(),
             merges: Vec::new(),
+            missing: Vec::new(),
             progress: Progress::default(),
             merged_bytes: 0,
             edited_refs: 0,
@@ -160,9 +165,17 @@ impl<'a> Rewrites<'a> {
     /// Uploads the replacements, and adds them to `uploaded`. So the caller also knows them after a failure.
     pub(super) async fn upload(&mut self, uploaded: &mut Vec<Replacement>) -> Result<()> {
         self.upload_copies(uploaded).await?;
+        let copied: HashSet<_> = uploaded.iter().map(|copy| copy.new.base_seq).collect();
+        self.missing.clone_from(&self.copies);
+        self.missing
+            .retain(|chunk| !copied.contains(&chunk.base_seq));
         for old in std::mem::take(&mut self.merges) {
             match self.merge(&old).await {
                 Ok(new) => uploaded.push(Replacement { old, new }),
+                Err(Error::Missing(key)) => {
+                    let chunk = old.iter().find(|chunk| self.version.key_of(chunk) == key);
+                    self.missing.extend(chunk);
+                }
                 // Leave these chunks unmerged, so that damage does not stop the sweep of the rest of the stream.
                 Err(error) if error.is_damage() => {
                     tracing::error!(error = %describe(&error), "chunks cannot be merged");
@@ -200,7 +213,6 @@ impl<'a> Rewrites<'a> {
         let key = self.version.key_of(&old);
         if !self.store.copy(&key, &self.version.key_of(&new)).await? {
             // Go on, because the other chunks must be copied before a lifecycle rule deletes them.
-            tracing::error!(key, "a chunk is missing and cannot be copied");
             return Ok(None);
         }
         let old = vec![old];

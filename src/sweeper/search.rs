@@ -4,16 +4,17 @@
 //! visit first writes a *search marker*, and deletes it when it has left nothing behind. An operator can ask for such
 //! markers, too. No manifest names them, and earlier releases take them for spare due markers.
 //!
-//! A search takes the steps of `garbage.rs`. Its marker goes last, so an interrupted search is repeated.
+//! A search takes the steps of `orphans.rs`. Its marker goes last, so an interrupted search is repeated.
 
 use futures::StreamExt;
 
 use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, key};
-use crate::store::{ListQuery, Pages, Purpose, Store};
+use crate::store::{Purpose, Store};
 use crate::sweeper::due_stream::{Attempt, DueStream};
+use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::turns::MemoryPermit;
-use crate::sweeper::{CONCURRENT_VISITS, LIST_KEYS, Result, Sweeper, garbage, report::Report};
+use crate::sweeper::{CONCURRENT_VISITS, Result, Sweeper, garbage, report::Report};
 use crate::types::error::describe;
 
 impl Sweeper {
@@ -25,11 +26,7 @@ impl Sweeper {
         if self.options.dry_run {
             return Ok(0);
         }
-        let mut pages = Pages::new(ListQuery {
-            prefix: key::MANIFESTS.to_owned(),
-            start_after: None,
-            limit: LIST_KEYS,
-        });
+        let mut pages = garbage::pages(key::MANIFESTS.to_owned());
         let mut failures = 0;
         while let Some(page) = pages.next(&*self.store).await? {
             let mut requests = futures::stream::iter(page)
@@ -80,31 +77,33 @@ impl Sweeper {
             return Ok(Attempt::Finished);
         };
         let now_ms = self.clock.now_ms();
-        let listed = garbage::list_incarnation(&*due.store, base, due.incarnation).await?;
-        let mut orphans = garbage::orphans(&*due.store, base, &listed, now_ms).await?;
+        let prefixes = garbage::prefixes(base, due.incarnation);
+        let candidates = Candidates::list(&*due.store, base, prefixes, now_ms).await?;
         if self.options.dry_run {
-            report.orphans_removed += orphans.len() as u64;
+            candidates.count(report);
             report.streams_visited += 1;
-            garbage::count(&orphans, report);
             return Ok(Attempt::Finished);
         }
-        if !orphans.is_empty() {
+        if !candidates.objects.is_empty() {
             // A new collection epoch needs a new due marker (I-14). The time of the next visit stays.
             let at_ms = key::due_at_ms(&base.due).unwrap_or(0).max(now_ms);
             let next_due = due.stream.schedule_visit_of(base, at_ms).await?;
             let raise_epoch = |now: &Manifest| {
                 let mut next = now.next();
-                garbage::end_uploads(&mut next);
+                end_uploads(&mut next);
                 next
             };
             let Some(committed) = due.name_marker(base, &next_due, raise_epoch).await? else {
                 return Ok(Attempt::Changed);
             };
             due.store.delete(&base.due).await?;
-            orphans = garbage::orphans(&*due.store, &committed, &listed, now_ms).await?;
+            candidates
+                .remove_orphans(&*due.store, &committed, report)
+                .await?;
         }
-        garbage::remove(&*due.store, &orphans, report).await?;
-        report.orphans_removed += orphans.len() as u64;
+        if candidates.is_partial {
+            due.stream.schedule_search(due.incarnation, now_ms).await?;
+        }
         due.store.delete(&due.key).await?;
         report.streams_visited += 1;
         Ok(Attempt::Finished)

@@ -17,7 +17,7 @@ use crate::storage::format::erasure::{CLEANUP_AFTER_MS, Erasure};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::state::StateKeys;
 use crate::storage::format::state_passes::{Pass, Passes, Start};
-use crate::store::{Listed, Store};
+use crate::store::{Listed, Pages, Store};
 use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
 use crate::sweeper::{Error, Result, report::Report};
 use crate::types::error::ErrorWithCause;
@@ -39,45 +39,101 @@ pub(super) fn may_lose_events(version: &Manifest) -> bool {
     forgets && version.header.event_index().is_some()
 }
 
-/// The states in a listing, sorted by what a version says about their keys.
-#[derive(Debug, Default)]
+/// A listing of states, in the order of their keys.
+#[derive(Clone)]
+enum StatePages {
+    /// A search for orphans has listed all states, which count as one page.
+    Known(Option<Vec<Listed>>),
+    InStore(Pages),
+}
+
+impl StatePages {
+    async fn next(&mut self, store: &dyn Store) -> Result<Option<Vec<Listed>>> {
+        match self {
+            Self::Known(states) => Ok(states.take()),
+            Self::InStore(pages) => Ok(pages.next(store).await?),
+        }
+    }
+}
+
+/// The states of a stream, and what a version says about their keys. There can be one for each of millions of entities.
 pub(super) struct ListedStates<'a> {
-    /// States that no read uses, or that nobody has saved for months.
-    pub(super) outdated: Vec<UnusedObject>,
-    /// States that may be older than an erasure and must be tested, in the order of their keys.
-    doubtful: Vec<&'a Listed>,
-    /// Key of the object that stores the progress of the passes.
-    note: String,
+    stream: &'a Stream,
+    version: &'a Manifest,
+    now_ms: u64,
+    /// The listing at its start.
+    all: StatePages,
+    /// The pages that [`Self::next_outdated`] has not seen yet.
+    unseen: StatePages,
+    /// The keys in use, which are loaded with the first state. If they are unknown, every state may have erased content.
+    keys: Option<StateKeys>,
+    has_doubtful: bool,
 }
 
 impl<'a> ListedStates<'a> {
-    pub(super) async fn new(
-        stream: &Stream,
-        version: &Manifest,
-        listed: &'a [Listed],
+    /// `known` has all states, if the caller has listed them already.
+    pub(super) fn new(
+        stream: &'a Stream,
+        version: &'a Manifest,
+        known: Option<Vec<Listed>>,
         now_ms: u64,
     ) -> Self {
-        let folder = StateKeys::folder(version);
-        let mut states: Vec<_> = listed
-            .iter()
-            .filter(|listed| listed.key.starts_with(&folder))
-            .collect();
-        let mut sorted = Self::default();
-        // If the edition is unknown, every state may have erased content.
-        if !states.is_empty()
-            && let Ok(Some(keys)) = Box::pin(States(stream).keys(version)).await
-        {
-            sorted.note = keys.note();
-            let is_kept = |state: &mut &Listed| {
-                let is_old = state.last_modified_ms.saturating_add(STATE_KEPT_MS) < now_ms;
-                !is_old && keys.is_in_use(&state.key)
-            };
-            let kept: Vec<_> = states.extract_if(.., is_kept).collect();
-            let is_doubtful = |state: &&Listed| keys.may_precede_erasure(&state.key);
-            sorted.doubtful = kept.into_iter().filter(is_doubtful).collect();
+        let all = match known {
+            Some(states) => StatePages::Known(Some(states)),
+            None => StatePages::InStore(garbage::pages(StateKeys::folder(version))),
+        };
+        Self {
+            stream,
+            version,
+            now_ms,
+            unseen: all.clone(),
+            all,
+            keys: None,
+            has_doubtful: false,
         }
-        sorted.outdated = states.into_iter().cloned().map(Into::into).collect();
-        sorted
+    }
+
+    /// The states of the next page that no read uses, or that nobody has saved for months. `None` after the last page.
+    pub(super) async fn next_outdated(
+        &mut self,
+        store: &dyn Store,
+    ) -> Result<Option<Vec<UnusedObject>>> {
+        let Some(mut page) = self.unseen.next(store).await? else {
+            return Ok(None);
+        };
+        if self.keys.is_none() && !page.is_empty() {
+            let keys = Box::pin(States(self.stream).keys(self.version)).await;
+            self.keys = keys.ok().flatten();
+        }
+        self.has_doubtful |= page.iter().any(|state| self.is_doubtful(state));
+        page.retain(|state| !self.is_kept(state));
+        Ok(Some(page.into_iter().map(Into::into).collect()))
+    }
+
+    fn is_kept(&self, state: &Listed) -> bool {
+        let is_old = state.last_modified_ms.saturating_add(STATE_KEPT_MS) < self.now_ms;
+        !is_old
+            && self
+                .keys
+                .as_ref()
+                .is_some_and(|keys| keys.is_in_use(&state.key))
+    }
+
+    /// Whether a state may be older than an erasure, and must be tested.
+    fn is_doubtful(&self, state: &Listed) -> bool {
+        let keys = self.keys.as_ref();
+        self.is_kept(state) && keys.is_some_and(|keys| keys.may_precede_erasure(&state.key))
+    }
+
+    /// A listing with at least the states that a pass has not reached.
+    fn pages_for(&self, pass: &Pass) -> StatePages {
+        let mut rest = self.all.clone();
+        if let StatePages::InStore(pages) = &mut rest
+            && !pass.done_to.is_empty()
+        {
+            pages.skip_past(pass.done_to.clone());
+        }
+        rest
     }
 }
 
@@ -120,15 +176,16 @@ pub(super) struct StateTests<'a> {
 
 impl StateTests<'_> {
     /// Removes the states that erasures have touched. Returns whether the goal is reached; otherwise the next call continues.
+    /// The caller must have taken all outdated states before.
     pub(super) async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
         let Some(mark) = self.version.doc.mark() else {
             return Ok(true);
         };
-        if states.doubtful.is_empty() {
+        let Some(keys) = states.keys.as_ref().filter(|_| states.has_doubtful) else {
             return Ok(true);
-        }
+        };
         let deadline = Deadline::after(TEST_TIME_MAX);
-        let note = self.store.get(&states.note).await?;
+        let note = self.store.get(&keys.note()).await?;
         let stored = note.and_then(|note| Passes::from_stored(&note.bytes).ok());
         let stored = stored.unwrap_or_default();
         let mut passes = stored.clone();
@@ -139,7 +196,7 @@ impl StateTests<'_> {
                 .take()
                 .or_else(|| self.next_pass(&passes, mark, goal))
         {
-            outcome = self.advance(&mut pass, &states.doubtful, deadline).await;
+            outcome = self.advance(&mut pass, states, deadline).await;
             match outcome {
                 Ok(true) => passes.finish(&pass),
                 // Store the unfinished pass after a failure, too, so that its start time is not lost.
@@ -147,7 +204,7 @@ impl StateTests<'_> {
             }
         }
         if passes != stored {
-            self.store.put(&states.note, passes.to_stored()).await?;
+            self.store.put(&keys.note(), passes.to_stored()).await?;
         }
         outcome
     }
@@ -178,34 +235,39 @@ impl StateTests<'_> {
     async fn advance(
         &mut self,
         pass: &mut Pass,
-        states: &[&Listed],
+        states: &ListedStates<'_>,
         deadline: Deadline,
     ) -> Result<bool> {
-        let is_left = |state: &&Listed| {
-            state.key > pass.done_to && Some(state.last_modified_ms) >= pass.written_from_ms
-        };
-        let left: Vec<_> = states.iter().copied().filter(is_left).collect();
         let is_late = pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms;
-        let mut batches = left.chunks(TESTS_AT_ONCE);
-        for batch in batches.by_ref() {
-            let (failing, error) = self.test(batch).await;
-            self.remove(&failing).await?;
-            match error {
-                Some(error) if !is_late => return Err(error),
-                Some(_) => self.remove(batch).await?,
-                None => {}
-            }
-            let last = batch.last().map(|last| last.key.clone());
-            pass.done_to = last.unwrap_or_default();
-            if deadline.has_passed() {
-                break;
+        let mut has_time = true;
+        let mut pages = states.pages_for(pass);
+        while let Some(page) = pages.next(self.store).await? {
+            let is_left = |state: &&Listed| {
+                states.is_doubtful(state)
+                    && state.key > pass.done_to
+                    && Some(state.last_modified_ms) >= pass.written_from_ms
+            };
+            let left: Vec<_> = page.iter().filter(is_left).collect();
+            for batch in left.chunks(TESTS_AT_ONCE) {
+                if has_time {
+                    let (failing, error) = self.test(batch).await;
+                    self.remove(&failing).await?;
+                    match error {
+                        Some(error) if !is_late => return Err(error),
+                        Some(_) => self.remove(batch).await?,
+                        None => {}
+                    }
+                } else if is_late {
+                    self.remove(batch).await?;
+                } else {
+                    return Ok(false);
+                }
+                let last = batch.last().map(|last| last.key.clone());
+                pass.done_to = last.unwrap_or_default();
+                has_time = !deadline.has_passed();
             }
         }
-        let untested: Vec<_> = batches.flatten().copied().collect();
-        if is_late {
-            self.remove(&untested).await?;
-        }
-        Ok(untested.is_empty() || is_late)
+        Ok(true)
     }
 
     /// The states that fail the test, and why one could not be tested.

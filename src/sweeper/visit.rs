@@ -6,7 +6,8 @@
 //!
 //! 1. End the stream if it has expired, or was empty for too long.
 //! 2. Compact it: first drop its old chunks, then copy or merge others.
-//! 3. List its objects if a search for orphans is due, and maintain its saved states and event index.
+//! 3. List its objects if a search for orphans is due, and maintain its saved states and event index. Remove its
+//!    earlier versions from the express store.
 //! 4. Write the next due marker, and commit a manifest that names it. If there are orphans, this commit also raises the
 //!    collection epoch.
 //! 5. Remove the orphans (I-12), and at last the old marker.
@@ -18,7 +19,7 @@
 
 use std::sync::Arc;
 
-use crate::engine::{ManifestVersion, States};
+use crate::engine::ManifestVersion;
 use crate::service::EntryState;
 use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
@@ -26,6 +27,7 @@ use crate::storage::format::expiry::{
 };
 use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::{manifest_limits::ManifestLimits, spare_chunks};
 use crate::storage::frame::Place;
 use crate::storage::key::{self, CatalogEntry};
 use crate::storage::placement::OUTDATED_MS;
@@ -33,6 +35,7 @@ use crate::sweeper::compaction::Compaction;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
 use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
+use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::plan::{Progress, has_pending_copies};
 use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
 use crate::sweeper::turns::MemoryPermit;
@@ -42,6 +45,10 @@ use crate::types::error::describe;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Time between two searches for orphans in a stream without chunks.
 const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
+/// Number of objects of a deleted stream after which a visit leaves its place to other streams.
+const PURGED_OBJECTS_MAX: usize = 20_000;
+/// Shortest time until a visit for versions in the express store, so that it can remove several.
+const LEFTOVERS_MS_MIN: u64 = 60 * 60 * 1_000;
 
 /// Who has done the work of a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,11 +207,8 @@ impl Sweeper {
             }
             due.check_not_lost().await?;
         }
-        let listed = garbage::list_incarnation(&*due.store, current, due.incarnation).await?;
-        let objects: Vec<_> = listed.into_iter().map(UnusedObject::from).collect();
-        report.streams_purged += 1;
         if self.options.dry_run {
-            garbage::count(&objects, report);
+            self.try_purge_objects(due, current, report).await?;
             return Ok(Attempt::Finished);
         }
         for entry in entries {
@@ -212,7 +216,12 @@ impl Sweeper {
                 .delete(&key::catalog_entry(due.stream.identity.container, &entry))
                 .await?;
         }
-        garbage::remove(&*due.store, &objects, report).await?;
+        if !self.try_purge_objects(due, current, report).await? {
+            let now_ms = self.clock.now_ms();
+            due.stream.schedule_visit(due.incarnation, now_ms).await?;
+            due.store.delete(&due.key).await?;
+            return Ok(Attempt::Finished);
+        }
         due.stream.remove_outdated_versions(current).await?;
         if !due.is_final {
             // Uploads that were running when the stream was deleted may arrive after this visit.
@@ -224,6 +233,47 @@ impl Sweeper {
         }
         due.store.delete(&due.key).await?;
         Ok(Attempt::Finished)
+    }
+
+    /// Removes the objects of a deleted incarnation, page by page. Returns `false` if another visit must continue.
+    async fn try_purge_objects(
+        &self,
+        due: &DueStream,
+        current: &Manifest,
+        report: &mut Report,
+    ) -> Result<bool> {
+        let mut removed = 0;
+        for prefix in garbage::prefixes(current, due.incarnation) {
+            let mut pages = garbage::pages(prefix);
+            while let Some(page) = pages.next(&*due.store).await? {
+                let objects: Vec<_> = page.into_iter().map(UnusedObject::from).collect();
+                self.remove(due, &objects, report).await?;
+                removed += objects.len();
+                if removed >= PURGED_OBJECTS_MAX && !self.options.dry_run {
+                    return Ok(false);
+                }
+            }
+        }
+        report.streams_purged += 1;
+        Ok(true)
+    }
+
+    /// Removes objects, or only counts them in a dry run.
+    async fn remove(
+        &self,
+        due: &DueStream,
+        objects: &[UnusedObject],
+        report: &mut Report,
+    ) -> Result<()> {
+        if self.options.dry_run {
+            garbage::count(objects, report);
+            return Ok(());
+        }
+        garbage::remove(&*due.store, objects, report).await
+    }
+
+    pub(super) fn manifest_limits(&self) -> &ManifestLimits {
+        &self.service.engine().options().manifest_limits
     }
 
     async fn visit_live(
@@ -353,27 +403,35 @@ impl Sweeper {
         if !self.admit(&mut memory, base).await || builds_index && !memory.try_acquire().await {
             return self.postpone(due, base, progress).await;
         }
-        let mut listed = Vec::new();
-        if self.is_collection_due(base, started_ms) {
-            progress.collected_ms = Some(started_ms);
-            listed = garbage::list_incarnation(&*due.store, base, due.incarnation).await?;
-            due.reload().await?;
+        let mut newest = due.stream.known().unwrap_or_else(|| found.clone());
+        if !is_unchanged(base, &newest.doc) {
+            return Ok(Attempt::Changed);
         }
-        let newest = due.stream.known().unwrap_or_else(|| found.clone());
-        let mut orphans = garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?;
-        let listed = if listed.is_empty() && states::may_lose_events(base) {
-            States(&due.stream).list(base).await?
-        } else {
-            listed
-        };
-        let states = ListedStates::new(&due.stream, &newest.doc, &listed, started_ms).await;
+        let mut candidates = Candidates::default();
+        if self.is_collection_due(base, started_ms)
+            || spare_chunks::needs_search(&newest.doc, started_ms, self.manifest_limits())
+        {
+            let prefixes = garbage::prefixes(base, due.incarnation);
+            candidates = Candidates::list(&*due.store, &newest.doc, prefixes, started_ms).await?;
+            progress.collected_ms = (!candidates.is_partial).then_some(started_ms);
+            progress.is_unfinished |= candidates.is_partial;
+            newest = due.reload().await?.unwrap_or(newest);
+        }
+        let mut states = ListedStates::new(
+            &due.stream,
+            &newest.doc,
+            candidates.states.take(),
+            started_ms,
+        );
+        if progress.collected_ms.is_some() || states::may_lose_events(base) {
+            while let Some(outdated) = states.next_outdated(&*due.store).await? {
+                self.remove(due, &outdated, report).await?;
+            }
+        }
         if self.options.dry_run {
-            report.orphans_removed += orphans.len() as u64;
-            garbage::count(&orphans, report);
-            garbage::count(&states.outdated, report);
+            candidates.count(report);
             return Ok(Attempt::Finished);
         }
-        garbage::remove(&*due.store, &states.outdated, report).await?;
         if progress.collected_ms.is_some() {
             let tests = StateTests {
                 stream: &due.stream,
@@ -395,24 +453,31 @@ impl Sweeper {
                 .map_err(|error| due.failed(error))?;
             garbage::remove(&*due.store, &index.unused, report).await?;
         }
-        // The next commit notes the search as done, before its orphans are removed.
+        // An outage of the express store fails the visit only after its commit, so that it cannot hold up the retention.
+        let leftovers = due.stream.remove_versions_before(&newest).await;
+        progress.leftovers_ms = *leftovers.as_ref().unwrap_or(&Some(started_ms));
+        // The next commit notes the search as done, before its orphans are removed. So they need search markers.
+        if let Some(at_ms) = candidates.young_until_ms
+            && progress.collected_ms.is_some()
+        {
+            let at_ms = key::due_not_before(at_ms);
+            due.stream.schedule_search(due.incarnation, at_ms).await?;
+        }
         let mut search = None;
-        if !orphans.is_empty() {
+        if !candidates.objects.is_empty() {
             search = Some(due.schedule_search(started_ms).await?);
         }
-        let next = self.schedule_next_visit(due, base, progress, &index, !orphans.is_empty());
+        let next = self.schedule_next_visit(due, base, progress, &index, search.is_some());
         let Some(committed) = next.await? else {
             return Ok(Attempt::Changed);
         };
         if let Some(search) = search {
-            // Find the orphans again: writers may have committed refs to some of them before the collection epoch was
-            // raised.
-            orphans = garbage::orphans(&*due.store, &committed, &listed, started_ms).await?;
-            garbage::remove(&*due.store, &orphans, report).await?;
-            report.orphans_removed += orphans.len() as u64;
+            candidates
+                .remove_orphans(&*due.store, &committed, report)
+                .await?;
             due.store.delete(&search).await?;
         }
-        due.stream.remove_outdated_versions(base).await?;
+        leftovers?;
         if !committed.is_self_contained() {
             due.stream
                 .leave_ended_journal()
@@ -460,7 +525,7 @@ impl Sweeper {
         Ok(Attempt::Finished)
     }
 
-    /// Whether to search for orphans. A stream without chunks has some only if its first large append was interrupted.
+    /// Whether the regular search for orphans is due. A stream without chunks seldom has any.
     fn is_collection_due(&self, manifest: &Manifest, now_ms: u64) -> bool {
         let since_ms = manifest
             .maintenance
@@ -501,6 +566,7 @@ impl Sweeper {
             index.update(&mut next);
             next.log.settle_trims(now_ms);
             Removable::new(now, now_ms).remove_inline(&mut next);
+            spare_chunks::note_removal(now, &mut next, self.manifest_limits());
             next
         };
         let newest = due.stream.known();
@@ -522,6 +588,12 @@ impl Sweeper {
             // express store.
             at_ms = at_ms.min(now_ms + OUTDATED_MS + SLACK_MS);
         }
+        // While the stream has all its records, its earlier versions can wait for the visit that removes some.
+        if let Some(leftovers_ms) = progress.leftovers_ms
+            && planned.first_held() > 0
+        {
+            at_ms = at_ms.min(leftovers_ms.max(now_ms + LEFTOVERS_MS_MIN));
+        }
         // Round up to the next slot, so that the visit is not too early. If work remains, the next sweep continues it.
         let at_ms = if at_ms > now_ms {
             key::due_not_before(at_ms)
@@ -533,7 +605,7 @@ impl Sweeper {
             let mut next = visited(now);
             next.maintenance.visited_to = next.log.next_seq_num;
             if ends_uploads {
-                garbage::end_uploads(&mut next);
+                end_uploads(&mut next);
             }
             next
         };

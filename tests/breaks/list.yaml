@@ -203,11 +203,11 @@
   description: The sweeper removes all listed objects that the manifest lacked at the start of its visit.
   edits:
     - file: src/sweeper/visit.rs
-      old: garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?
-      new: garbage::orphans(&*due.store, base, &listed, u64::MAX).await?
-    - file: src/sweeper/visit.rs
-      old: garbage::orphans(&*due.store, &committed, &listed, started_ms).await?
-      new: orphans
+      old: Candidates::list(&*due.store, &newest.doc, prefixes, started_ms).await?
+      new: Candidates::list(&*due.store, base, prefixes, u64::MAX).await?
+    - file: src/sweeper/orphans.rs
+      old: named.is_unused(&object.key).await?
+      new: 'true'
 
 - name: removal-without-commit
   invariant: I-12
@@ -252,6 +252,24 @@
     - file: src/sweeper/due_stream.rs
       old: self.stream.schedule_search(self.incarnation, at_ms).await?
       new: key::due_search(at_ms, &self.stream.identity.hash(), self.incarnation)
+
+- name: spare-chunk-forgotten
+  invariant: none
+  description: Trimmed and expired records stay in a spare chunk until the regular search for orphans.
+  test: simulation::seeds_pass_with::retention
+  edits:
+    - file: src/storage/format/spare_chunks.rs
+      old: next.first_held() == base.first_held()
+      new: 'true'
+
+- name: express-leftover-forgotten
+  invariant: none
+  description: No visit is planned for the versions that earlier commits have left in the express store.
+  test: simulation::seeds_pass_with::retention
+  edits:
+    - file: src/sweeper/visit.rs
+      old: planned.first_held() > 0
+      new: 'false'
 
 - name: creation-without-marker
   invariant: I-13
@@ -885,7 +903,7 @@
   test: erasure::an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sweeps
   edits:
     - file: src/sweeper/erasure.rs
-      old: 'garbage::orphans(store, &found.doc, &listed, now_ms).await?.is_empty()'
+      old: 'candidates.objects.is_empty()'
       new: 'true'
 
 - name: erasure-beside-journal

@@ -91,7 +91,7 @@ async fn a_longer_retention_keeps_the_stored_records_before_a_gap() {
     wait_days(&cluster, 1).await;
     cluster.store.delete(&chunk).await.expect("deleted");
     set_retention(&process, RetentionPolicy::Infinite).await;
-    assert_eq!(process.sweep().await.expect("swept").failures, 0);
+    assert_eq!(process.sweep().await.expect("swept").failures, 1);
     assert_eq!(intact_records(&cluster).await, 21);
     assert_eq!(problems(&cluster).await, 1);
 }
@@ -105,7 +105,7 @@ async fn undoing_a_shorter_retention_keeps_the_history_that_no_lifecycle_rule_co
     append_chunks(&process, 1).await;
     wait_days(&cluster, 5).await;
     set_retention(&process, RetentionPolicy::Infinite).await;
-    assert_eq!(process.sweep().await.expect("swept").failures, 0);
+    assert_eq!(process.sweep().await.expect("swept").failures, 1);
     assert_eq!(intact_records(&cluster).await, 10);
     assert_eq!(problems(&cluster).await, 1);
 }

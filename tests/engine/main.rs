@@ -88,6 +88,8 @@ mod states;
 mod states_and_erasures;
 mod sweep_loads;
 mod sweep_progress;
+mod sweep_remains;
+mod sweep_sizes;
 mod sweep_turns;
 mod sweeps;
 mod timed;

@@ -465,3 +465,22 @@ async fn a_stream_that_a_repair_builds_from_its_chunks_has_an_index_but_no_forme
         "{page}"
     );
 }
+
+#[apply(simulated_test!)]
+async fn a_cleanup_reaches_the_states_of_all_pages() {
+    let cluster = small();
+    let process = with_events(&cluster, 10).await;
+    of_tag(1).save_at(&process, 9, "kept").await;
+    let kept = state_keys(&process).await.remove(0);
+    let (folder, _) = kept.rsplit_once('/').expect("a folder");
+    for number in 0..1_600 {
+        // A state of another edition is outdated, and a damaged one fails its test.
+        for key in [format!("{folder}/0-{number}"), format!("{kept}{number}")] {
+            let written = cluster.store.put(&key, secret(2).into()).await;
+            written.expect("written");
+        }
+    }
+    erase(&process, 2).await;
+    clean_up(&cluster).await;
+    assert_eq!(state_keys(&process).await, [kept]);
+}

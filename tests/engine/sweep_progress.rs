@@ -19,6 +19,7 @@ use crate::sweep_loads::{
     CHUNK_BYTES, DAY, HOUR, SECOND, beside_writer, cluster, keep_for, on_s3, sweep, sweep_for,
 };
 use crate::sweeps::{command, count, create, fill, kept_for, keys, manifests, named};
+use crate::typed::log::Log;
 
 /// A store whose stream `s` has this retention and these chunks.
 async fn with_chunks(days: u64, chunks: usize) -> (Cluster, Process) {
@@ -396,4 +397,41 @@ async fn copies_go_before_a_backlog_of_older_markers() {
     };
     let report = process.sweep_as(one_visit).await.expect("swept");
     assert_eq!((report.chunks_copied, report.more_is_due), (3, true));
+}
+
+#[apply(simulated_test!)]
+async fn a_sweep_that_finds_chunks_lost_fails_and_copies_the_others() {
+    let (cluster, process) = with_chunks(1, 60).await;
+    keep_for(&process, "s", 30).await;
+    for lost in keys(&cluster, "data/").await.iter().take(20) {
+        cluster.store.delete(lost).await.expect("deleted");
+    }
+    let log = Log::capture();
+    let report = process.sweep_as(sweeper::Options::default()).await;
+    let report = report.expect("swept");
+    assert_eq!((report.failures, report.chunks_copied), (1, 40));
+    assert_eq!(log.text().matches("records are lost").count(), 20);
+}
+
+#[apply(simulated_test!)]
+async fn a_sweeper_is_silent_about_chunks_that_another_has_copied_or_merged() {
+    for (days, operation) in [(300, Operation::Copy), (29, Operation::Get)] {
+        let (cluster, process) = with_chunks(30, 40).await;
+        sleep(HOUR).await;
+        keep_for(&process, "s", days).await;
+        let log = Log::capture();
+        let slow = cluster.process();
+        slow.faults
+            .inject(operation, "data/", usize::MAX, Fault::Delay(SECOND));
+        // The faster sweeper has not finished its visit when the slow one misses the chunks.
+        process
+            .faults
+            .inject(Operation::Delete, "due/", 1, Fault::Delay(8 * SECOND));
+        tokio::join!(sweep(&slow), async {
+            slow.faults.seen(1, operation, "data/").await;
+            sweep(&process).await;
+        });
+        assert_eq!(log.text(), "");
+        assert_no_spare_chunks(&cluster).await;
+    }
 }

@@ -37,7 +37,7 @@ const COMMITS_DURING_QUICK_UPLOAD: usize = 6;
 
 /// Whether an inline tail of this size is uploaded as a chunk.
 pub(super) fn is_worth_a_chunk(shared: &Shared, tail_bytes: usize) -> bool {
-    tail_bytes >= shared.options.manifest_limits.inline_bytes_max / 2
+    shared.options.manifest_limits.is_worth_a_chunk(tail_bytes)
 }
 
 /// Uploads that a later commit will swap into the manifest.
@@ -128,6 +128,19 @@ impl Roller {
             && let Some(uploading) = PageRoll::start(shared, manifest, level)
         {
             self.page = Some((level, RollUpload::Uploading(uploading)));
+        }
+    }
+
+    /// Removes the chunk of a short inline tail, which a lost race has left after its large group was answered. The
+    /// sweeper expects spare chunks only of long tails.
+    pub(crate) fn discard_short_tail(&mut self, versions: &Versions) {
+        let shared = &versions.shared;
+        if matches!(self.tail, Some(RollUpload::Uploaded(_)))
+            && let Some(known) = versions.known()
+            && !is_worth_a_chunk(shared, known.doc.tail.bytes())
+            && let Some(RollUpload::Uploaded(roll)) = self.tail.take()
+        {
+            Roll::Tail(roll).discard(shared, &versions.hash);
         }
     }
 

@@ -100,9 +100,9 @@ impl Writer {
         if let Err(error) = self.commit(&mut group).await {
             group.fail(&error);
         }
-        group
-            .chunk
-            .discard(&self.lease.stream.versions().shared, None);
+        let versions = self.lease.stream.versions();
+        group.chunk.discard(&versions.shared, None);
+        self.memory.roller.discard_short_tail(versions);
         drop(group);
         if self.prepared.is_some() {
             return Some(Ready::Now(self));

@@ -42,6 +42,7 @@ use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::spare_chunks;
 use crate::storage::key;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::record::{AppendAck, AppendInput, ReadLimits, ReadRequest};
@@ -472,13 +473,18 @@ impl Stream {
     }
 
     /// Asks the sweeper to remove the objects of an incarnation that is about to end. If it never had any, the final visit
-    /// is enough.
+    /// is enough, unless a spare chunk may have records that are trimmed or expire before.
     pub async fn schedule_removal(&self, incarnation: Incarnation) -> store::Result<String> {
         let known = self
             .known()
             .filter(|known| known.doc.header.incarnation == incarnation);
-        if known.is_some_and(|known| known.doc.may_have_chunks()) {
-            let now_ms = self.shared().clock.now_ms();
+        let now_ms = self.shared().clock.now_ms();
+        let limits = &self.shared().options.manifest_limits;
+        let needs_visit = known.is_some_and(|known| {
+            known.doc.may_have_chunks()
+                || spare_chunks::needs_search(&known.doc, now_ms + FINAL_VISIT_AFTER_MS, limits)
+        });
+        if needs_visit {
             self.schedule_visit(incarnation, now_ms).await
         } else {
             self.schedule_final_visit(incarnation).await
@@ -496,7 +502,19 @@ impl Stream {
     pub async fn remove_outdated_versions(&self, manifest: &Manifest) -> store::Result<()> {
         self.shared()
             .places
-            .remove_outdated(manifest, self.shared().clock.now_ms())
+            .remove_outdated(manifest, None, self.shared().clock.now_ms())
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Stream::remove_outdated_versions`]. Returns when the next of the remaining versions can be removed.
+    pub(crate) async fn remove_versions_before(
+        &self,
+        version: &ManifestVersion,
+    ) -> store::Result<Option<u64>> {
+        let Shared { places, clock, .. } = self.shared();
+        places
+            .remove_outdated(&version.doc, Some(&version.etag), clock.now_ms())
             .await
     }
 

@@ -98,7 +98,7 @@ impl<'a> Rewrite<'a> {
         let change = |now: &Manifest| {
             let mut next = now.next();
             // Makes the sweeper list the stream's objects at its next visit, and remove the remaining saved states.
-            next.maintenance.collected_ms = 0;
+            next.maintenance.forget_search();
             Some(next)
         };
         self.commit(change).await

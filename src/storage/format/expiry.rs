@@ -163,6 +163,7 @@ pub fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
         end_ms(manifest, now_ms),
         end_of_usage_ms(manifest, now_ms),
         has_trimmed_records(manifest).then_some(now_ms + DAY_MS),
+        manifest.maintenance.is_search_requested().then_some(now_ms),
         event_index_ms(manifest, now_ms),
         has_chunks_to_merge(manifest).then_some(now_ms + DAY_MS),
         (manifest.place == Place::Express)

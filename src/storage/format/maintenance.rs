@@ -9,7 +9,7 @@
 pub struct Maintenance {
     /// Sequence number up to which small chunks are merged.
     pub compacted_to: u64,
-    /// Time of the last search for orphans.
+    /// Time of the last search for orphans, or 1 if the next visit must search.
     pub collected_ms: u64,
     /// Next sequence number at the last visit.
     pub visited_to: u64,
@@ -17,6 +17,27 @@ pub struct Maintenance {
     pub trimmed_to: u64,
     /// Chunks whose data class expires before their retention ends.
     pub copy: Option<PendingCopy>,
+}
+
+/// Value of [`Maintenance::collected_ms`] that requests a search. Earlier releases take it for a search long ago.
+const SEARCH_REQUESTED: u64 = 1;
+
+impl Maintenance {
+    /// Makes the next visit search for orphans.
+    pub(crate) fn request_search(&mut self) {
+        self.collected_ms = SEARCH_REQUESTED;
+    }
+
+    pub(crate) fn is_search_requested(&self) -> bool {
+        self.collected_ms == SEARCH_REQUESTED
+    }
+
+    /// Forgets the last search for orphans, but not a request for one.
+    pub(crate) fn forget_search(&mut self) {
+        if !self.is_search_requested() {
+            self.collected_ms = 0;
+        }
+    }
 }
 
 /// Chunks to be copied to a longer data class.

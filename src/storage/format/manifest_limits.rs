@@ -40,6 +40,11 @@ impl ManifestLimits {
         copied_bytes_min: COPIED_BYTES_MIN,
     };
 
+    /// Whether an inline tail of this size is uploaded as a chunk before it is full.
+    pub(crate) fn is_worth_a_chunk(&self, tail_bytes: usize) -> bool {
+        tail_bytes >= self.inline_bytes_max / 2
+    }
+
     /// Largest encoded size of a manifest (I-6).
     #[must_use]
     pub fn manifest_bytes_max(&self, has_durable_state: bool, has_outcomes: bool) -> usize {

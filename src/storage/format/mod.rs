@@ -43,6 +43,7 @@ pub(crate) mod salvage;
 pub(crate) mod segment;
 pub(crate) mod segment_blocks;
 pub(crate) mod segment_set;
+pub(crate) mod spare_chunks;
 pub(crate) mod state;
 pub(crate) mod state_passes;
 pub mod store_record;

@@ -1,6 +1,7 @@
-//! Checks that chunks leave the store within the times that `docs/operate.md` promises.
+//! Checks that records leave the store within the times that `docs/operate.md` promises.
 //!
-//! It looks at the store between the steps of a seed, and gives each chunk a deadline when it first finds a reason for its removal.
+//! It looks at the store between the steps of a seed, and gives each object a deadline when it first finds a reason for its removal.
+//! Records also lie in objects that no manifest ever names: spare chunks, and earlier manifests in the express store.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -9,11 +10,14 @@ use leat::storage::format::durable_state::Stage;
 use leat::storage::format::expiry::Removable;
 use leat::storage::format::index::{Page, Ref, Target};
 use leat::storage::format::manifest::Manifest;
+use leat::storage::frame::Place;
+use leat::storage::key;
+use leat::store::Listed;
 use leat::types::id::Incarnation;
 
 use super::network::Network;
 use super::world::{START_MS, time};
-use super::{DAY, HOUR, SECOND, bucket};
+use super::{DAY, HOUR, MINUTE, SECOND, bucket};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Reason {
@@ -27,14 +31,27 @@ enum Reason {
     Lifetime(u64),
     /// The object's stream was kept for forks, and the deletion of the last fork was interrupted or is still running.
     ForksEnded,
+    /// No commit has named the chunk, and its stream has removed its records.
+    Spare,
+    /// The object is an earlier manifest with records that its stream has removed.
+    LeftInExpress,
 }
 
-/// Why a chunk must go, and the time from which on no complete sweep may leave it.
+/// Why an object must go, and the time from which on no complete sweep may leave it.
 type Limit = Option<(Reason, u64)>;
 
-/// The stored chunks that a manifest has named at some time.
 #[derive(Default)]
-pub(super) struct Remains(BTreeMap<String, Limit>);
+pub(super) struct Remains {
+    /// The stored chunks that a manifest has named at some time.
+    chunks: BTreeMap<String, Limit>,
+    /// The other chunks, each with the first record that its stream held at the upload. That is `None` if a fault may
+    /// have left the chunk, which may then stay until the regular search for orphans.
+    uploads: BTreeMap<String, Option<u64>>,
+    /// The unnamed objects with records that their streams have removed.
+    copies: BTreeMap<String, Limit>,
+    /// Whether all faults and their late effects are over.
+    pub(super) is_calm: bool,
+}
 
 impl Remains {
     pub(super) fn observe(&mut self, network: &Network, now_ms: u64) {
@@ -62,7 +79,7 @@ impl Remains {
                 }
             }
         }
-        let earlier = std::mem::take(&mut self.0);
+        let earlier = std::mem::take(&mut self.chunks);
         for key in bucket::keys(store, "data/") {
             let limit = match named.get(&key) {
                 Some(limit) => *limit,
@@ -74,19 +91,55 @@ impl Remains {
             };
             let reason = |limit: &Limit| limit.map(|(reason, _)| reason);
             let first = earlier.get(&key).filter(|it| reason(it) == reason(&limit));
-            self.0.insert(key, first.copied().unwrap_or(limit));
+            self.chunks.insert(key, first.copied().unwrap_or(limit));
+        }
+        self.observe_copies(network, &streams, now_ms);
+    }
+
+    fn observe_copies(&mut self, network: &Network, streams: &[Manifest], now_ms: u64) {
+        let store = &network.store;
+        let earlier = std::mem::take(&mut self.copies);
+        let mut must_go = |key: String, reason, within_ms: u64| {
+            let first = earlier.get(&key).copied().flatten();
+            self.copies
+                .insert(key, first.or(Some((reason, now_ms + within_ms))));
+        };
+        for stream in streams {
+            let incarnation = stream.header.incarnation;
+            let side_objects = stream.log.durable.iter().flat_map(|it| it.objects());
+            let side_keys: Vec<_> = side_objects
+                .map(|it| it.key(&stream.hash, incarnation))
+                .collect();
+            let prefix = key::chunks(stream.data_class(), &stream.hash, incarnation);
+            for upload in bucket::list(store, &prefix) {
+                if self.chunks.contains_key(&upload.key) || side_keys.contains(&upload.key) {
+                    continue;
+                }
+                let held_from = self.is_calm.then(|| stream.first_held());
+                let held_from = *self.uploads.entry(upload.key.clone()).or_insert(held_from);
+                if held_from.is_some_and(|from| has_outlived_records(&upload, from, stream)) {
+                    must_go(upload.key, Reason::Spare, 2 * HOUR);
+                }
+            }
+        }
+        for key in bucket::keys(store, "express/manifest/") {
+            let version = Manifest::decode_any(&bucket::get(store, &key)).expect("whole");
+            if has_removed_records(&version, streams) {
+                must_go(key, Reason::LeftInExpress, 26 * HOUR);
+            }
         }
     }
 
-    /// The first time at which a chunk must be gone. A sweep at that time finds even a visit that is only slightly late.
+    /// The first time at which an object must be gone. A sweep at that time finds even a visit that is only slightly late.
     pub(super) fn next_deadline_ms(&self) -> u64 {
-        let deadlines = self.0.values().flatten().map(|(_, until_ms)| *until_ms);
+        let limits = self.chunks.values().chain(self.copies.values());
+        let deadlines = limits.flatten().map(|(_, until_ms)| *until_ms);
         deadlines.min().unwrap_or(u64::MAX)
     }
 
     /// Checks the result of a complete sweep that began at this time.
     pub(super) fn check(&self, swept_ms: u64) {
-        for (key, limit) in &self.0 {
+        for (key, limit) in self.chunks.iter().chain(&self.copies) {
             if let Some((reason, until_ms)) = limit {
                 assert!(
                     *until_ms > swept_ms,
@@ -128,4 +181,25 @@ fn limit_of_durable(stream: &Manifest, live: &[Incarnation], now_ms: u64) -> Lim
             (!has_fork).then_some((Reason::ForksEnded, now_ms + 31 * DAY))
         }
     }
+}
+
+/// Whether a stream has removed all records that an upload can have. `held_from` is its first record at that upload.
+fn has_outlived_records(upload: &Listed, held_from: u64, stream: &Manifest) -> bool {
+    let oldest_ref = stream.levels.iter().rev().flatten().next();
+    let oldest_ms = oldest_ref.map(|object| object.first_arrival_ms);
+    let oldest_ms = oldest_ms.or(stream.tail.0.first().map(|commit| commit.arrival_ms));
+    stream.first_held() > held_from
+        && oldest_ms.is_none_or(|oldest_ms| oldest_ms > upload.last_modified_ms + MINUTE)
+}
+
+/// Whether a version in the express store has moved to the main store, and has records that are removed by now.
+fn has_removed_records(version: &Manifest, streams: &[Manifest]) -> bool {
+    let has_all_records = |stream: &Manifest| {
+        stream.header.incarnation == version.header.incarnation
+            && stream.first_held() <= version.tail_base()
+    };
+    version.place == Place::Main
+        && version.header.is_live()
+        && !version.tail.0.is_empty()
+        && !streams.iter().any(has_all_records)
 }

@@ -12,7 +12,9 @@ use super::plan::{Action, FirstPause, Incident, Plan, Role, millis};
 use super::site::Site;
 use super::workload::{Job, call};
 use super::world::Trace;
-use super::{DAY, HOUR, MINUTE, SECOND, backup, bucket, erasure, one_in, pick, subscriptions};
+use super::{
+    DAY, HOUR, MINUTE, SECOND, backup, bucket, erasure, one_in, pick, subscriptions, subset,
+};
 
 const READ_ALL: Request = Request::Read {
     from: 0,
@@ -61,7 +63,9 @@ impl Scenario {
             self.use_events();
         }
         if self.plan.checks_remains {
+            self.site.remains.is_calm = true;
             self.sweep_beside_writers();
+            self.rest_after_last_changes();
         }
         let observer = self.site.stop_observing();
         self.site.world.processes.clear();
@@ -476,6 +480,23 @@ impl Scenario {
             self.site.sweep();
         }
         self.site.advance(MINUTE);
+    }
+
+    /// Lets the streams rest after appends to all processes and some changes. No further append then uses a spare chunk,
+    /// or brings the next visit forward.
+    fn rest_after_last_changes(&mut self) {
+        for stream in self.plan.busy_streams() {
+            for _ in 0..6 {
+                self.append(self.site.any_process(), stream);
+            }
+        }
+        for action in subset(&[Action::TrimOrSnapshot, Action::ConfigureOrFork]) {
+            self.site.advance(fastrand::u64(2 * MINUTE..20 * HOUR));
+            if self.plan.actions.contains(&action) {
+                self.start_job(action);
+            }
+        }
+        self.site.pause(4 * DAY);
     }
 
     /// Lets sweeps finish all erasures, and looks for their bytes.

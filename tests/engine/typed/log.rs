@@ -15,13 +15,13 @@ static SILENT: LazyLock<Dispatch> = LazyLock::new(|| {
         .into()
 });
 
-pub(super) struct Log {
+pub(crate) struct Log {
     buffer: Buffer,
     _subscriber: DefaultGuard,
 }
 
 impl Log {
-    pub(super) fn capture() -> Self {
+    pub(crate) fn capture() -> Self {
         LazyLock::force(&SILENT);
         let buffer = Buffer::default();
         let writer = buffer.clone();
@@ -35,7 +35,7 @@ impl Log {
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.buffer.0.lock()).into_owned()
     }
 }

@@ -3,7 +3,7 @@
 mod declarations;
 mod delivery_queue;
 mod handlers;
-mod log;
+pub(crate) mod log;
 mod mistakes;
 mod model_lists;
 mod read_models;
