@@ -250,6 +250,12 @@ bench-backup *streams:
     cargo build --release
     benches/peer/backup.py target/release/leat {{streams}}
 
+# Measure the peaks of memory and file descriptors of a sweep, with TLS.
+[group('measure the server')]
+bench-sweeps *flags:
+    cargo build --release
+    benches/peer/sweeps.py target/release/leat {{flags}}
+
 # Measure imports on a simulated S3; needs Python
 [group('measure the server')]
 bench-import *args:
