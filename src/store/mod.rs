@@ -31,6 +31,7 @@
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `retrying` | wrapper that waits for the end of short outages |
 //! | `secrets` | AWS Secrets Manager |
+//! | `sockets` | the HTTP client of a bucket, which limits handshakes and idle connections |
 //! | `trouble` | why a running request takes long |
 //! | `url` | addresses of stores |
 
@@ -65,6 +66,7 @@ mod s3;
 mod secrets;
 #[cfg(test)]
 pub(crate) mod simulated_bucket;
+mod sockets;
 mod trouble;
 mod url;
 

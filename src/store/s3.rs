@@ -14,26 +14,22 @@ use aws_types::SdkConfig;
 use http::StatusCode;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
 
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
-use crate::store::aws::{DEFAULT_REGION, POOL_IDLE_TIMEOUT, endpoint};
+use crate::store::aws::{DEFAULT_REGION, endpoint};
 use crate::store::encryption::ServerSideEncryption;
 use crate::store::partition::Partition;
 use crate::store::renewing::{Connections, Sessions};
 use crate::store::response::{RequestKind, correct};
 use crate::store::{Store, credentials::CredentialCache, limiter::Limiter, listing::Listing};
-use crate::store::{pace::Verdict, trouble::Trouble};
+use crate::store::{pace::Verdict, sockets::Sockets, trouble::Trouble};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, http_date_ms};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of one attempt. Long enough to transfer the largest chunk over a slow connection.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retries of one request.
 const RETRIES_MAX: usize = 6;
 /// No retry starts later than this after the first attempt.
@@ -149,7 +145,7 @@ pub(super) fn s3(
     options: &S3Options,
 ) -> Result<Arc<dyn Store>, Invalid> {
     install_tls_provider();
-    let network = Arc::new(ReqwestConnector::default());
+    let network = Arc::new(Sockets);
     s3_over(network, bucket, prefix, encryption, options)
 }
 
@@ -166,11 +162,8 @@ pub(super) fn s3_over(
             "cannot talk to bucket `{bucket}`: there are no credentials"
         )));
     };
-    let client = ClientOptions::new()
-        .with_allow_http(options.endpoint_url().starts_with("http://"))
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        .with_timeout(REQUEST_TIMEOUT)
-        .with_pool_idle_timeout(POOL_IDLE_TIMEOUT);
+    let client =
+        ClientOptions::new().with_allow_http(options.endpoint_url().starts_with("http://"));
     let mut builder = options
         .builder(bucket)?
         .with_credentials(Arc::new(CredentialCache::new(provider, Clock::system())))
@@ -355,7 +348,7 @@ mod tests {
                 .unwrap();
             // Shows the URL without a request.
             let url = client
-                .signed_url(http::Method::GET, &"k".into(), REQUEST_TIMEOUT)
+                .signed_url(http::Method::GET, &"k".into(), RETRY_TIMEOUT)
                 .await
                 .unwrap();
             assert!(
@@ -484,7 +477,7 @@ mod tests {
             .with_s3_express(true)
             .with_disable_bulk_delete(true)
             .with_http_connector(SharedConnector {
-                network: Arc::new(ReqwestConnector::default()),
+                network: Arc::new(Sockets),
                 clock: None,
                 client,
             });

@@ -19,8 +19,8 @@ use percent_encoding::percent_decode_str;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::sleep;
 
-use crate::store::s3::{REQUEST_TIMEOUT, s3_over};
 use crate::store::{S3Options, Store};
+use crate::store::{s3::s3_over, sockets::REQUEST_TIMEOUT};
 use crate::types::id::random_below;
 use crate::types::time::{monotonic, rfc3339, wall_ms};
 
