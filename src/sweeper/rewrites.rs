@@ -5,9 +5,9 @@
 //! count only when `compaction.rs` has committed them. The work of one visit is bounded, and damaged chunks stay as they
 //! are.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
-use futures::{StreamExt, TryStreamExt, future::BoxFuture};
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream::FuturesUnordered};
 
 use crate::storage;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
@@ -21,12 +21,16 @@ use crate::sweeper::plan::{Progress, chunks_to_merge, needs_copy};
 use crate::sweeper::{CONCURRENT_REQUESTS, Error, Result};
 use crate::types::error::describe;
 use crate::types::id::ObjectId;
+use crate::types::time::Deadline;
 
 /// Total size of the chunks that one visit merges.
 const MERGED_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Number of refs in changed lists after which a visit begins no further list. This bounds its copies, and also the
 /// index pages that it must replace before a writer does.
 const EDITED_REFS_MAX: usize = 2_000;
+/// Time after which a visit begins no further upload, and commits what it has. While the store throttles, the uploads
+/// would otherwise outlast the sweep of a function, and be thrown away each time.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(60);
 /// Age of the newest chunk up to which a writer counts as busy.
 const BUSY_MS: u64 = 60_000;
 
@@ -164,12 +168,21 @@ impl<'a> Rewrites<'a> {
 
     /// Uploads the replacements, and adds them to `uploaded`. So the caller also knows them after a failure.
     pub(super) async fn upload(&mut self, uploaded: &mut Vec<Replacement>) -> Result<()> {
-        self.upload_copies(uploaded).await?;
+        let deadline = Deadline::after(UPLOAD_TIME_MAX);
+        let tried = self.upload_copies(uploaded, deadline).await?;
+        if tried < self.copies.len() {
+            self.copies.truncate(tried);
+            self.progress = Progress::UNFINISHED;
+        }
         let copied: HashSet<_> = uploaded.iter().map(|copy| copy.new.base_seq).collect();
         self.missing.clone_from(&self.copies);
         self.missing
             .retain(|chunk| !copied.contains(&chunk.base_seq));
         for old in std::mem::take(&mut self.merges) {
+            if deadline.has_passed() && !uploaded.is_empty() {
+                self.progress = Progress::UNFINISHED;
+                break;
+            }
             match self.merge(&old).await {
                 Ok(new) => uploaded.push(Replacement { old, new }),
                 Err(Error::Missing(key)) => {
@@ -192,13 +205,29 @@ impl<'a> Rewrites<'a> {
         Ok(())
     }
 
-    async fn upload_copies(&self, uploaded: &mut Vec<Replacement>) -> Result<()> {
-        let copies = futures::stream::iter(self.copies.clone()).map(|old| self.copy(old));
-        let mut copies = copies.buffer_unordered(CONCURRENT_REQUESTS);
-        while let Some(copy) = copies.try_next().await? {
-            uploaded.extend(copy);
+    /// Returns how many chunks it has tried to copy. The deadline applies only after a success, so that missing chunks
+    /// cannot keep each visit from the others.
+    async fn upload_copies(
+        &self,
+        uploaded: &mut Vec<Replacement>,
+        deadline: Deadline,
+    ) -> Result<usize> {
+        let mut running = FuturesUnordered::new();
+        let mut tried = 0;
+        loop {
+            let is_late = deadline.has_passed() && !uploaded.is_empty();
+            while running.len() < CONCURRENT_REQUESTS
+                && !is_late
+                && let Some(old) = self.copies.get(tried)
+            {
+                running.push(self.copy(*old));
+                tried += 1;
+            }
+            match running.try_next().await? {
+                Some(copy) => uploaded.extend(copy),
+                None => return Ok(tried),
+            }
         }
-        Ok(())
     }
 
     /// Copies a chunk to the data class of its stream. Returns `None` if the chunk is missing.

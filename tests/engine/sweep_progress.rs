@@ -435,3 +435,17 @@ async fn a_sweeper_is_silent_about_chunks_that_another_has_copied_or_merged() {
         assert_no_spare_chunks(&cluster).await;
     }
 }
+
+#[apply(simulated_test!)]
+async fn a_sweep_keeps_its_slow_copies_although_it_has_no_time_for_all() {
+    let (cluster, process) = with_chunks(1, 60).await;
+    keep_for(&process, "s", 30).await;
+    let delay = Fault::Delay(70 * SECOND);
+    process
+        .faults
+        .inject(Operation::Copy, "data/", usize::MAX, delay);
+    let report = sweep_for(&process, 100 * SECOND).await;
+    assert_eq!(report.chunks_copied, 16);
+    assert_eq!(sweep(&process).await.chunks_copied, 44);
+    assert_no_spare_chunks(&cluster).await;
+}
