@@ -65,7 +65,7 @@ mod retrying;
 mod s3;
 mod secrets;
 #[cfg(test)]
-pub(crate) mod simulated_bucket;
+mod simulated_bucket;
 mod sockets;
 mod trouble;
 mod url;
@@ -103,6 +103,8 @@ pub use retrying::{OUTAGE_WAIT, Retrying};
 pub use s3::S3Options;
 pub(crate) use s3::check_endpoint;
 pub(crate) use secrets::read_secret;
+#[cfg(test)]
+pub(crate) use simulated_bucket::{Fault, SimulatedBucket, Traffic};
 pub(crate) use trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 

@@ -109,7 +109,7 @@ impl<S: Store> Store for Sessions<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::simulated_bucket::{Fault, SimulatedBucket};
+    use crate::store::{Fault, SimulatedBucket};
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_request_discards_the_connections_unless_others_get_responses() {

@@ -252,7 +252,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::store::simulated_bucket::{Fault, SimulatedBucket};
+    use crate::store::{Fault, SimulatedBucket};
     use crate::types::time::monotonic;
 
     fn unclear() -> Error {

@@ -33,7 +33,7 @@ fn steps(process: &Process) -> String {
             Operation::List if key.starts_with("data/") => steps.push('L'),
             Operation::Replace if key.starts_with(key::MANIFESTS) => steps.push('C'),
             Operation::Delete if key.starts_with("data/") && !steps.ends_with('D') => {
-                steps.push('D')
+                steps.push('D');
             }
             _ => {}
         }

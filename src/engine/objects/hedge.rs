@@ -29,7 +29,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::store::simulated_bucket::{Fault, SimulatedBucket};
+    use crate::store::{Fault, SimulatedBucket};
     use crate::store::{Retrying, Store};
 
     #[tokio::test(start_paused = true)]

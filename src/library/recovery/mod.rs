@@ -14,7 +14,7 @@ mod server;
 use std::time::Duration;
 
 use crate::library::recovery::{clients::Kind, scenario::Scenario};
-use crate::store::simulated_bucket::Fault;
+use crate::store::Fault;
 
 /// A short scenario. It allows less time for the recovery than the 30 s of the manual, which saves CPU time.
 const SHORT: Scenario = Scenario {

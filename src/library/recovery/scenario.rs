@@ -10,7 +10,7 @@ use crate::library::recovery::clients::{Clients, Kind, Response, Responses};
 use crate::library::recovery::server::{
     CHUNKS_PER_SWEPT_STREAM, FEED_RECEIVER, ORDERS_RECEIVER, SWEPT_STREAMS, Server,
 };
-use crate::store::simulated_bucket::{Fault, SimulatedBucket, Traffic};
+use crate::store::{Fault, SimulatedBucket, Traffic};
 use crate::sweeper::{self, Report};
 use crate::types::machine::{Machine, simulate};
 use crate::types::time::monotonic;

@@ -17,7 +17,7 @@ use crate::config::{ExpressStore, Stores};
 use crate::engine::JournalOptions;
 use crate::library::{Leat, Process};
 use crate::service::{Options, subscriptions::Webhooks};
-use crate::store::simulated_bucket::SimulatedBucket;
+use crate::store::SimulatedBucket;
 use crate::sweeper::{self, Report, Sweeper};
 use crate::types::{record::Record, secret::SigningKey, time::Clock};
 

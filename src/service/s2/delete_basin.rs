@@ -77,7 +77,7 @@ impl BasinDeletion {
         self.context
             .tasks
             .spawn(Priority::Background.scope(async move {
-                deletion.try_finish_basin_deletion(&name, incarnation).await
+                deletion.try_finish_basin_deletion(&name, incarnation).await;
             }));
         Ok(())
     }
