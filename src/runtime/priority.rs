@@ -42,8 +42,8 @@ impl Priority {
         PRIORITY.scope(PRIORITY.try_with(Arc::clone).unwrap_or_default(), work)
     }
 
-    /// Runs a short step that holds a lock which clients need. With a low priority, it would make them wait (priority
-    /// inversion).
+    /// Runs a short step that holds a lock which clients need, or is part of a commit. With a low priority, it would make
+    /// them wait (priority inversion), or miss its deadline.
     pub(crate) fn under_lock<F: Future>(step: F) -> TaskLocalFuture<SharedPriority, F> {
         if Self::of_task().serves_client() {
             Self::inherit(step)

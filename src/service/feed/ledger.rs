@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::{self, HeldRange, HeldRecord, ManifestVersion};
+use crate::runtime::priority::Priority;
 use crate::service::error::{Error, Result};
 use crate::service::feed::Feed;
 use crate::storage;
@@ -224,8 +225,9 @@ impl Ledger {
             }
             Some(base) => base.header.next(id, State::Live),
             None => {
-                // This fails if the feed was removed meanwhile, which must not get a checkpoint again.
-                feed.refresh().await?;
+                // This fails if the feed was removed meanwhile, which must not get a checkpoint again. Behind the
+                // loads of a throttled collection, it would miss the deadline.
+                Priority::under_lock(feed.refresh()).await?;
                 DocumentHeader::first(id, State::Live)
             }
         };

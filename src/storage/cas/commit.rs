@@ -132,12 +132,19 @@ impl<D: Document> Put<'_, D> {
         let mut backoff = Backoff::new(RESEND_PAUSE, deadline);
         let mut is_first_round = true;
         loop {
-            if sends.wait(self.hedge_after).await? == Response::Unclear {
+            let response = sends.wait(self.hedge_after).await?;
+            if matches!(response, Response::Unclear | Response::Throttled) {
                 // The store may be overloaded: do not add to that.
                 sends.during(backoff.pause()).await?;
             }
             if deadline.has_passed() {
                 break;
+            }
+            if response == Response::Throttled && !sends.has_resent() {
+                // A load would waste one of the few requests that the store allows. If the first PUT did take effect, the
+                // second one fails its precondition, and the load follows then.
+                sends.send();
+                continue;
             }
             let load = tokio::time::timeout(deadline.remaining(), self.store.get(self.key));
             let found = match sends.during(load).await? {

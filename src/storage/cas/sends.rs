@@ -35,6 +35,8 @@ pub(super) enum Response {
     Rejected,
     /// A server error, or a broken connection.
     Unclear,
+    /// The same while the store throttles, so the request has probably written nothing.
+    Throttled,
 }
 
 pub(super) struct Sends<'a> {
@@ -88,6 +90,10 @@ impl<'a> Sends<'a> {
         self.sent += 1;
     }
 
+    pub(super) fn has_resent(&self) -> bool {
+        self.sent > 1
+    }
+
     /// Longest wait in the limiter. A PUT that left it just before the deadline would have an unknown outcome.
     fn queue_time_max(&self) -> Duration {
         self.deadline.remaining() / 2
@@ -95,7 +101,7 @@ impl<'a> Sends<'a> {
 
     /// Whether the store has answered the only request with a conflict. A second one may conflict with the first.
     pub(super) fn has_conflict(&self) -> bool {
-        self.has_any_conflict && self.sent == 1
+        self.has_any_conflict && !self.has_resent()
     }
 
     /// Waits this long for the next response, or longer if the request has to wait in the limiter.
@@ -105,10 +111,13 @@ impl<'a> Sends<'a> {
         if next.is_none() && trouble == Trouble::Throttled {
             next = within(self.queue_time_max(), self.running.next()).await;
         }
-        match next.flatten() {
-            Some(response) => self.note(response),
-            None => Continue(Response::Missing),
-        }
+        let Some(response) = next.flatten() else {
+            return Continue(Response::Missing);
+        };
+        Continue(match self.note(response)? {
+            Response::Unclear if trouble == Trouble::Throttled => Response::Throttled,
+            other => other,
+        })
     }
 
     /// Waits for all responses, at most until the deadline.
@@ -138,7 +147,7 @@ impl<'a> Sends<'a> {
             Err(error) => error,
         };
         let is_refused = matches!(error, store::Error::Refused { .. });
-        if self.sent == 1 && (is_refused || error.is_unsent()) {
+        if !self.has_resent() && (is_refused || error.is_unsent()) {
             return Break(Decision::NotStored(error));
         }
         let is_conflict = matches!(error, store::Error::Conflict { .. });
