@@ -10,7 +10,8 @@ use crate::runtime::priority::Priority;
 
 /// Share of the clients' requests that the store may refuse without causing a limit. Retries hide that many.
 const TOLERATED_FOR_CLIENTS: f64 = 0.2;
-/// The same for background work. It is lower, so that a sweeper or backup slows down before the servers beside it do.
+/// Share of background requests that the store may refuse. It is lower than that of clients, so that a sweeper or backup
+/// slows down before the servers beside it do.
 const TOLERATED_IN_BACKGROUND: f64 = 0.1;
 /// Refusals beyond the tolerated share that set a limit. Fewer could be chance.
 const EXCESS_TO_LIMIT: f64 = 20.0;

@@ -24,7 +24,8 @@ use crate::types::id::ObjectId;
 
 /// Number of candidates after which the listing of a short stream ends. All visits may hold as many at once.
 const CANDIDATES_MIN: usize = 2_000;
-/// The same for the longest streams, whose listing is costly to repeat, and whose visits take turns.
+/// Number of candidates after which the listing of the longest streams ends. Their listing is costly to repeat, and
+/// their visits take turns.
 const CANDIDATES_MAX: usize = 50_000;
 /// Number of saved states that a search keeps for its caller, who otherwise lists them again.
 const STATES_MAX: usize = 2_000;

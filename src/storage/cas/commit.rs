@@ -10,7 +10,7 @@
 //! - If another writer has replaced the base version, the commit is a conflict, and can never take effect.
 //! - If none of this can be shown before the deadline, the outcome is [`Error::Indefinite`].
 //!
-//! `docs/design/commits.md` explains the rules.
+//! While the store throttles, the first retry comes before that load. `docs/design/commits.md` explains the rules.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -35,7 +35,7 @@ pub(super) enum Response {
     Rejected,
     /// A server error, or a broken connection.
     Unclear,
-    /// The same while the store throttles, so the request has probably written nothing.
+    /// An unclear response while the store throttles. The request has probably written nothing.
     Throttled,
 }
 
