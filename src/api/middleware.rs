@@ -21,6 +21,7 @@ use http::{HeaderName, Method};
 use tower::{Service as _, layer::layer_fn, service_fn};
 use tracing::Instrument;
 
+use crate::api::event_source::EventSource;
 use crate::api::http::access::Access;
 use crate::api::http::auth::{self, Auth, Authentication};
 use crate::api::http::compression::accepted_coding;
@@ -129,6 +130,7 @@ impl Middleware {
     }
 
     /// Refuses foreign web pages. Answers for a request that panics, or that reaches the deadline of its gateway.
+    /// Lets a page that follows with a link reconnect after a passing failure.
     async fn run_guarded(
         &self,
         request: &mut Request,
@@ -139,13 +141,19 @@ impl Middleware {
             return error.into_response();
         }
         let limits = GatewayLimits::of(request.extensions());
+        let event_source = EventSource::of(request, self.rules.is_durable);
         let response = pin!(self.run_authenticated(request, audience, route));
         let response = match limits {
             None => response.left_future(),
             Some(limits) => Box::pin(gateway::enforce(limits, response)).right_future(),
         };
         let outcome = AssertUnwindSafe(response).catch_unwind().await;
-        outcome.unwrap_or_else(|payload| HttpError::panicked(&*payload).into_response())
+        let response =
+            outcome.unwrap_or_else(|payload| HttpError::panicked(&*payload).into_response());
+        match event_source {
+            Some(event_source) => Box::pin(event_source.adapt(response, limits)).await,
+            None => response,
+        }
     }
 
     /// Refuses a request that lacks a valid token or link. Cuts a response off when its token expires or is revoked.

@@ -7,6 +7,7 @@
 //! | `s2`, `durable` | the protocols of S2 and of Durable Streams |
 //! | `console`, `index` | pages for people |
 //! | `v1` | errors, headers and bodies of all routes with JSON errors |
+//! | `outage`, `event_source` | server-sent events during a passing failure |
 //! | `middleware` | the steps before and after every handler |
 //! | `http` | authorization and whatever else all routes share |
 //!
@@ -18,6 +19,7 @@
 mod console;
 mod destructive;
 mod durable;
+mod event_source;
 mod events;
 mod feed;
 mod http;

@@ -12,7 +12,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
-use crate::api::http::{gateway::GatewayLimits, streamed::StreamedBody};
+use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::{error::HttpError, gateway::GatewayLimits};
 use crate::api::state::Api;
 use crate::runtime::task::keep_polling;
 
@@ -22,8 +23,10 @@ pub(crate) const COMMENT: Bytes = Bytes::from_static(b": waiting for the object 
 const COMMENT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which the response ends, so that the client reconnects.
 const WINDOW: Duration = Duration::from_secs(50);
-/// Time after which a buffered response ends. The client receives it only at its end.
-const BUFFERED_WINDOW: Duration = Duration::from_millis(1_200);
+/// Shortest duration of a response after which the client must reconnect. The TypeScript client of Durable Streams stops
+/// without an error after three responses of less than a second. A buffered response ends after this time, because the
+/// client receives it only at its end.
+pub(crate) const DURATION_MIN: Duration = Duration::from_millis(1_200);
 /// Pause between two attempts to read from the store.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -42,6 +45,8 @@ enum DelayedBody<B> {
     Opening {
         opened: BoxFuture<'static, OpenOutcome<B>>,
         comment_after: Duration,
+        /// The part that ends the response if the stream is not open by then.
+        last: Bytes,
     },
     Open(B),
     Ended,
@@ -55,12 +60,13 @@ pub(crate) fn respond<B, F>(
     open: impl Fn() -> F + Send + Sync + 'static,
 ) -> Response
 where
-    B: StreamedBody,
+    B: LiveRead,
     F: Future<Output = OpenOutcome<B>> + Send + 'static,
 {
     let is_buffered = gateway.is_some_and(|gateway| gateway.body_bytes_max().is_some());
-    let window = if is_buffered { BUFFERED_WINDOW } else { WINDOW };
+    let window = if is_buffered { DURATION_MIN } else { WINDOW };
     let api = api.clone();
+    let end = OpenOutcome::End(last.clone());
     let opened = async move {
         let attempts = async {
             loop {
@@ -73,16 +79,17 @@ where
         };
         tokio::select! {
             opened = attempts => opened,
-            () = tokio::time::sleep(window) => OpenOutcome::End(last),
-            () = api.end_of_wait(gateway) => OpenOutcome::End(last),
+            () = tokio::time::sleep(window) => end,
+            () = api.end_of_wait(gateway) => end,
         }
     };
     DelayedBody::Opening {
         // The client may stop reading after a comment, while an attempt has locked the stream for its load.
         opened: keep_polling(opened).boxed(),
         comment_after: Duration::ZERO,
+        last,
     }
-    .respond("text/event-stream")
+    .respond_behind(gateway, "text/event-stream")
 }
 
 /// Waits before the next attempt of a response that has already begun.
@@ -98,6 +105,7 @@ impl<B: StreamedBody> StreamedBody for DelayedBody<B> {
         if let Self::Opening {
             opened,
             comment_after,
+            ..
         } = self
         {
             let Ok(opened) = tokio::time::timeout(*comment_after, opened).await else {
@@ -116,6 +124,17 @@ impl<B: StreamedBody> StreamedBody for DelayedBody<B> {
         match self {
             Self::Open(body) => body.next().await,
             Self::Opening { .. } | Self::Ended => None,
+        }
+    }
+}
+
+impl<B: LiveRead> LiveRead for DelayedBody<B> {
+    fn end_with(self, error: HttpError) -> Option<Bytes> {
+        match self {
+            // The client reconnects, and gets the error as a status.
+            Self::Opening { last, .. } => Some(last),
+            Self::Open(body) => body.end_with(error),
+            Self::Ended => None,
         }
     }
 }

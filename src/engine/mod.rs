@@ -58,6 +58,7 @@ pub(crate) use read::waiting::wait_with_records;
 pub use stream::Stream;
 pub(crate) use stream::erase::{Eraser, Task};
 pub(crate) use stream::events::{EventOutcome, MatchPage, StreamEvents};
+pub(crate) use stream::follow::Follow;
 pub(crate) use stream::index::StreamIndex;
 pub use stream::reader::Reader;
 pub(crate) use stream::registry::InUse;

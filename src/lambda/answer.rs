@@ -92,6 +92,24 @@ fn is_set_by_gateway(name: &HeaderName) -> bool {
     .contains(name)
 }
 
+/// Gives an error those headers of the response that it replaces which every response has, such as those for CORS. The
+/// others describe the replaced body: its coding, its offsets, and how long it may be cached.
+pub(crate) fn inherit_headers(replaced: &HeaderMap, error: &mut HeaderMap) {
+    const COMMON: [&str; 5] = [
+        "content-security-policy",
+        "cross-origin-resource-policy",
+        "vary",
+        "x-content-type-options",
+        "x-request-id",
+    ];
+    for (name, value) in replaced {
+        if name.as_str().starts_with("access-control-") || COMMON.contains(&name.as_str()) {
+            error.append(name, value.clone());
+        }
+    }
+    error.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
 /// Converts a complete response.
 pub(crate) fn whole(gateway: Gateway, parts: &Parts, body: &[u8]) -> Result<Answer, TooLong> {
     let headers = headers(&parts.headers);

@@ -308,9 +308,7 @@ async fn fitting(gateway: Gateway, parts: &Parts, body: &[u8], too_large: TooLar
         Ok(answer) => answer,
         Err(TooLong { bytes, bytes_max }) => {
             let (mut error, body) = too_large(bytes, bytes_max).into_parts();
-            for (name, value) in &parts.headers {
-                error.headers.entry(name).or_insert_with(|| value.clone());
-            }
+            answer::inherit_headers(&parts.headers, &mut error.headers);
             let body = body
                 .collect()
                 .await

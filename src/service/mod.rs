@@ -45,7 +45,7 @@ pub(crate) use error::durable::{Error as DurableError, Result as DurableResult};
 pub use error::public::{Error, Result};
 pub(crate) use error::{Denial, Error as ServiceError, Result as ServiceResult, stream_error};
 pub use events::erasure::Erasures;
-pub(crate) use feed::{Notice, Selection, View};
+pub(crate) use feed::{Notice, Selection, View, WaitKind};
 pub(crate) use lifecycle::{EntryState, live_version};
 pub(crate) use restore::Restoration;
 pub(crate) use transfer::{EmptyStream, RecordSearch, append_messages, read_version};

@@ -519,6 +519,21 @@ impl ReadRequest {
     pub fn may_follow(&self) -> bool {
         self.limits.is_unbounded() || self.wait_secs.is_some_and(|secs| secs > 0)
     }
+
+    /// Whether the read asks for a start beyond this tail.
+    pub(crate) fn is_beyond(&self, tail: StreamPosition) -> bool {
+        match self.start {
+            ReadStart::SeqNum(seq_num) => seq_num > tail.seq_num,
+            ReadStart::Timestamp(timestamp) => timestamp > tail.timestamp,
+            ReadStart::TailOffset(_) => false,
+        }
+    }
+
+    /// Whether the start is derived from this tail, and so moves when records are appended.
+    pub(crate) fn is_relative_to(&self, tail: StreamPosition) -> bool {
+        let is_clamped = self.beyond_tail == BeyondTail::Clamp && self.is_beyond(tail);
+        is_clamped || matches!(self.start, ReadStart::TailOffset(_))
+    }
 }
 
 /// Records returned by one step of a read: at most 1,000, and at most 1 MiB metered.

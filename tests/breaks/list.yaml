@@ -576,6 +576,33 @@
       old: session.is_acknowledged_by(acks)
       new: 'tokio::time::sleep(std::time::Duration::from_millis(500)).await; true'
 
+- name: tail-of-outdated-version
+  invariant: none
+  description: After a merge, a read session sends the tail of its former version, so its client gets records twice.
+  test: leaving_clients::paused_followers_get_each_record_once
+  edits:
+    - file: src/engine/stream/reader.rs
+      old: version.doc.log.next_seq_num >= self.next_seq_num
+      new: 'true'
+
+- name: no-id-at-the-tail
+  invariant: none
+  description: A browser that follows from the tail gets no id before the first record, so it resumes at a later tail.
+  test: leaving_clients::paused_followers_get_each_record_once
+  edits:
+    - file: src/api/s2/read_session.rs
+      old: session.relative_start()
+      new: None
+
+- name: unconfirmed-end-of-wait
+  invariant: none
+  description: A wait whose polls have failed ends as if no record had come.
+  test: leaving_clients::paused_followers_get_each_record_once
+  edits:
+    - file: src/service/feed/tail.rs
+      old: Box::pin(reader.refresh(max_age)).await
+      new: Box::pin(reader.refresh(max_age)).await.or(Ok(()))
+
 - name: records-of-abandoned-session
   invariant: none
   description: A group keeps its chunk after the batch of an abandoned session has left it, so another append gets those records.

@@ -43,6 +43,7 @@ mod migration;
 mod minio;
 mod programs;
 mod replaceable_server;
+mod revocation;
 mod rust_shop;
 mod unsafe_stores;
 mod web_function;

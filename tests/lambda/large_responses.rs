@@ -165,6 +165,23 @@ async fn a_record_larger_than_any_response_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_error_for_a_large_response_has_no_header_that_describes_its_content() {
+    let function = Function::with(&[("LEAT_RESPONSES", "buffer")]).await;
+    let mut random = fastrand::Rng::with_seed(1);
+    let noise: String = (0..1_400_000).map(|_| random.alphanumeric()).collect();
+    let create = call("PUT", "/stream/photos").json(&json!([noise, "next"]));
+    function.call(Gateway::Url, create).await.is(201);
+    let read = call("GET", "/stream/photos?offset=-1").header("accept-encoding", "gzip");
+    let reply = function.call(Gateway::Balancer, read).await;
+    for name in ["content-encoding", "etag", "stream-next-offset"] {
+        assert!(!reply.headers().contains_key(name), "{name}");
+    }
+    assert_eq!(reply.headers()["cache-control"], "no-store");
+    assert!(reply.headers().contains_key("x-request-id"));
+    reply.refused(422, "invalid", "this gateway accepts at most");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listing_of_long_names_is_split_into_pages() {
     let function = Function::with_basin(&[("LEAT_RESPONSES", "buffer")]).await;
     // Names that are as long as possible in JSON.

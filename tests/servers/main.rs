@@ -9,14 +9,28 @@
     reason = "a test may fail loudly, waits on the real clock, and may be one long story"
 )]
 
+#[macro_use(apply)]
+extern crate macro_rules_attribute;
+
+#[macro_use]
+#[path = "../support/simulated_time.rs"]
+mod simulated_time;
+#[allow(dead_code, reason = "the tests of the engine use the rest")]
+#[path = "../engine/faulty.rs"]
+mod faulty;
 #[path = "../support/mod.rs"]
 mod support;
+#[allow(dead_code, reason = "the tests of the engine use the rest")]
+#[path = "../engine/timed.rs"]
+mod timed;
+use support::bucket_policy;
 
 mod access_tokens;
 mod concurrent_appends;
 mod crashes;
 mod events;
 mod folder_journal;
+mod followers;
 mod forwarding;
 mod leaving_clients;
 mod measurements;

@@ -269,7 +269,8 @@ pub async fn refused(call: Call) -> Answer {
     call.body(reqwest::Body::wrap_stream(body)).send().await
 }
 
-fn opened(
+/// The session in a successful response.
+pub fn opened(
     response: reqwest::Response,
     input: Option<mpsc::UnboundedSender<io::Result<Bytes>>>,
 ) -> Session {

@@ -66,12 +66,17 @@ pub fn cryptography() -> PathBuf {
 
 /// A command that runs a script of `tests/conformance/python`, with the packages that `{name}.txt` beside it lists.
 pub fn python_script(name: &str) -> Command {
+    python_script_with(name, name)
+}
+
+/// A command that runs `script`, with the packages of the script `name`.
+pub fn python_script_with(name: &str, script: &str) -> Command {
     let packages = format!("tests/conformance/python/{name}.txt");
     let environment = python_environment(&format!("python-{name}"), &packages, 11);
     let mut python = Command::new(environment.join("bin").join("python"));
     python
         .arg("-B")
-        .arg(source(&format!("tests/conformance/python/{name}.py")));
+        .arg(source(&format!("tests/conformance/python/{script}.py")));
     python
 }
 

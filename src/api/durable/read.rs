@@ -158,11 +158,7 @@ pub(crate) async fn read(
         }
         Live::LongPoll => long_poll(&api, gateway, reader, &params).await,
         Live::Events if params.has_seen_end && is_at_end(&reader)? => Ok(end_of_stream(&reader)),
-        Live::Events => {
-            // Check before the response begins: the protocol has no error event, so a client would reconnect for ever.
-            reader.check_not_expired().await?;
-            events.respond(reader)
-        }
+        Live::Events => Box::pin(events.respond(reader)).await,
     };
     Ok(ResponseBuilder::from(response?)
         .incarnation(incarnation)
@@ -182,6 +178,16 @@ fn end_of_stream(reader: &StreamReader) -> Response {
         .build()
 }
 
+/// Waits for messages or the end of the stream. Returns whether either came before the deadline. If not, the reader has a
+/// tail that the store has confirmed.
+async fn wait_for_messages(reader: &mut StreamReader, until: Deadline) -> Result<bool> {
+    let has_changed = reader.wait_for_messages(until.remaining()).await?;
+    if !has_changed {
+        reader.confirm_tail().await?;
+    }
+    Ok(has_changed)
+}
+
 async fn long_poll(
     api: &Api,
     gateway: Option<GatewayLimits>,
@@ -196,7 +202,7 @@ async fn long_poll(
             || tokio::select! {
                 biased;
                 () = api.end_of_wait(gateway) => false,
-                has_changed = reader.wait_for_messages(until.remaining()) => has_changed?,
+                has_changed = wait_for_messages(&mut reader, until) => has_changed?,
             };
         let page = Page::read(&mut reader, fitting_bytes(gateway, params.bytes_max)).await?;
         // Events that do not match a filter do not end the wait.

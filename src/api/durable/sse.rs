@@ -9,8 +9,9 @@
 //! does not receive the `data` again. The server closes the connection after a while. Its last event is a `control`
 //! with a greater cursor, with which clients reconnect.
 //!
-//! The protocol has no error event. A failure ends the body, and the client gets its status when it reconnects. During
-//! an outage of the store, the connection stays open and waits.
+//! The protocol has no error event. A failure ends the body, and the client gets its status when it reconnects, because
+//! the first messages are read before the response begins. During an outage of the store, the connection stays open and
+//! waits. See `docs/design/followers.md`.
 
 use std::time::Duration;
 
@@ -22,18 +23,17 @@ use serde::Serialize;
 use crate::api::durable::event_data::{CONTEXT_BYTES, Continuation, EventData};
 use crate::api::durable::{error::Result, header_names, position};
 use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN};
-use crate::api::http::{gateway::GatewayLimits, respond::to_json, streamed::StreamedBody};
-use crate::api::outage::{self, COMMENT, OpenOutcome};
+use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::{error::HttpError, gateway::GatewayLimits, respond::to_json};
+use crate::api::outage::{self, COMMENT, DURATION_MIN, OpenOutcome};
 use crate::api::state::Api;
 use crate::runtime::memory::Share;
 use crate::service::durable::{DurableRef, Precondition, ReadFrom, StreamReader};
-use crate::service::{DurableResult, Service};
+use crate::service::{DurableError, DurableResult, Service, ServiceError};
 use crate::types::{record::SequencedRecord, time::Deadline};
 
 /// Duration of a connection.
 const CONNECTION_DURATION: Duration = Duration::from_secs(50);
-/// Duration of a buffered response. Clients treat a connection of less than a second as broken.
-const BUFFERED_DURATION: Duration = Duration::from_millis(1_200);
 /// Time without messages after which a comment keeps the connection alive.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// One event takes at most this fraction of a buffered response (one eighth), because messages grow when they are
@@ -53,13 +53,28 @@ struct Control {
 }
 
 impl Control {
-    /// Formats the event. A browser sends its id as `last-event-id` when it reconnects.
-    fn event(&self, id: &str) -> String {
+    /// Formats the event without an id.
+    fn event(&self) -> String {
         let data = to_json(self);
         format!(
-            "id: {id}\nevent: control\ndata:{}\n\n",
+            "event: control\ndata:{}\n\n",
             String::from_utf8_lossy(&data)
         )
+    }
+
+    /// Formats the event with an id, which a browser sends as `last-event-id` when it reconnects.
+    fn event_with_id(&self, id: &str) -> String {
+        format!("id: {id}\n{}", self.event())
+    }
+
+    /// The content of an event after which more follows.
+    fn at(next: u64, cursor: u64) -> Self {
+        Self {
+            stream_next_offset: position::offset(next),
+            stream_cursor: Some(cursor.to_string()),
+            up_to_date: false,
+            stream_closed: false,
+        }
     }
 }
 
@@ -67,7 +82,10 @@ impl Control {
 enum Phase {
     First,
     Running,
-    Ended,
+    /// The response has its last event, and the client must reconnect.
+    Interrupted,
+    /// The client has got the end of the stream.
+    Complete,
 }
 
 /// The state of one response with server-sent events.
@@ -78,10 +96,14 @@ struct Connection {
     encoder: EventData,
     bytes_max: u64,
     cursor: u64,
+    /// The response lasts at least until this time, unless it is complete: see [`DURATION_MIN`].
+    may_end_at: Deadline,
     ends_at: Deadline,
-    /// Number of bytes that still fit into a buffered response.
-    bytes_left: Option<usize>,
+    /// Bytes of the `data` events so far, and of their `control` events.
+    sent_bytes: u64,
     phase: Phase,
+    /// The first part of the body, which is made before the response begins.
+    first: Option<Bytes>,
     /// The `control` event after a large `data` event.
     control: Option<Bytes>,
 }
@@ -110,11 +132,13 @@ impl EventsRequest {
         Ok(reader.with_memory(self.memory.as_ref()))
     }
 
-    /// Responds with the events of a stream.
-    pub(crate) fn respond(self, reader: StreamReader) -> Result<Response> {
-        let connection = self.connect(reader)?;
+    /// Responds with the events of a stream. Fails if its next messages are damaged or gone.
+    pub(crate) async fn respond(self, reader: StreamReader) -> Result<Response> {
+        let gateway = self.gateway;
+        let mut connection = self.connect(reader)?;
+        connection.first = Some(connection.step().await?);
         let is_text = connection.encoder.is_text();
-        let mut response = connection.respond("text/event-stream");
+        let mut response = connection.respond_behind(gateway, "text/event-stream");
         if !is_text {
             response.headers_mut().insert(
                 header_names::SSE_ENCODING,
@@ -127,18 +151,14 @@ impl EventsRequest {
     /// Responds while the object store does not answer, and begins with the events when it does.
     pub(crate) fn respond_in_outage(self, stream: DurableRef) -> Response {
         // Some clients fail if a connection ends without a greater cursor.
-        let last = |next| {
-            let control = Control {
-                stream_next_offset: position::offset(next),
-                stream_cursor: Some((self.cursor + 1).to_string()),
-                up_to_date: false,
-                stream_closed: false,
-            };
-            Bytes::from(control.event(&position::event_id(next, self.has_seen_end)))
-        };
-        let last = match self.from {
-            ReadFrom::Start => last(0),
-            ReadFrom::At(next) => last(next),
+        let control = |next| Control::at(next, self.cursor + 1);
+        let last: Bytes = match self.from {
+            // A browser must repeat its URL, because the start of a feed can be after offset 0.
+            ReadFrom::Start => control(0).event().into(),
+            ReadFrom::At(next) => {
+                let id = position::event_id(next, self.has_seen_end);
+                control(next).event_with_id(&id).into()
+            }
             ReadFrom::Tail => COMMENT,
         };
         let api = self.api.clone();
@@ -183,13 +203,15 @@ impl EventsRequest {
                 bytes_max.min((body / BUFFERED_EVENTS) as u64)
             }),
             cursor,
+            may_end_at: Deadline::after(DURATION_MIN),
             ends_at: Deadline::after(if body_bytes_max.is_some() {
-                BUFFERED_DURATION
+                DURATION_MIN
             } else {
                 CONNECTION_DURATION
             }),
-            bytes_left: body_bytes_max.map(|body| body / 2),
+            sent_bytes: 0,
             phase: Phase::First,
+            first: None,
             control: None,
         })
     }
@@ -198,19 +220,36 @@ impl EventsRequest {
 impl StreamedBody for Connection {
     /// Returns the next events. A failure ends the body; the client gets the error when it reconnects.
     async fn next(&mut self) -> Option<Bytes> {
-        if let Some(control) = self.control.take() {
-            return Some(control);
+        if let Some(part) = self.first.take().or_else(|| self.control.take()) {
+            return Some(part);
         }
-        if self.phase == Phase::Ended {
-            return None;
+        match self.phase {
+            Phase::First | Phase::Running => match self.step().await {
+                Ok(part) => return Some(part),
+                Err(error) => tracing::info!(?error, "a live read ended early"),
+            },
+            Phase::Interrupted => {}
+            Phase::Complete => return None,
         }
-        match self.step().await {
-            Ok(frame) => Some(frame),
-            Err(error) => {
-                tracing::info!(?error, "a live read ended early");
-                None
-            }
+        tokio::select! {
+            () = tokio::time::sleep(self.may_end_at.remaining()) => {}
+            // A server has this time when it shuts down, but a function does not.
+            () = self.api.end_of_wait(self.gateway), if self.gateway.is_some() => {}
         }
+        None
+    }
+}
+
+impl LiveRead for Connection {
+    /// The error is only a comment. The client gets its status when it reconnects.
+    fn end_with(self, error: HttpError) -> Option<Bytes> {
+        let has_begun = self.first.is_none();
+        let control = self.control.filter(|_| has_begun).unwrap_or_default();
+        Some(
+            [&control[..], b": ", &error.body(), b"\n\n"]
+                .concat()
+                .into(),
+        )
     }
 }
 
@@ -245,30 +284,48 @@ impl Connection {
             }
         };
         let messages = match messages {
-            Err(error) if error.is_outage() && !self.is_over() => {
-                tracing::info!(%error, "a live read waits for the object store");
+            Err(error) if is_passing(&error) && !self.is_over() => {
+                tracing::info!(%error, "a live read waits for the object store, or for memory");
                 outage::pause(&self.api, self.gateway).await;
                 return Ok(COMMENT);
             }
-            Err(error) if error.is_outage() => return self.last(),
+            Err(error) if is_passing(&error) => return self.last(),
             messages => messages?,
         };
         let data = self.data(&messages)?;
+        if !self.has_room_for(&data) {
+            self.reader.return_to(from);
+            return self.last();
+        }
         for message in &messages {
             self.encoder.advance(&message.body);
         }
-        self.bytes_left = self.bytes_left.map(|left| left.saturating_sub(data.len()));
-        let is_full = self.bytes_left.is_some_and(|left| left < 2 * data.len());
-        if (self.is_over() || is_full) && !self.reader.is_at_tail() {
-            self.phase = Phase::Ended;
+        if self.is_over() && !self.reader.is_at_tail() {
+            self.phase = Phase::Interrupted;
             self.cursor += 1;
         }
-        let control = self.control_event()?;
-        if data.len() < SHARED_BYTES_MIN || self.bytes_left.is_some() {
+        if data.is_empty() {
+            return self.control_event();
+        }
+        let control = self.control_after_data()?;
+        self.sent_bytes += (data.len() + control.len()) as u64;
+        if data.len() < SHARED_BYTES_MIN || self.buffering_gateway().is_some() {
             return Ok([data, control].concat().into());
         }
         self.control = Some(control);
         Ok(data)
+    }
+
+    fn buffering_gateway(&self) -> Option<GatewayLimits> {
+        self.gateway
+            .filter(|gateway| gateway.buffered_bytes_max.is_some())
+    }
+
+    /// Whether a `data` event belongs into this response. The first one always does, because no other has more room.
+    fn has_room_for(&self, data: &[u8]) -> bool {
+        let bytes = self.sent_bytes + data.len() as u64;
+        let fits = |gateway: GatewayLimits| bytes <= gateway.binary_bytes_max();
+        self.sent_bytes == 0 || self.buffering_gateway().is_none_or(fits)
     }
 
     /// The `data` event. If it is large, all clients that read it at the same time share its memory.
@@ -321,7 +378,7 @@ impl Connection {
 
     /// Returns the last event of the connection.
     fn last(&mut self) -> Result<Bytes> {
-        self.phase = Phase::Ended;
+        self.phase = Phase::Interrupted;
         self.cursor = position::cursor(
             self.api.options.clock.local_ms(),
             Some(&self.cursor.to_string()),
@@ -329,12 +386,24 @@ impl Connection {
         self.control_event()
     }
 
+    /// The `control` event that follows a `data` event. The end of the stream gets a second one: the TypeScript client
+    /// reads one event ahead, and drops the text of that event if it also has the end.
+    fn control_after_data(&mut self) -> Result<Bytes> {
+        let last = self.control_event()?;
+        if self.phase != Phase::Complete {
+            return Ok(last);
+        }
+        let next = self.reader.next();
+        let open = Control::at(next, self.cursor).event_with_id(&position::event_id(next, false));
+        Ok([open.as_bytes(), &last].concat().into())
+    }
+
     /// The `control` event for the position of the reader. At the end of a closed stream, it ends the connection.
     fn control_event(&mut self) -> Result<Bytes> {
         let is_at_tail = self.reader.is_at_tail();
         let is_end = self.is_at_end()?;
         if is_end {
-            self.phase = Phase::Ended;
+            self.phase = Phase::Complete;
         }
         let control = Control {
             stream_next_offset: position::offset(self.reader.next()),
@@ -343,8 +412,13 @@ impl Connection {
             stream_closed: is_end,
         };
         let id = position::event_id(self.reader.next(), is_end);
-        Ok(control.event(&id).into())
+        Ok(control.event_with_id(&id).into())
     }
+}
+
+/// Whether a read can succeed later, so that a follower should wait.
+fn is_passing(error: &DurableError) -> bool {
+    error.is_outage() || matches!(error, DurableError::Other(ServiceError::RateLimited(_)))
 }
 
 /// Reads the next messages. If a connection begins within a character or a line end, the encoder gets the bytes before it.

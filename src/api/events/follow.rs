@@ -19,12 +19,14 @@ use futures::FutureExt;
 
 use crate::api::events::output::page_event;
 use crate::api::events::pages::{Pages, PagesRequest};
-use crate::api::http::{error::HttpError, gateway::json_string_bytes, streamed::StreamedBody};
+use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::{error::HttpError, gateway::json_string_bytes};
 use crate::api::outage::{self, OpenOutcome};
 use crate::api::state::Api;
 use crate::api::v1::early_end::{Content, EarlyEnd};
 use crate::api::v1::error::Result;
 use crate::api::v1::sse_end;
+use crate::service::WaitKind;
 use crate::types::event::EventPage;
 use crate::types::state::Edition;
 use crate::types::time::{Clock, Deadline};
@@ -51,6 +53,8 @@ struct Follower {
     progress_at: Deadline,
     /// Time without events after which the read is complete, and when that is.
     idle: Option<(Duration, Deadline)>,
+    /// Whether the store has confirmed the tail since that time has passed.
+    is_tail_confirmed: bool,
 }
 
 /// How far a follower has read.
@@ -80,7 +84,8 @@ impl Follow {
                 // A start that cannot work must fail with a status: after an `error` event, a browser would reconnect
                 // for ever.
                 pages.check_start().await?;
-                return Ok(Self::new(&api, &request, pages).respond("text/event-stream"));
+                let body = Self::new(&api, &request, pages);
+                return Ok(body.respond_behind(request.gateway, "text/event-stream"));
             }
             Err(error) if error.is_outage() => error,
             Err(error) => return Err(error.into()),
@@ -115,6 +120,7 @@ impl Follow {
                 .params
                 .wait
                 .map(|wait| (wait, Deadline::after(wait))),
+            is_tail_confirmed: false,
         };
         Self {
             follower,
@@ -169,12 +175,24 @@ impl StreamedBody for Follow {
     }
 }
 
+impl LiveRead for Follow {
+    fn end_with(self, error: HttpError) -> Option<Bytes> {
+        (!self.is_over).then(|| sse_end::error(&error.into()))
+    }
+}
+
 impl Follower {
     async fn next(&mut self) -> Result<Step> {
         let heartbeat_at = Deadline::after(HEARTBEAT_INTERVAL);
         loop {
             let idle_end = self.idle.map(|(_, end)| end);
             let is_idle = self.pages.is_at_end() && idle_end.is_some_and(|end| end.has_passed());
+            let has_waited = self.idle.is_some_and(|(wait, _)| !wait.is_zero());
+            if is_idle && has_waited && !self.is_tail_confirmed {
+                self.pages.confirm_tail(WaitKind::Session).await?;
+                self.is_tail_confirmed = true;
+                continue;
+            }
             let is_done = is_idle || self.pages.is_complete();
             if (is_done || self.progress_at.has_passed())
                 && let Some(page) = self.progress.take()
@@ -207,6 +225,7 @@ impl Follower {
             self.reached = reached;
             if !page.events.is_empty() {
                 self.idle = self.idle.map(|(wait, _)| (wait, Deadline::after(wait)));
+                self.is_tail_confirmed = false;
                 return Ok(self.send(page));
             }
             if has_moved || self.progress.is_some() {

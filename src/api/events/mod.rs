@@ -218,7 +218,7 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
         let later = tokio::select! {
             biased;
             () = api.end_of_wait(request.gateway) => None,
-            later = pages.next_until(until) => later?,
+            later = pages.next_of_long_poll(until) => later?,
         };
         let Some(later) = later else { break };
         page = later;

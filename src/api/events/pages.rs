@@ -22,7 +22,7 @@ use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
 use crate::service::events::{EventReader, Events, PageSize};
 use crate::service::s2::StreamRef;
-use crate::service::{ServiceError, ServiceResult};
+use crate::service::{ServiceError, ServiceResult, WaitKind};
 use crate::types::event::{EventPage, StoredEvent};
 use crate::types::limits::{
     BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, LARGE_PAGE_BYTES_MAX, LARGE_PAGE_EVENTS_MAX,
@@ -221,6 +221,29 @@ impl Pages {
             || !(self.has_more
                 || Box::pin(self.reader.wait_for_change(deadline.remaining())).await?)
         {
+            return Ok(None);
+        }
+        self.next().await.map(Some)
+    }
+
+    /// Ends a wait that has seen no event: see [`WaitKind::confirm_tail`]. There may be another page then.
+    pub(super) async fn confirm_tail(&mut self, kind: WaitKind) -> Result<()> {
+        if self.is_at_end() && !self.is_complete() {
+            self.has_more = Box::pin(self.reader.confirm_tail(kind)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next page of a long poll; `None` if the stream has not changed until the deadline.
+    pub(super) async fn next_of_long_poll(
+        &mut self,
+        deadline: Deadline,
+    ) -> Result<Option<EventPage>> {
+        if let Some(page) = self.next_until(deadline).await? {
+            return Ok(Some(page));
+        }
+        self.confirm_tail(WaitKind::LongPoll).await?;
+        if self.is_at_end() {
             return Ok(None);
         }
         self.next().await.map(Some)

@@ -21,6 +21,7 @@ use crate::api::http::namespace::add_namespace;
 use crate::api::http::protected::ProtectedService;
 use crate::api::http::rights::Client;
 use crate::api::http::root_token::{RootToken, TokenText};
+use crate::api::http::streamed::Revocation;
 use crate::api::http::{
     link::{Claims, Link},
     uri::Query,
@@ -104,6 +105,12 @@ pub(crate) fn is_read(request: &Request) -> bool {
         || path.starts_with("/v1/streams/") && path.ends_with("/events/query")
 }
 
+/// Whether a link is the credential of a request. The header `authorization` takes precedence.
+pub(crate) fn relies_on_link(uri: &Uri, headers: &HeaderMap) -> bool {
+    let has_link = |query| matches!(Query::new(query).text(LINK), Ok(Some(_)));
+    !headers.contains_key(header::AUTHORIZATION) && uri.query().is_some_and(has_link)
+}
+
 /// The credential of an admitted request, which can become invalid before the response ends.
 pub(crate) struct Grant<'a> {
     authentication: &'a Arc<Authentication>,
@@ -124,9 +131,7 @@ impl Grant<'_> {
         tokio::select! {
             biased;
             response = response => self.finish(response),
-            () = invalid => {
-                refusal(refused("the token or link has expired or was revoked while the request was waiting"))
-            }
+            () = invalid => refusal(HttpError::revoked()),
         }
     }
 
@@ -146,7 +151,15 @@ impl Grant<'_> {
         }
         let own = authentication.clone();
         let root = root.clone();
-        let invalid = async move { own.wait_until_invalid(&root, credential, ends_at_ms).await };
+        let revocation = response.extensions_mut().remove::<Revocation>();
+        let invalid = async move {
+            own.wait_until_invalid(&root, credential, ends_at_ms).await;
+            if let Some(revocation) = revocation {
+                revocation.end_body();
+                // The body reports the error itself, and must not be aborted.
+                std::future::pending::<()>().await;
+            }
+        };
         // The client may stop reading while the token is being loaded.
         let ended = Box::pin(keep_polling(invalid));
         response.map(|body| Body::new(Revocable { body, ended }))

@@ -151,6 +151,12 @@ impl HttpError {
         Self::new(Code::ServerDraining, "the server is shutting down")
     }
 
+    /// The credential of a running request has become invalid.
+    pub(crate) fn revoked() -> Self {
+        let why = "the token or link has expired or was revoked while the request was waiting";
+        Self::new(Code::Authn, why)
+    }
+
     /// The error for a defect whose details are in the log.
     pub(crate) fn internal() -> Self {
         Self::new(Code::Other, see_log("internal error"))

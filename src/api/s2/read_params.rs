@@ -76,13 +76,12 @@ impl ReadParams {
         let mut start = self.start()?;
         let mut limits = self.limits;
         if let Some(EventId {
-            seq_num,
+            next_seq_num,
             count,
             bytes,
         }) = resumed
         {
-            // [`EventId::parse`] guarantees that this does not overflow.
-            start = ReadStart::SeqNum(seq_num.saturating_add(1));
+            start = ReadStart::SeqNum(next_seq_num);
             limits.count = limits.count.map(|limit| limit.saturating_sub(count));
             limits.bytes = limits.bytes.map(|limit| limit.saturating_sub(bytes));
         }
@@ -189,9 +188,9 @@ mod tests {
 
     #[test]
     fn a_resumed_read_starts_after_the_last_event_with_the_remaining_limits() {
-        let id = |seq_num, count, bytes| {
+        let id = |last: u64, count, bytes| {
             Some(EventId {
-                seq_num,
+                next_seq_num: last + 1,
                 count,
                 bytes,
             })

@@ -13,7 +13,8 @@ use http::StatusCode;
 
 use crate::api::http::gateway::{GatewayLimits, json_string_bytes};
 use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN, SharedEvents};
-use crate::api::http::{compression::Coding, error::HttpError, streamed::StreamedBody};
+use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::{compression::Coding, error::HttpError};
 use crate::api::outage::{self, OpenOutcome};
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::sse::{EventId, EventWriter};
@@ -58,7 +59,7 @@ impl EventsRequest {
         {
             Ok(session) => Ok(self
                 .body(session, Ending::of(&read))
-                .respond("text/event-stream")),
+                .respond_behind(self.gateway, "text/event-stream")),
             Err(error) if error.is_outage() => {
                 Ok(self.respond_in_outage(error, stream.clone(), read))
             }
@@ -90,7 +91,9 @@ impl EventsRequest {
     }
 
     fn body(&self, session: ReadSession, ending: Ending) -> Frames {
-        let writer = Writer::Events(EventWriter::new(self.format, self.resumed), ending);
+        let events = EventWriter::new(self.format, self.resumed)
+            .with_relative_start(session.relative_start());
+        let writer = Writer::Events(events, ending);
         Frames::new(
             &self.api,
             self.gateway,
@@ -107,7 +110,7 @@ pub(crate) fn frames(
     session: ReadSession,
     coding: Option<Coding>,
 ) -> Response {
-    Frames::new(api, gateway, session, Writer::Frames(coding)).respond(SESSION)
+    Frames::new(api, gateway, session, Writer::Frames(coding)).respond_behind(gateway, SESSION)
 }
 
 /// How server-sent events end if the client only has to reconnect: at a shutdown, a limit of a gateway or an outage.
@@ -141,6 +144,7 @@ impl Ending {
 }
 
 /// Encoder for the body.
+#[derive(Clone, Copy)]
 enum Writer {
     Events(EventWriter, Ending),
     Frames(Option<Coding>),
@@ -175,9 +179,9 @@ impl Writer {
         }
     }
 
-    fn heartbeat(&self, now_ms: u64, tail: StreamPosition) -> Bytes {
+    fn heartbeat(&mut self, now_ms: u64, tail: StreamPosition) -> Bytes {
         match self {
-            Self::Events(..) => EventWriter::ping(now_ms, tail),
+            Self::Events(events, _) => events.tell_start(EventWriter::ping(now_ms, tail)),
             Self::Frames(_) => {
                 let empty = ReadBatch {
                     records: Vec::new(),
@@ -188,9 +192,9 @@ impl Writer {
         }
     }
 
-    fn error(&self, error: &Error) -> Bytes {
+    fn error(&mut self, error: &Error) -> Bytes {
         match self {
-            Self::Events(_, ending) => ending.event(error),
+            Self::Events(events, ending) => events.tell_start(ending.event(error)),
             Self::Frames(_) => frame::encode_terminal(error),
         }
     }
@@ -240,6 +244,16 @@ impl StreamedBody for Frames {
     }
 }
 
+impl LiveRead for Frames {
+    fn end_with(mut self, error: HttpError) -> Option<Bytes> {
+        if self.is_over {
+            return None;
+        }
+        let rest = self.rest.take().unwrap_or_default();
+        Some([rest, self.fail(&error.into())].concat().into())
+    }
+}
+
 impl Frames {
     fn new(
         api: &Api,
@@ -283,6 +297,7 @@ impl Frames {
             Ok(next) => next,
             Err(end) => return Some(self.fail(&end.into())),
         };
+        let writer_before = self.writer;
         let (frame, has_records, is_at_tail) = match next {
             Some((Ok(ReadEvent::Batch(batch)), held, epoch)) => {
                 let is_at_tail = batch.tail.is_some();
@@ -307,7 +322,11 @@ impl Frames {
             || self.writer.buffered_bytes(&frame),
         ) {
             Ok(()) => Some(frame),
-            Err(end) => Some(self.fail(&end.into())),
+            Err(end) => {
+                // The client does not get the frame, and so not its id either.
+                self.writer = writer_before;
+                Some(self.fail(&end.into()))
+            }
         }
     }
 

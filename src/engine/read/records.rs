@@ -82,13 +82,8 @@ impl<'v> Records<'v> {
         request: &ReadRequest,
     ) -> Result<u64> {
         let tail = version.doc.tail_position();
-        let is_beyond = match request.start {
-            ReadStart::SeqNum(seq_num) => seq_num > tail.seq_num,
-            ReadStart::Timestamp(timestamp) => timestamp > tail.timestamp,
-            ReadStart::TailOffset(_) => false,
-        };
         let start = match request.start {
-            _ if is_beyond => match request.beyond_tail {
+            _ if request.is_beyond(tail) => match request.beyond_tail {
                 BeyondTail::Refuse => return Err(Error::BeyondTail(tail)),
                 BeyondTail::Clamp => tail.seq_num,
             },

@@ -5,7 +5,8 @@
 //!
 //! A store cannot push changes, so polling is the only way to see the commits of other processes. The interval grows
 //! while the stream is idle or the store is slow. A failed poll is logged and retried, so during an outage followers
-//! just wait. A slow follower skips versions, and reads the records from the newest one.
+//! just wait, and a wait without a new version proves nothing. A slow follower skips versions, and reads the records
+//! from the newest one.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -41,11 +42,22 @@ impl Drop for Poller {
 
 /// The poller of a stream, for as long as anyone follows it.
 #[derive(Debug, Default)]
-pub(super) struct SharedPoller(Mutex<Weak<Poller>>);
+pub(super) struct SharedPoller {
+    running: Mutex<Weak<Poller>>,
+    /// Outlives the poller, so that a follower that reconnects does not return to the shortest interval.
+    last_seen: Mutex<LastSeen>,
+}
+
+/// The newest revision that a poller has seen, and how many polls have found it unchanged.
+#[derive(Debug, Default)]
+struct LastSeen {
+    revision: (u64, u64),
+    unchanged: u32,
+}
 
 impl SharedPoller {
     pub(super) fn follow(&self, stream: &Arc<Stream>) -> Follow {
-        let mut shared = self.0.lock();
+        let mut shared = self.running.lock();
         let poller = if let Some(running) = shared.upgrade() {
             running
         } else {
@@ -62,6 +74,19 @@ impl SharedPoller {
 }
 
 impl Follow {
+    /// Waits until the stream exists. The future may be dropped at any time.
+    pub(crate) async fn until_live(&mut self) {
+        let live = self.versions.wait_for(|known| {
+            known
+                .as_ref()
+                .is_some_and(|known| known.doc.header.is_live())
+        });
+        if live.await.is_err() {
+            // The stream handle is gone, so there will be no new version.
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Waits for a version after this revision. The future may be dropped at any time.
     pub async fn after(&mut self, revision: (u64, u64)) -> Arc<ManifestVersion> {
         loop {
@@ -86,23 +111,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const FAILED_POLL_PAUSE: Duration = Duration::from_millis(500);
 
 async fn poll(stream: Weak<Stream>) {
-    let mut unchanged = 0;
-    let mut last_revision = (0, 0);
-    let mut pause = Duration::ZERO;
+    let mut pause = stream
+        .upgrade()
+        .map(|stream| first_pause(&stream))
+        .unwrap_or_default();
     loop {
+        tokio::time::sleep(pause).await;
         let Some(stream) = stream.upgrade() else {
             return;
         };
         let began = monotonic();
         pause = match stream.versions.poll(pause / 2).await {
-            Ok(current) => {
-                let revision = current.map_or((0, 0), |current| current.doc.revision());
-                unchanged = if revision == last_revision {
-                    unchanged + 1
-                } else {
-                    0
-                };
-                last_revision = revision;
+            Ok(_) => {
+                let mut last_seen = stream.poller.last_seen.lock();
+                last_seen.unchanged = last_seen.unchanged.saturating_add(1);
                 (monotonic().saturating_duration_since(began) * PAUSE_PER_POLL).min(PAUSE_MAX)
             }
             // A failed poll may have lasted a whole timeout. A pause in proportion to that would delay followers once
@@ -112,21 +134,36 @@ async fn poll(stream: Weak<Stream>) {
                 FAILED_POLL_PAUSE
             }
         };
-        pause = interval(&stream, unchanged).max(pause);
-        drop(stream);
-        tokio::time::sleep(pause).await;
+        pause = interval(&stream).max(pause);
     }
 }
 
-/// Poll interval of the storage class, longer after many polls without a change.
-fn interval(stream: &Stream, unchanged: u32) -> Duration {
+/// The pause before the first poll. Most followers have just loaded the stream, which replaces a poll.
+fn first_pause(stream: &Stream) -> Duration {
+    let interval = interval(stream);
+    if stream.is_known_within(interval / 4) {
+        interval
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// Poll interval of the storage class, longer after many polls without a change. A new version resets that count.
+fn interval(stream: &Stream) -> Duration {
     let options = &stream.shared().options;
-    let class = stream
+    let (revision, class) = stream
         .known()
-        .map(|known| known.doc.config.storage_class)
+        .map(|known| (known.doc.revision(), known.doc.config.storage_class))
         .unwrap_or_default();
+    let mut last_seen = stream.poller.last_seen.lock();
+    if last_seen.revision != revision {
+        *last_seen = LastSeen {
+            revision,
+            unchanged: 0,
+        };
+    }
     let shortest = options.poll_interval(class);
-    let stretches = i32::try_from(unchanged / POLLS_PER_STRETCH)
+    let stretches = i32::try_from(last_seen.unchanged / POLLS_PER_STRETCH)
         .unwrap_or(i32::MAX)
         .min(32);
     shortest

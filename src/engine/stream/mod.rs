@@ -8,7 +8,7 @@
 
 pub(super) mod erase;
 pub(super) mod events;
-mod follow;
+pub(super) mod follow;
 pub(super) mod index;
 pub(crate) mod reader;
 pub(crate) mod registry;
@@ -103,6 +103,11 @@ impl Stream {
     /// The known version of a live stream.
     pub(crate) fn known_live(&self) -> Result<Arc<ManifestVersion>> {
         self.versions.known_live()
+    }
+
+    /// Whether the known version, or its absence, was current at most `time` ago.
+    pub(crate) fn is_known_within(&self, time: Duration) -> bool {
+        self.versions.is_known_within(time)
     }
 
     /// Loads the current version, or `None` if the stream was never created, by a request sent after this call (I-7).

@@ -16,6 +16,7 @@ use crate::engine::stream::follow::Follow;
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::memory::{Held, Share};
 use crate::storage::format::manifest::Manifest;
+use crate::types::event::History;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::ReadLimits;
 
@@ -29,6 +30,8 @@ pub struct Reader {
     /// Newest version known to the reader.
     version: Arc<ManifestVersion>,
     next_seq_num: u64,
+    /// The history to which `next_seq_num` belongs.
+    history: History,
     follow: Option<Follow>,
     /// Memory for batches.
     memory: Share,
@@ -41,6 +44,7 @@ impl Reader {
         let memory = stream.memory.clone();
         Self {
             stream,
+            history: version.doc.header.history(),
             version,
             next_seq_num,
             follow: None,
@@ -162,6 +166,30 @@ impl Reader {
         self.next_seq_num = next_seq_num;
     }
 
+    /// A version whose tail is not before the reader's position: the reader's own, or else the stream's newest.
+    ///
+    /// The position can be beyond the reader's own version, because a read continues in a newer one if the sweeper has
+    /// replaced a chunk. Fails with [`Error::NoStream`] if the stream has lost the records before the position, or may
+    /// have other records there.
+    pub(crate) fn covering_version(&self) -> Result<Arc<ManifestVersion>> {
+        let covers = |version: &ManifestVersion| version.doc.log.next_seq_num >= self.next_seq_num;
+        let version = if covers(&self.version) {
+            self.version.clone()
+        } else {
+            self.stream.known_live()?
+        };
+        if !covers(&version) || version.doc.header.history() != self.history {
+            return Err(Error::NoStream);
+        }
+        Ok(version)
+    }
+
+    /// Continues with the [covering version](Self::covering_version).
+    pub(crate) fn cover_position(&mut self) -> Result<()> {
+        self.version = self.covering_version()?;
+        Ok(())
+    }
+
     /// Whether a poller already watches the stream for this reader.
     #[must_use]
     pub fn is_following(&self) -> bool {
@@ -176,18 +204,29 @@ impl Reader {
     /// Waits for a newer version, at most for `longest`. Returns whether there is one; [`Error::NoStream`] if the stream
     /// was deleted, even if it was created again. The future may be dropped at any time.
     pub async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
-        let header = &self.version.doc.header;
         let follow = self.follow.get_or_insert_with(|| self.stream.follow());
         let Ok(newer) =
             tokio::time::timeout(longest, follow.after(self.version.doc.revision())).await
         else {
             return Ok(false);
         };
-        if newer.doc.header.incarnation != header.incarnation || !newer.doc.header.is_live() {
+        self.adopt(newer)?;
+        Ok(true)
+    }
+
+    /// Continues with a version that was current less than `max_age` ago, and loads one if necessary.
+    pub(crate) async fn refresh(&mut self, max_age: Duration) -> Result<()> {
+        let current = self.stream.live_within(max_age).await?;
+        self.adopt(current)
+    }
+
+    fn adopt(&mut self, newer: Arc<ManifestVersion>) -> Result<()> {
+        let header = &newer.doc.header;
+        if header.incarnation != self.manifest().header.incarnation || !header.is_live() {
             return Err(Error::NoStream);
         }
         self.version = newer;
-        Ok(true)
+        Ok(())
     }
 
     /// Replaces the known version by a newer one of the same incarnation.

@@ -16,7 +16,7 @@ use crate::service::durable::{
 };
 use crate::service::error::Error as ServiceError;
 use crate::service::error::durable::{Error, Result, stream_error};
-use crate::service::feed::{FeedReading, Notice};
+use crate::service::feed::{FeedReading, Notice, WaitKind};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, DURABLE_APPEND_BYTES_MAX};
 use crate::types::record::{ReadLimits, SequencedRecord};
 use crate::types::{durable::Lifetime, id::Incarnation, time::Deadline};
@@ -200,10 +200,8 @@ impl StreamReader {
     }
 
     /// Fails if the next event of a feed has expired. Other errors are left to the read.
-    pub(crate) async fn check_not_expired(&self) -> Result<()> {
-        if self.feed.is_some()
-            && !self.is_at_oldest
-            && !self.is_at_tail()
+    async fn check_not_expired(&self) -> Result<()> {
+        if !self.is_at_tail()
             && let Ok(batch) = Box::pin(self.reader.read(ReadLimits::default(), 1)).await
         {
             let start = batch
@@ -332,17 +330,14 @@ impl StreamReader {
             feed.follow();
         }
         loop {
-            let durable = self
-                .durable
-                .check_usable(self.reader.stream(), self.reader.version())?;
-            if !self.is_at_tail() || durable.is_closed {
+            if self.has_messages_or_end()? {
                 return Ok(true);
             }
             let left = until.remaining();
             if left.is_zero() {
                 return Ok(false);
             }
-            let check_after_ms = match durable.lifetime {
+            let check_after_ms = match durable_state(self.reader.manifest())?.lifetime {
                 Lifetime::IdleSecs(secs) => secs.saturating_mul(1_000) / 3,
                 Lifetime::UntilMs(_) => *LIFETIME_CHECK_MS.start(),
                 Lifetime::Unlimited => u64::MAX,
@@ -357,6 +352,30 @@ impl StreamReader {
                 self.reader.set_version(version);
             }
         }
+    }
+
+    /// Ends a long poll that has seen no message: see [`WaitKind::confirm_tail`]. The reader may then have messages.
+    pub(crate) async fn confirm_tail(&mut self) -> Result<()> {
+        let feed = self.feed.as_deref_mut();
+        match WaitKind::LongPoll
+            .confirm_tail(&mut self.reader, feed)
+            .await
+        {
+            Err(ServiceError::StreamNotFound(name)) => return Err(Error::StreamNotFound(name)),
+            confirmed => confirmed?,
+        }
+        self.has_messages_or_end().map(drop)
+    }
+
+    /// Whether a wait is over. Fails if the reader cannot continue in its version.
+    fn has_messages_or_end(&mut self) -> Result<bool> {
+        self.reader
+            .cover_position()
+            .map_err(|error| self.stream_error(error))?;
+        let durable = self
+            .durable
+            .check_usable(self.reader.stream(), self.reader.version())?;
+        Ok(!self.is_at_tail() || durable.is_closed)
     }
 
     fn stream_error(&self, error: engine::Error) -> Error {

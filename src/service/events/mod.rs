@@ -11,6 +11,7 @@
 
 mod checks;
 pub(crate) mod erasure;
+mod missing;
 mod reader;
 mod states;
 

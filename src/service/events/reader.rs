@@ -17,7 +17,8 @@ use futures::future::BoxFuture;
 use crate::engine::{self, Effort, Limit, MatchPage, Reader, States, wait_with_records};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::Events;
-use crate::service::feed::FeedReading;
+use crate::service::events::missing::MissingStream;
+use crate::service::feed::{FeedReading, WaitKind};
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::StreamRef;
 use crate::storage::format::{erased::Form, feed_position::is_complete, state};
@@ -42,8 +43,6 @@ const SELECT_TIME_MAX: Duration = Duration::from_millis(500);
 const STATE_PAGES_MAX: u64 = 4;
 /// Extra time that a wait may spend on checking whether events have expired meanwhile.
 const EDITION_TIME_MAX: Duration = Duration::from_millis(500);
-/// Interval at which a waiting read polls for a stream that does not exist yet.
-const CREATION_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct OpenStream {
@@ -64,6 +63,8 @@ pub struct EventReader {
     read: EventRead,
     /// The stream that is read, or `None` until it exists.
     opened: Option<OpenStream>,
+    /// Set while the read waits for the stream to be created.
+    missing: Option<MissingStream>,
     page_bytes_max: u64,
     may_begin_beyond_end: bool,
     /// The stream's edition when the last page was read. A wait ends if it changes, because the client's states are
@@ -101,6 +102,7 @@ impl EventReader {
             target,
             read,
             opened,
+            missing: None,
             page_bytes_max: BATCH_METERED_BYTES_MAX,
             may_begin_beyond_end: false,
             edition: None,
@@ -401,18 +403,8 @@ impl EventReader {
 
     /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
     pub(crate) async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
-        let deadline = Deadline::after(longest);
         let Some(OpenStream { reader, feed, .. }) = &mut self.opened else {
-            while self.opened.is_none() && !deadline.has_passed() {
-                tokio::time::sleep(CREATION_POLL.min(deadline.remaining())).await;
-                match self.events.open(&self.target, &self.read).await? {
-                    StreamCallOutcome::Done(opened) => self.opened = Some(opened),
-                    StreamCallOutcome::NoStream(basin) => {
-                        self.events
-                            .check_counts_as_empty(&basin, &self.target.name, &self.read)?;
-                    }
-                }
-            }
+            self.wait_for_creation(Deadline::after(longest)).await?;
             return Ok(self.opened.is_some());
         };
         if let Some(feed) = feed {
@@ -433,6 +425,51 @@ impl EventReader {
         let states = States(reader.stream());
         let keys = tokio::time::timeout(EDITION_TIME_MAX, states.keys(reader.manifest()));
         Ok(matches!(Box::pin(keys).await, Ok(Ok(Some(now))) if now.edition != last_edition))
+    }
+
+    /// Ends a wait that has seen no event: see [`WaitKind::confirm_tail`]. Returns whether the stream has changed after all.
+    pub(crate) async fn confirm_tail(&mut self, kind: WaitKind) -> Result<bool> {
+        if let Some(OpenStream { reader, feed, .. }) = &mut self.opened {
+            let revision = reader.manifest().revision();
+            kind.confirm_tail(reader, feed.as_deref_mut()).await?;
+            return Ok(reader.manifest().revision() != revision);
+        }
+        match (&self.missing, kind.poll_age_max()) {
+            (Some(missing), Some(max_age)) if missing.is_confirmed_within(max_age) => {}
+            _ => self.open_again().await?,
+        }
+        Ok(self.opened.is_some())
+    }
+
+    async fn wait_for_creation(&mut self, deadline: Deadline) -> Result<()> {
+        while self.opened.is_none() && !deadline.has_passed() {
+            let containers = &self.events.0.containers;
+            if self.missing.is_none() {
+                self.missing = MissingStream::follow(containers, &self.target);
+            }
+            if let Some(missing) = &mut self.missing {
+                let changed =
+                    tokio::time::timeout(deadline.remaining(), missing.changed(containers));
+                if changed.await.is_err() {
+                    break;
+                }
+            }
+            self.open_again().await?;
+        }
+        Ok(())
+    }
+
+    /// Looks up a stream that was missing. Fails if it still is, and no longer counts as empty.
+    async fn open_again(&mut self) -> Result<()> {
+        match Box::pin(self.events.open(&self.target, &self.read)).await? {
+            StreamCallOutcome::Done(opened) => self.opened = Some(opened),
+            StreamCallOutcome::NoStream(basin) => {
+                self.events
+                    .check_counts_as_empty(&basin, &self.target.name, &self.read)?;
+            }
+        }
+        self.missing = None;
+        Ok(())
     }
 }
 

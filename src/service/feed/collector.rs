@@ -11,7 +11,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
@@ -24,7 +24,7 @@ use crate::service::feed::collection::Collection;
 use crate::service::feed::obstacles::{Naming, StepError};
 use crate::service::feed::{Feed, Feeds};
 use crate::types::error::describe;
-use crate::types::time::Deadline;
+use crate::types::time::{Deadline, monotonic};
 
 /// Time between two collections for followers.
 const FOLLOW_EVERY: Duration = Duration::from_millis(330);
@@ -41,8 +41,13 @@ pub(super) struct Collector {
     begun: AtomicU64,
     /// The known version of the feed has all changes that were acknowledged before the collection with this number began.
     covered: AtomicU64,
+    /// When the last collection has finished.
+    finished_at: parking_lot::Mutex<Option<Instant>>,
     cleanups: Arc<Semaphore>,
     follower: parking_lot::Mutex<Weak<AbortOnDropHandle<()>>>,
+    /// The tail at which followers have last found the feed idle, and the interval that they had reached. A follower
+    /// that reconnects continues with that interval.
+    idle: parking_lot::Mutex<Option<(u64, Duration)>>,
 }
 
 /// State of the collections. The task that runs a step holds its lock.
@@ -63,7 +68,9 @@ impl Default for Collector {
             state: Arc::default(),
             begun: AtomicU64::new(0),
             covered: AtomicU64::new(0),
+            finished_at: parking_lot::Mutex::default(),
             follower: parking_lot::Mutex::default(),
+            idle: parking_lot::Mutex::default(),
             cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX as usize)),
         }
     }
@@ -79,6 +86,13 @@ impl Collector {
     /// taking the feed's known version, which could otherwise be older than the answer.
     pub(super) fn covers(&self, number: u64) -> bool {
         self.covered.load(Ordering::SeqCst) >= number
+    }
+
+    /// Whether a collection has finished less than `max_age` ago.
+    pub(super) fn has_finished_within(&self, max_age: Duration) -> bool {
+        self.finished_at
+            .lock()
+            .is_some_and(|at| monotonic().saturating_duration_since(at) < max_age)
     }
 
     /// Makes one step, unless the steps of others make it needless. Returns whether a collection is under way after that.
@@ -164,6 +178,7 @@ async fn run_step(
         number
     };
     collector.covered.store(covered, Ordering::SeqCst);
+    *collector.finished_at.lock() = Some(monotonic());
     state.finished = number;
     state.seen_ms = collection.seen_ms;
     state.listed = collection.listed;
@@ -179,8 +194,11 @@ async fn follow(feeds: Feeds, feed: Arc<Feed>) {
             .map_or(0, |known| known.doc.log.next_seq_num)
     };
     let mut changes = feed.engine.feed_changes();
-    let mut every = FOLLOW_EVERY;
-    let mut earliest = Deadline::after(every);
+    let mut every = match *feed.collector.idle.lock() {
+        Some((idle_tail, every)) if idle_tail == tail() => every,
+        _ => FOLLOW_EVERY,
+    };
+    let mut earliest = Deadline::after(FOLLOW_EVERY);
     let mut latest = Deadline::after(every);
     loop {
         let before = tail();
@@ -212,6 +230,7 @@ async fn follow(feeds: Feeds, feed: Arc<Feed>) {
         }
         if tail() == before {
             every = every.mul_f32(1.25).min(IDLE_EVERY);
+            *feed.collector.idle.lock() = Some((before, every));
         } else {
             every = FOLLOW_EVERY;
             latest = earliest;

@@ -27,7 +27,7 @@
 //! | `obstacles` | streams that cannot be read, and what the operator can do |
 //! | `ledger` | what is collected already: checkpoint and later events |
 //! | `cleanup` | saves positions and removes markers |
-//! | `reading` | what a reader must do before it reports the end |
+//! | `reading`, `tail` | what a reader must do before it reports the end, and after a wait |
 //! | `view`, `filter` | which events a caller gets |
 //! | `enable`, `members` | enabling and removing; streams join and leave |
 //! | `markers` | lists and writes markers |
@@ -58,6 +58,7 @@ mod refill;
 mod repeats;
 mod step;
 mod sweep;
+mod tail;
 mod view;
 
 use std::{sync::Arc, time::Duration};
@@ -71,6 +72,7 @@ pub(crate) use owner::Owner;
 pub(crate) use reading::FeedReading;
 pub(crate) use rebuild::Predecessor;
 pub(crate) use refill::FormerFeed;
+pub(crate) use tail::WaitKind;
 pub(crate) use view::View;
 
 use crate::engine::{self, Attempt, Engine, FirstBatch, ManifestVersion, Stream, StreamIndex};

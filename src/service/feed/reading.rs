@@ -130,6 +130,21 @@ impl FeedReading {
         Ok(())
     }
 
+    /// Whether a collection of this process has finished less than `max_age` ago.
+    pub(super) fn is_collected_within(&self, max_age: Duration) -> bool {
+        self.feed.collector.has_finished_within(max_age)
+    }
+
+    /// Collects for a reader at the tail, as if its read began now. The future may be dropped at any time.
+    pub(super) async fn collect_again(&mut self, reader: &mut Reader) -> Result<()> {
+        self.number = self.feed.collector.next_number();
+        self.is_behind = true;
+        self.wait_until = None;
+        let tail = reader.manifest().log.next_seq_num;
+        reader.set_version(self.collect(tail, ReadLimits::default()).await?);
+        Ok(())
+    }
+
     /// The filter of the reader, if it has one.
     pub(crate) fn selection(&self) -> Option<&Selection> {
         self.feeds.view.selection()

@@ -13,9 +13,10 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use futures::future::{FutureExt, try_join};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
-use crate::engine::{self, ManifestVersion, Stream};
+use crate::engine::{self, InUse, ManifestVersion, Stream};
 use crate::runtime::telemetry::count_cache;
 use crate::service::context::Context;
 use crate::service::error::{Error as ServiceError, durable, stream_error};
@@ -29,6 +30,7 @@ use crate::storage::key::StreamKind;
 use crate::types::config::Protection;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
+use crate::types::time::Deadline;
 
 /// Basins whose records are cached, and as many buckets.
 pub(crate) const CONTAINERS_CACHED_MAX: usize = 4_096;
@@ -98,6 +100,8 @@ pub(crate) struct Containers {
     pub(super) basins: Cache<BasinName, Arc<BasinRecord>>,
     /// Records of open buckets.
     pub(super) buckets: Cache<BucketName, Arc<BucketRecord>>,
+    /// When the record of a container is polled next, for as long as readers wait for a missing stream in it.
+    pub(crate) polls: InUse<Incarnation, Mutex<Deadline>>,
 }
 
 impl Containers {
@@ -106,6 +110,7 @@ impl Containers {
             context,
             basins: Cache::new(CONTAINERS_CACHED_MAX),
             buckets: Cache::new(CONTAINERS_CACHED_MAX),
+            polls: InUse::default(),
         }
     }
 

@@ -16,7 +16,7 @@ use crate::engine::{self, Batch, Reader};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::feed::{FeedReading, FilteredBatch, Notice};
+use crate::service::feed::{FeedReading, FilteredBatch, Notice, WaitKind};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
 use crate::types::id::{Incarnation, random_below};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
@@ -60,6 +60,11 @@ pub struct ReadSession {
     idle_timeout: Option<Duration>,
     /// End of the idle timeout, while the session waits for records.
     idle_until: Option<Deadline>,
+    wait_kind: WaitKind,
+    /// Whether the store has confirmed the tail after the idle timeout. The session then ends there, unless it gets records.
+    is_tail_confirmed: bool,
+    /// The sequence number at which the session began, if that was derived from the tail.
+    relative_start: Option<u64>,
     heartbeat_at: Deadline,
     is_done: bool,
     /// Memory of the last batch.
@@ -77,7 +82,9 @@ impl ReadSession {
             None if request.limits.is_unbounded() => None,
             None => Some(Duration::ZERO),
         };
+        let is_relative = request.is_relative_to(reader.manifest().tail_position());
         Self {
+            relative_start: is_relative.then(|| reader.next_seq_num()),
             reader,
             feed: None,
             cipher,
@@ -89,6 +96,8 @@ impl ReadSession {
             batches_ahead: 0,
             idle_timeout,
             idle_until: None,
+            wait_kind: WaitKind::Session,
+            is_tail_confirmed: false,
             heartbeat_at: next_heartbeat(),
             is_done: false,
             held: None,
@@ -97,6 +106,11 @@ impl ReadSession {
 
     pub(crate) fn of_feed(self, feed: Option<Box<FeedReading>>) -> Self {
         Self { feed, ..self }
+    }
+
+    /// The sequence number at which the session began, if the same request could begin further on next time.
+    pub(crate) fn relative_start(&self) -> Option<u64> {
+        self.relative_start
     }
 
     /// Whether the session leaves out events of a feed.
@@ -141,6 +155,7 @@ impl ReadSession {
 
     /// The first batch, or an empty one if the session ends before. The future may be dropped at any time.
     pub(crate) async fn read_first_batch(&mut self) -> Result<ReadBatch> {
+        self.wait_kind = WaitKind::LongPoll;
         loop {
             match self.next_event().await {
                 Some(Ok(ReadEvent::Batch(batch))) => {
@@ -199,11 +214,15 @@ impl ReadSession {
         {
             feed.advance(&mut self.reader, self.limits).await?;
         }
+        // Clients resume at the tail of a heartbeat, so that must not be before a record that they have got.
+        self.reader
+            .cover_position()
+            .map_err(|error| self.stream_error(error))?;
         if self.limits.is_zero() {
             self.is_done = true;
         } else if !self.reader.is_at_tail() {
             return self.read_batch().await;
-        } else if self.idle_timeout == Some(Duration::ZERO) {
+        } else if self.idle_timeout == Some(Duration::ZERO) || self.is_tail_confirmed {
             self.is_done = true;
         } else if !self.reader.is_following() {
             self.reader.follow();
@@ -215,6 +234,10 @@ impl ReadSession {
             return Ok(Some(ReadEvent::Heartbeat(
                 self.reader.manifest().tail_position(),
             )));
+        } else if self.idle_until.is_some_and(|until| until.has_passed()) {
+            let feed = self.feed.as_deref_mut();
+            self.wait_kind.confirm_tail(&mut self.reader, feed).await?;
+            self.is_tail_confirmed = true;
         } else {
             return self.wait().await;
         }
@@ -228,7 +251,6 @@ impl ReadSession {
             .hold_batch(self.batch_bytes_max, RECORD_METERED_BYTES_MAX)
             .await;
         self.held = Some(held.map_err(|error| self.stream_error(error))?);
-        let tail = self.reader.manifest().tail_position();
         let read = self.read_and_load_ahead().await;
         let FilteredBatch { batch, notice } = read.map_err(|error| self.stream_error(error))?;
         let mut batch = self.decrypt(batch).await?;
@@ -243,20 +265,24 @@ impl ReadSession {
         self.notice = notice;
         if !batch.records.is_empty() {
             self.idle_until = Some(idle_deadline(self.idle_timeout));
+            self.is_tail_confirmed = false;
         } else if notice.is_none() {
             return Ok(None);
-        } else if self.reader.is_at_tail() {
-            self.is_done |= self.idle_until.is_some_and(|until| until.has_passed());
         }
-        let is_behind = self.feed.as_deref().is_some_and(FeedReading::is_behind);
-        let tail = (batch.next_seq_num >= tail.seq_num && !is_behind).then_some(tail);
         batch
             .records
             .extend(notice.map(|notice| notice.record(batch.next_seq_num)));
         Ok(Some(ReadEvent::Batch(ReadBatch {
             records: batch.records,
-            tail,
+            tail: self.reached_tail(),
         })))
+    }
+
+    /// The position of the tail, if the session has read up to it.
+    fn reached_tail(&self) -> Option<StreamPosition> {
+        let tail = self.reader.covering_version().ok()?.doc.tail_position();
+        let is_behind = self.feed.as_deref().is_some_and(FeedReading::is_behind);
+        (tail.seq_num == self.reader.next_seq_num() && !is_behind).then_some(tail)
     }
 
     /// Reads the next batch, and loads later ones meanwhile.
@@ -325,11 +351,7 @@ impl ReadSession {
             .reader
             .wait_for_change(until_heartbeat.min(until_end))
             .await;
-        if has_changed.map_err(|error| self.stream_error(error))? {
-            return Ok(None);
-        }
-        if until_end <= until_heartbeat {
-            self.is_done = true;
+        if has_changed.map_err(|error| self.stream_error(error))? || until_end <= until_heartbeat {
             return Ok(None);
         }
         Ok(Some(ReadEvent::Heartbeat(

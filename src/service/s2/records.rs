@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::ready;
+use parking_lot::Mutex;
 
 use crate::engine::{self, FirstBatch, ManifestVersion, Reader, Session, Stream};
 use crate::runtime::cpu;
@@ -329,8 +330,15 @@ impl Records {
         request: ReadRequest,
         max_age: Duration,
     ) -> Result<ReadSession> {
+        // The incarnation of the basin in which the stream was missing. The first attempt may have used a former one.
+        let missing_in = &Mutex::new(None);
         let open = |stream: Arc<Stream>| async move {
-            let mut version = stream.live_within(max_age).await?;
+            let basin = Some(stream.identity.container);
+            let found = stream.live_within(max_age).await;
+            if matches!(found, Err(engine::Error::NoStream)) {
+                *missing_in.lock() = basin;
+            }
+            let mut version = found?;
             // A start beyond the cached tail suggests that the client has seen a newer version, so reload.
             if !max_age.is_zero()
                 && matches!(request.start, ReadStart::SeqNum(start) if start > version.doc.log.next_seq_num)
@@ -346,8 +354,13 @@ impl Records {
                 Ok(begun) => begun,
                 Err(error) => return Ok(Err(error)),
             };
+            let was_missing = *missing_in.lock() == basin;
+            let tail = version.doc.tail_position();
             let start = if request.limits.is_zero() {
-                version.doc.log.next_seq_num
+                tail.seq_num
+            } else if was_missing && request.may_follow() && request.is_relative_to(tail) {
+                // The read came before all records, also before those that were appended while it created the stream.
+                0
             } else {
                 stream.resolve_start(&version, &request).await?
             };

@@ -2,9 +2,13 @@
 //!
 //! The simulation in `tests/engine` skips the HTTP layer, so this test uses real processes and sockets. A seed chooses what each
 //! client does and the order of the troubles, but not the timing. The verdict rests only on what the clients saw.
+//!
+//! Followers read beside the writers. Their faults need an exact moment, so `paused` also disturbs them in simulated time.
 
 mod cluster;
 mod ledger;
+mod paused;
+mod readers;
 mod wire;
 mod writer;
 
@@ -19,15 +23,18 @@ use tokio_util::sync::CancellationToken;
 use self::cluster::{Cluster, SERVERS, Trouble};
 use self::ledger::Ledger;
 use self::writer::{Api, Load, Writer};
+use crate::followers::follower::Follower;
 use crate::forwarding::PROCESSORS;
+use crate::simulated_time;
 use crate::support::client::{Client, WITHIN};
 
 /// The name of each stream, and its writers.
-const STREAMS: [(&str, &[(Api, Load)]); 12] = [
+const STREAMS: [(&str, &[(Api, Load)]); 13] = [
     ("small-1", SMALL),
     ("small-2", SMALL),
     ("small-3", SMALL),
     ("small-4", SMALL),
+    ("small-events", &[(Api::Events, Load::Small)]),
     ("small-messages", &[(Api::Producer, Load::Small); 3]),
     (
         "mixed",
@@ -70,16 +77,29 @@ async fn streams_agree_with_what_clients_saw() {
     for seed in seeds() {
         let ledger = Arc::new(Ledger::default());
         println!("seed {seed}");
-        let cluster = run(Rng::with_seed(seed), &ledger).await;
+        let (cluster, mut followers) = run(Rng::with_seed(seed), &ledger).await;
         println!("{:?}", ledger.tally());
         for (stream, kinds) in STREAMS {
             let (api, _) = kinds[0];
-            ledger.check(stream, &read(cluster.observer(), stream, api).await);
+            let stored = read(cluster.observer(), stream, api).await;
+            ledger.check(stream, &stored);
+            for (_, follower) in followers.iter_mut().filter(|(name, _)| *name == stream) {
+                readers::finish(follower, cluster.observer(), &stored).await;
+            }
         }
     }
 }
 
-async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
+#[test]
+#[allow(clippy::print_stdout, reason = "names the seed that fails")]
+fn paused_followers_get_each_record_once() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        simulated_time::run_with_seed(seed, paused::run(Rng::with_seed(seed)));
+    }
+}
+
+async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> (Cluster, Vec<(&'static str, Follower)>) {
     let mut cluster = Cluster::start().await;
     let end = CancellationToken::new();
     let mut writers = JoinSet::new();
@@ -101,6 +121,7 @@ async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
         }
     }
     cluster.wait_for_load().await;
+    let followers = readers::start(&cluster, &mut random, &end).await;
     let mut troubles = [
         Trouble::Drain,
         Trouble::Drain,
@@ -117,8 +138,9 @@ async fn run(mut random: Rng, ledger: &Arc<Ledger>) -> Cluster {
     end.cancel();
     let recovered = tokio::time::timeout(WITHIN * 6, writers.join_all()).await;
     recovered.expect("each writer succeeds after the last trouble");
+    let followers = followers.join_all().await;
     cluster.stop().await;
-    cluster
+    (cluster, followers)
 }
 
 async fn create(client: &Client, stream: &str, api: Api) {

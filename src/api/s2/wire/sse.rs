@@ -10,6 +10,9 @@
 //! continue.
 //!
 //! The id includes what was delivered so far, because the limits of a read must hold across reconnects, on any server.
+//!
+//! Without an id, a browser repeats its URL. If the start is derived from the tail, that would skip records. So the first
+//! event of such a read has an id even if it is no batch. It names the record before the start, which is -1 for a start at 0.
 
 use std::fmt;
 
@@ -24,11 +27,11 @@ use crate::api::v1::error::Result;
 use crate::api::v1::headers::{LAST_EVENT_ID, bad, text};
 use crate::types::record;
 
-/// Id of a `batch` event: its last record, and what the client has received over all connections so far.
+/// Id of an event: where the read continues, and what the client has received over all connections so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EventId {
-    /// Last record.
-    pub(crate) seq_num: u64,
+    /// Sequence number of the next record. The text of the id has the number before it.
+    pub(crate) next_seq_num: u64,
     /// Number of records received.
     pub(crate) count: u64,
     /// Metered bytes received.
@@ -43,20 +46,23 @@ impl EventId {
         };
         Self::parse(text).map(Some).ok_or_else(|| {
             let why =
-                "must be `<seq_num>,<count>,<bytes>`, each from 0 to 18446744073709551614, got";
+                "must be the id of a server-sent event, which is `<seq_num>,<count>,<bytes>`, got";
             bad(&LAST_EVENT_ID, format!("{why} `{}`", echo(text)))
         })
     }
 
     /// Parses an id. 2^64 − 1 is rejected, because the read continues at the next sequence number.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.trim().split(',').map(decimal);
-        let mut next = || numbers.next().flatten().filter(|number| *number < u64::MAX);
-        let seq_num = next()?;
-        let count = next()?;
-        let bytes = next()?;
-        numbers.next().is_none().then_some(Self {
-            seq_num,
+        let number = |text: &str| decimal(text).filter(|number| *number < u64::MAX);
+        let mut parts = text.trim().split(',');
+        let next_seq_num = match parts.next()? {
+            "-1" => 0,
+            last => number(last)? + 1,
+        };
+        let count = number(parts.next()?)?;
+        let bytes = number(parts.next()?)?;
+        parts.next().is_none().then_some(Self {
+            next_seq_num,
             count,
             bytes,
         })
@@ -65,7 +71,8 @@ impl EventId {
 
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{},{},{}", self.seq_num, self.count, self.bytes)
+        let last = i128::from(self.next_seq_num) - 1;
+        write!(f, "{last},{},{}", self.count, self.bytes)
     }
 }
 
@@ -81,6 +88,8 @@ pub(crate) struct EventWriter {
     format: Format,
     count: u64,
     bytes: u64,
+    /// A start that was derived from the tail, until an event has told the client where to continue.
+    untold_start: Option<u64>,
 }
 
 impl EventWriter {
@@ -91,6 +100,32 @@ impl EventWriter {
             format,
             count,
             bytes,
+            untold_start: None,
+        }
+    }
+
+    /// Gives the first event an id, if the read has a start that was derived from the tail.
+    pub(crate) fn with_relative_start(self, untold_start: Option<u64>) -> Self {
+        Self {
+            untold_start,
+            ..self
+        }
+    }
+
+    /// Adds the id of an untold start to an event that is no batch.
+    pub(crate) fn tell_start(&mut self, event: Bytes) -> Bytes {
+        let Some(start) = self.untold_start.take() else {
+            return event;
+        };
+        let id = format!("id: {}\n", self.id(start));
+        [id.as_bytes(), &event].concat().into()
+    }
+
+    fn id(&self, next_seq_num: u64) -> EventId {
+        EventId {
+            next_seq_num,
+            count: self.count,
+            bytes: self.bytes,
         }
     }
 
@@ -107,11 +142,8 @@ impl EventWriter {
             .sum();
         self.count = self.count.saturating_add(counted.len() as u64);
         self.bytes = self.bytes.saturating_add(metered);
-        let id = batch.records.last().map(|last| EventId {
-            seq_num: last.seq_num,
-            count: self.count,
-            bytes: self.bytes,
-        });
+        self.untold_start = None;
+        let id = batch.records.last().map(|last| self.id(last.seq_num + 1));
         head("batch", id).into()
     }
 
@@ -177,17 +209,22 @@ mod tests {
     #[test]
     fn an_event_id_is_three_numbers_below_the_maximum() {
         let id = EventId {
-            seq_num: 5,
+            next_seq_num: 6,
             count: 2,
             bytes: 30,
         };
         assert_eq!(EventId::parse("5,2,30"), Some(id));
         assert_eq!(EventId::parse(&id.to_string()), Some(id));
         assert_eq!(
-            EventId::parse("18446744073709551614,0,0").unwrap().seq_num,
-            u64::MAX - 1
+            EventId::parse("18446744073709551614,0,0")
+                .unwrap()
+                .next_seq_num,
+            u64::MAX
         );
-        for bad in ["5,2,30,", "-1,0,0", "5,1,18446744073709551615"] {
+        let before_first = EventId::parse("-1,0,0").unwrap();
+        assert_eq!(before_first.next_seq_num, 0);
+        assert_eq!(before_first.to_string(), "-1,0,0");
+        for bad in ["5,2,30,", "-2,0,0", "0,-1,0", "5,1,18446744073709551615"] {
             assert_eq!(EventId::parse(bad), None, "{bad}");
         }
     }
@@ -197,7 +234,7 @@ mod tests {
         let mut writer = EventWriter::new(
             Format::Raw,
             Some(EventId {
-                seq_num: 6,
+                next_seq_num: 7,
                 count: 4,
                 bytes: 100,
             }),
@@ -222,7 +259,7 @@ mod tests {
         let mut full = EventWriter::new(
             Format::Raw,
             Some(EventId {
-                seq_num: 0,
+                next_seq_num: 1,
                 count: u64::MAX,
                 bytes: u64::MAX,
             }),
@@ -233,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_batches_have_an_id() {
+    fn other_events_than_batches_have_no_id_of_their_own() {
         let tail = record::StreamPosition {
             seq_num: 3,
             timestamp: 4,

@@ -1,0 +1,50 @@
+//! Checks the tail of a stream or feed at the end of a wait.
+//!
+//! Polls and collections fail silently, and a slow reader may not have polled at all. So a wait that has seen no record
+//! does not show that none was appended. Before a read says so, the store must confirm the tail. See
+//! `docs/design/followers.md`.
+
+use std::time::Duration;
+
+use crate::engine::Reader;
+use crate::service::error::{Result, stream_error};
+use crate::service::feed::reading::FeedReading;
+
+/// How long a successful poll vouches for the tail at the end of a long poll. It exceeds the longest default interval.
+const POLL_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// What a client concludes from a wait without records, which decides how recent the check of the tail must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitKind {
+    /// The client takes its read for complete, so the check needs a new request.
+    Session,
+    /// The client asks again, so a recent poll is enough, and saves a request for each client.
+    LongPoll,
+}
+
+impl WaitKind {
+    /// The greatest age of a poll or collection that can replace the check. `None` if none can.
+    pub(crate) fn poll_age_max(self) -> Option<Duration> {
+        match self {
+            Self::Session => None,
+            Self::LongPoll => Some(POLL_AGE_MAX),
+        }
+    }
+
+    /// Gives the reader a version with the records that its wait has missed, or fails. The future may be dropped at any
+    /// time.
+    pub(crate) async fn confirm_tail(
+        self,
+        reader: &mut Reader,
+        feed: Option<&mut FeedReading>,
+    ) -> Result<()> {
+        let max_age = self.poll_age_max().unwrap_or_default();
+        if let Some(feed) = feed
+            && !feed.is_collected_within(max_age)
+        {
+            return Box::pin(feed.collect_again(reader)).await;
+        }
+        let refreshed = Box::pin(reader.refresh(max_age)).await;
+        refreshed.map_err(|error| stream_error(&reader.stream().identity.name, error))
+    }
+}
