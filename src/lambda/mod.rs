@@ -9,8 +9,8 @@
 //!   appends have been announced to the delivery function, or when the time is up. A process that takes concurrent
 //!   invocations keeps running, so it waits only for the announcement.
 //! - A response is either buffered, as JSON of limited size, or streamed, and gateways cannot report an error in a
-//!   streamed body. So only live reads are streamed while they are produced. If such a body fails, the process exits,
-//!   which cuts the transfer instead of letting it look complete.
+//!   streamed body. So only live reads are streamed while they are produced. They report errors in their protocol.
+//!   If a defect makes such a body fail, the process exits, which should cut the transfer.
 //!
 //! A timeout or a kill is a crash like any other: acknowledged appends are durable, and the next append or sweep makes
 //! up for a missing announcement. See `docs/design/lambda.md`.
