@@ -1,6 +1,6 @@
-//! Server-sent events that begin while the object store does not answer.
+//! Reads that wait while the object store does not answer.
 //!
-//! `EventSource` reconnects after a response with status 200, and gives up for ever after any other. So the response
+//! `EventSource` reconnects after a response with status 200, and gives up for ever after any other. So its response
 //! begins with comments, and continues with events when the store answers.
 //!
 //! The status is sent by then, so a later error can only end the body. The response also ends after a limited time, and
@@ -12,8 +12,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
+use crate::api::http::error::{Code, HttpError};
+use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::streamed::{LiveRead, StreamedBody};
-use crate::api::http::{error::HttpError, gateway::GatewayLimits};
 use crate::api::state::Api;
 use crate::runtime::task::keep_polling;
 
@@ -29,6 +30,8 @@ const WINDOW: Duration = Duration::from_secs(50);
 pub(crate) const DURATION_MIN: Duration = Duration::from_millis(1_200);
 /// Pause between two attempts to read from the store.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Time for the check at the end of a wait that is cut short. A function has half a second left then.
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Outcome of an attempt to open a stream.
 pub(crate) enum OpenOutcome<B> {
@@ -90,6 +93,18 @@ where
         last,
     }
     .respond_behind(gateway, "text/event-stream")
+}
+
+/// Runs the check of the tail for a wait that must end now, so that an empty response does not hide an outage. While the
+/// polls succeed, the check needs no request.
+pub(crate) async fn check_briefly<T>(check: impl Future<Output = T>) -> Result<T, HttpError> {
+    let checked = tokio::time::timeout(LAST_CHECK_TIMEOUT, check).await;
+    checked.map_err(|_elapsed| {
+        HttpError::new(
+            Code::Unavailable,
+            "the object store does not answer; try again",
+        )
+    })
 }
 
 /// Waits before the next attempt of a response that has already begun.

@@ -3,6 +3,7 @@
 //! Each script reads lines with a token, and follows the stream `s` with it. It prints each record, and then `failed` or `ended`.
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use futures::future::join_all;
 use leat::types::time::{Clock, rfc3339};
@@ -11,12 +12,14 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 use crate::replaceable_server::{ROOT_TOKEN, closed};
-use crate::support::client::{Client, WITHIN, unique};
+use crate::support::client::{Client, unique};
 use crate::support::lambda::function::Function;
 use crate::support::lambda::{gateway_events::Gateway, gateway_server};
 use crate::support::{server::ServerOptions, tools};
 
 const LIFETIME_MS: u64 = 10_000;
+/// A function trusts a token for a minute.
+const REVOKED_WITHIN: Duration = Duration::from_secs(120);
 
 fn scripts() -> Vec<Command> {
     let node = |folder, transport| {
@@ -29,8 +32,14 @@ fn scripts() -> Vec<Command> {
         node("tests/conformance/ts", "s2s"),
         node("tests/conformance/ds", "sse"),
         tools::python_script_with("s2_sessions", "s2_follower"),
-        tools::python_script_with("durable_streams_client", "durable_follower"),
+        durable_in_python("long-poll"),
     ]
+}
+
+fn durable_in_python(live: &str) -> Command {
+    let mut script = tools::python_script_with("durable_streams_client", "durable_follower");
+    script.arg(live);
+    script
 }
 
 async fn run_all(url: &str, scripts: Vec<Command>) {
@@ -38,11 +47,8 @@ async fn run_all(url: &str, scripts: Vec<Command>) {
     root.create_basin(json!({})).await;
     root.stream("s").await;
     root.append_bodies("s", &["record"]).await;
-    root.put("/stream/s")
-        .json(&json!(["record"]))
-        .send()
-        .await
-        .is(201);
+    let create = root.put("/stream/s").json(&json!(["record"]));
+    assert_eq!(create.open().await.unwrap().status(), 201);
     join_all(scripts.into_iter().map(|script| run(&root, script))).await;
 }
 
@@ -58,7 +64,9 @@ async fn run(root: &Client, script: Command) {
     let mut input = child.stdin.take().unwrap();
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut expect = async |expected: &str| {
-        let line = timeout(WITHIN * 3, output.next_line()).await.expect(&name);
+        let line = timeout(REVOKED_WITHIN, output.next_line())
+            .await
+            .expect(&name);
         assert_eq!(line.unwrap().as_deref(), Some(expected), "{name}");
     };
     // The revocation comes first, so that the start of the script takes nothing from the lifetime of a token.
@@ -92,7 +100,10 @@ async fn run(root: &Client, script: Command) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_fail_on_a_server_and_on_a_function() {
-    let (for_server, for_function) = (scripts(), scripts());
+    let for_function = scripts();
+    let mut for_server = scripts();
+    // This client never reconnects, so only an aborted body makes it fail.
+    for_server.push(durable_in_python("sse"));
     let server = closed(ServerOptions::on("memory:")).start();
     // All requests go to this one process, so the test also fails if it exits.
     let function = Function::with(&[
@@ -102,7 +113,7 @@ async fn followers_fail_on_a_server_and_on_a_function() {
         ("AWS_LAMBDA_MAX_CONCURRENCY", "16"),
     ])
     .await;
-    let gateway = gateway_server::open(&function.runtime, Gateway::Url, WITHIN * 6).await;
+    let gateway = gateway_server::open(&function.runtime, Gateway::Url, REVOKED_WITHIN * 2).await;
     tokio::join!(
         run_all(&server.url, for_server),
         run_all(&gateway, for_function)

@@ -623,7 +623,7 @@ async fn sse_resumes_after_last_event_id() {
         (&end["streamClosed"], end.get("streamCursor")),
         (&json!(true), None)
     );
-    assert_eq!(rest.len(), 2, "{rest:?}");
+    assert_eq!(rest.len(), 3, "{rest:?}");
 }
 
 #[tokio::test]

@@ -123,9 +123,10 @@ async fn half_a_character_at_either_end_of_a_stream_is_replaced() {
         .send()
         .await
         .is(204);
+    assert_eq!(next_text(&mut follower).await.0, "\u{fffd}");
     assert_eq!(
         next_text(&mut follower).await,
-        ("\u{fffd}".into(), "0000000000000002:c".into())
+        (String::new(), "0000000000000002:c".into())
     );
 }
 

@@ -273,8 +273,12 @@ async function* events(stream, next, options) {
       const lines = part.split("\n")
       const valueOf = (name) => lines.find((line) => line.startsWith(name))?.slice(name.length).trim()
       const [event, data] = [valueOf("event:"), valueOf("data:")]
-      // The end of this connection, but not of the stream. Without data, a comment has the reason.
-      if (event === "error") throw new Failure(503, parse(data ?? valueOf(":")).message)
+      if (event === "error") {
+        // Without data, a comment has the reason.
+        const { code, message } = parse(data ?? valueOf(":"))
+        // A reconnect could continue in a new stream of the same name. Any other error ends only this connection.
+        throw new Failure(code === "stream_not_found" ? 404 : 503, message)
+      }
       if (event === "batch" || event === "ping") yield parse(data)
     }
   }

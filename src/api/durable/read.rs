@@ -17,6 +17,7 @@ use crate::api::durable::stream_path::{StreamInPath, authorize_read};
 use crate::api::durable::{header_names, headers, precondition, sse::EventsRequest};
 use crate::api::http::uri::{Query, echo};
 use crate::api::http::{access::Access, foreign_names, gateway::GatewayLimits};
+use crate::api::outage::check_briefly;
 use crate::api::state::Api;
 use crate::service::durable::{ReadFrom, StreamReader};
 use crate::types::limits::{
@@ -180,12 +181,26 @@ fn end_of_stream(reader: &StreamReader) -> Response {
 
 /// Waits for messages or the end of the stream. Returns whether either came before the deadline. If not, the reader has a
 /// tail that the store has confirmed.
-async fn wait_for_messages(reader: &mut StreamReader, until: Deadline) -> Result<bool> {
-    let has_changed = reader.wait_for_messages(until.remaining()).await?;
-    if !has_changed {
-        reader.confirm_tail().await?;
+async fn wait_for_messages(
+    api: &Api,
+    gateway: Option<GatewayLimits>,
+    reader: &mut StreamReader,
+    until: Deadline,
+) -> Result<bool> {
+    let wait = async {
+        let has_changed = reader.wait_for_messages(until.remaining()).await?;
+        if !has_changed {
+            reader.confirm_tail(api.options.long_poll).await?;
+        }
+        Ok(has_changed)
+    };
+    tokio::select! {
+        biased;
+        () = api.end_of_wait(gateway) => {}
+        has_changed = wait => return has_changed,
     }
-    Ok(has_changed)
+    check_briefly(reader.confirm_tail(api.options.long_poll)).await??;
+    Ok(false)
 }
 
 async fn long_poll(
@@ -198,12 +213,8 @@ async fn long_poll(
     // The ETag gets the epoch from before the read. Otherwise content that is erased meanwhile could stay valid in caches.
     let epoch = reader.collection_epoch();
     let page = loop {
-        let may_wait = !reader.is_at_tail()
-            || tokio::select! {
-                biased;
-                () = api.end_of_wait(gateway) => false,
-                has_changed = wait_for_messages(&mut reader, until) => has_changed?,
-            };
+        let may_wait =
+            !reader.is_at_tail() || wait_for_messages(api, gateway, &mut reader, until).await?;
         let page = Page::read(&mut reader, fitting_bytes(gateway, params.bytes_max)).await?;
         // Events that do not match a filter do not end the wait.
         if !(may_wait && reader.is_filtered() && page.is_empty() && reader.is_at_tail()) {

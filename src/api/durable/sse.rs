@@ -264,15 +264,12 @@ impl Connection {
                 changed = self.reader.wait_for_messages(longest) => changed?,
                 () = self.api.end_of_wait(self.gateway) => false,
             };
-            if !has_changed && self.is_over() {
-                return self.last();
-            }
-            if !has_changed {
+            if !has_changed && !self.is_over() {
                 return Ok(Bytes::from_static(b": heartbeat\n\n"));
             }
         }
         if !is_first && self.is_over() && self.reader.is_at_tail() {
-            return self.last();
+            return self.last_at_tail().await;
         }
         let from = self.reader.next();
         let messages = tokio::select! {
@@ -376,14 +373,34 @@ impl Connection {
                 .is_some_and(|gateway| gateway.wait_deadline.has_passed())
     }
 
+    /// Returns the last event after a wait. It says that the client is up to date only if the store confirms that.
+    async fn last_at_tail(&mut self) -> Result<Bytes> {
+        let check = self.reader.confirm_tail(CONNECTION_DURATION);
+        if matches!(outage::check_briefly(check).await, Ok(Ok(()))) {
+            return self.last();
+        }
+        self.interrupt();
+        Ok(self.bare_control_event().into())
+    }
+
     /// Returns the last event of the connection.
     fn last(&mut self) -> Result<Bytes> {
+        self.interrupt();
+        self.control_event()
+    }
+
+    fn interrupt(&mut self) {
         self.phase = Phase::Interrupted;
         self.cursor = position::cursor(
             self.api.options.clock.local_ms(),
             Some(&self.cursor.to_string()),
         );
-        self.control_event()
+    }
+
+    /// A `control` event that has only the offset and the cursor.
+    fn bare_control_event(&self) -> String {
+        let next = self.reader.next();
+        Control::at(next, self.cursor).event_with_id(&position::event_id(next, false))
     }
 
     /// The `control` event that follows a `data` event. The end of the stream gets a second one: the TypeScript client
@@ -393,8 +410,7 @@ impl Connection {
         if self.phase != Phase::Complete {
             return Ok(last);
         }
-        let next = self.reader.next();
-        let open = Control::at(next, self.cursor).event_with_id(&position::event_id(next, false));
+        let open = self.bare_control_event();
         Ok([open.as_bytes(), &last].concat().into())
     }
 

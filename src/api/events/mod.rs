@@ -38,12 +38,14 @@ use crate::api::http::foreign_names::Write;
 use crate::api::http::forward::{Transfer, forward};
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::{access::Access, audit::Audit, respond::json_bytes, uri::Query};
+use crate::api::outage::check_briefly;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
 use crate::api::v1::headers::{self, ResponseKind};
 use crate::runtime::cpu;
 use crate::runtime::request_memory::RequestMemory;
+use crate::service::WaitKind;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::event::EventPage;
@@ -209,7 +211,9 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
     }
     let mut pages = request.open().await?;
     let wait_max = Duration::from_secs(UNARY_WAIT_SECS_MAX.into());
-    let until = Deadline::after(request.params.wait.unwrap_or_default().min(wait_max));
+    let wait = request.params.wait.unwrap_or_default().min(wait_max);
+    let until = Deadline::after(wait);
+    let kind = WaitKind::LongPoll(wait);
     let mut page = pages.next().await?;
     let since = request.params.read.since;
     let has_news =
@@ -217,8 +221,11 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
     while !has_news(&page) && !until.has_passed() {
         let later = tokio::select! {
             biased;
-            () = api.end_of_wait(request.gateway) => None,
-            later = pages.next_of_long_poll(until) => later?,
+            () = api.end_of_wait(request.gateway) => {
+                check_briefly(pages.confirm_tail(kind)).await??;
+                None
+            }
+            later = pages.next_of_long_poll(kind, until) => later?,
         };
         let Some(later) = later else { break };
         page = later;

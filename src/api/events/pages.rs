@@ -237,12 +237,13 @@ impl Pages {
     /// Waits for the next page of a long poll; `None` if the stream has not changed until the deadline.
     pub(super) async fn next_of_long_poll(
         &mut self,
+        kind: WaitKind,
         deadline: Deadline,
     ) -> Result<Option<EventPage>> {
         if let Some(page) = self.next_until(deadline).await? {
             return Ok(Some(page));
         }
-        self.confirm_tail(WaitKind::LongPoll).await?;
+        self.confirm_tail(kind).await?;
         if self.is_at_end() {
             return Ok(None);
         }

@@ -22,6 +22,7 @@ use crate::api::http::{
     access::{Access, content},
     audit::Audit,
 };
+use crate::api::outage::check_briefly;
 use crate::api::s2::forwarded_session::ForwardedSession;
 use crate::api::s2::read_session::{self, EventsRequest};
 use crate::api::s2::wire::proto;
@@ -324,7 +325,10 @@ pub(crate) async fn first_batch(
         biased;
         batch = session.read_first_batch() => batch?,
         () = drained(&mut draining) => return Err(HttpError::draining().into()),
-        () = wait_deadline(gateway) => session.take_progress(),
+        () = wait_deadline(gateway) => {
+            check_briefly(session.confirm_tail()).await??;
+            session.take_progress()
+        }
     };
     Ok((batch, session.take_held()))
 }

@@ -354,10 +354,10 @@ impl StreamReader {
         }
     }
 
-    /// Ends a long poll that has seen no message: see [`WaitKind::confirm_tail`]. The reader may then have messages.
-    pub(crate) async fn confirm_tail(&mut self) -> Result<()> {
+    /// Ends a wait that has seen no message: see [`WaitKind::confirm_tail`]. The reader may then have messages.
+    pub(crate) async fn confirm_tail(&mut self, wait: Duration) -> Result<()> {
         let feed = self.feed.as_deref_mut();
-        match WaitKind::LongPoll
+        match WaitKind::LongPoll(wait)
             .confirm_tail(&mut self.reader, feed)
             .await
         {

@@ -18,8 +18,9 @@ const POLL_AGE_MAX: Duration = Duration::from_secs(2);
 pub(crate) enum WaitKind {
     /// The client takes its read for complete, so the check needs a new request.
     Session,
-    /// The client asks again, so a recent poll is enough, and saves a request for each client.
-    LongPoll,
+    /// The client has waited this long, and asks again at the same position. So a recent poll from the second half of
+    /// that wait is enough, which saves a request for each client.
+    LongPoll(Duration),
 }
 
 impl WaitKind {
@@ -27,7 +28,7 @@ impl WaitKind {
     pub(crate) fn poll_age_max(self) -> Option<Duration> {
         match self {
             Self::Session => None,
-            Self::LongPoll => Some(POLL_AGE_MAX),
+            Self::LongPoll(wait) => Some(POLL_AGE_MAX.min(wait / 2)),
         }
     }
 

@@ -155,7 +155,10 @@ impl ReadSession {
 
     /// The first batch, or an empty one if the session ends before. The future may be dropped at any time.
     pub(crate) async fn read_first_batch(&mut self) -> Result<ReadBatch> {
-        self.wait_kind = WaitKind::LongPoll;
+        // An empty batch has no position, so a client that starts at the tail could not ask for what it has missed.
+        if self.relative_start.is_none() {
+            self.wait_kind = self.as_long_poll();
+        }
         loop {
             match self.next_event().await {
                 Some(Ok(ReadEvent::Batch(batch))) => {
@@ -170,6 +173,17 @@ impl ReadSession {
                 None => return Ok(self.take_progress()),
             }
         }
+    }
+
+    /// Fails unless the store has answered recently, for a [`Self::read_first_batch`] that was dropped.
+    pub(crate) async fn confirm_tail(&mut self) -> Result<()> {
+        let kind = self.as_long_poll();
+        kind.confirm_tail(&mut self.reader, self.feed.as_deref_mut())
+            .await
+    }
+
+    fn as_long_poll(&self) -> WaitKind {
+        WaitKind::LongPoll(self.idle_timeout.unwrap_or_default())
     }
 
     /// Charges the session's batches to this share of the memory budget, for example that of its connection.

@@ -66,18 +66,80 @@ async fn a_session_is_complete_only_if_the_store_confirms_its_tail() {
 }
 
 #[apply(simulated_test!)]
-async fn a_long_poll_whose_polls_fail_gets_503() {
+async fn a_long_poll_whose_polls_fail_gets_503_also_if_it_is_cut_short() {
     let fleet = fleet_with_feed().await;
     for path in WAITS.into_iter().chain([DURABLE_WAIT]) {
-        let node = fleet.node(Host::Server);
-        let fail = async {
-            sleep(Duration::from_secs(1)).await;
-            node.store
-                .inject(needed_operation(path), "", usize::MAX, Fault::Unavailable);
-        };
-        let (answer, ()) = tokio::join!(node.client.get(path).send(), fail);
-        assert_eq!(answer.status, 503, "{path}");
+        for (wait, is_drained) in [("wait=10", false), ("wait=60", false), ("wait=10", true)] {
+            let node = fleet.node(Host::StreamingFunction);
+            let fail = async {
+                sleep(Duration::from_secs(1)).await;
+                node.store
+                    .inject(needed_operation(path), "", usize::MAX, Fault::Unavailable);
+                sleep(Duration::from_secs(5)).await;
+                if is_drained {
+                    node.drain();
+                }
+            };
+            let poll = node.client.get(&path.replace("wait=10", wait)).send();
+            let (answer, ()) = tokio::join!(poll, fail);
+            assert_eq!(answer.status, 503, "{path}, {wait}, {is_drained}");
+        }
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_long_poll_that_is_no_longer_than_the_poll_interval_sees_an_append() {
+    for path in WAITS
+        .into_iter()
+        .chain(["/streams/s/records?seq_num=1&wait=10"])
+    {
+        let fleet = fleet_with_feed().await;
+        let client = fleet.node(Host::Server).client;
+        client.get(&path.replace("=10", "=60")).send().await.is(200);
+        let append = async {
+            sleep(Duration::from_millis(200)).await;
+            let events = json!({"events": [{"type": "other", "data": "meanwhile"}]});
+            for path in ["/streams/s/events", "/streams/missing/events"] {
+                fleet.writer.post(path).json(&events).send().await.is(200);
+            }
+            fleet.clock.advance_ms(1_000);
+        };
+        let (answer, ()) = tokio::join!(client.get(&path.replace("=10", "=1")).send(), append);
+        assert!(answer.text().contains("meanwhile"), "{path}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_durable_follower_is_not_called_up_to_date_during_an_outage() {
+    for is_blind in [false, true] {
+        let node = Fleet::start().await.node(Host::Server);
+        let mut events = node.client.root("GET", DURABLE_EVENTS).events().await;
+        if is_blind {
+            node.lose_store(Fault::Unavailable);
+        }
+        let last = events.rest().await.pop().unwrap().json();
+        assert_eq!(last.get("upToDate").is_none(), is_blind, "{last}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_session_fails_if_its_manifest_was_put_back_to_an_earlier_copy() {
+    let fleet = Fleet::start().await;
+    fleet.append_event("kept").await;
+    let mut copies = Vec::new();
+    for manifest in list_all(&*fleet.store, "manifest/".to_owned())
+        .await
+        .unwrap()
+    {
+        let object = fleet.store.get(&manifest.key).await.unwrap().unwrap();
+        copies.push((manifest.key, object.bytes));
+    }
+    fleet.append_event("lost").await;
+    let mut events = fleet.node(Host::Server).client.follow("s", "wait=5").await;
+    for (key, bytes) in copies {
+        fleet.store.put(&key, bytes).await.unwrap();
+    }
+    assert_eq!(events.rest().await.pop().unwrap().name, "error");
 }
 
 #[apply(simulated_test!)]
