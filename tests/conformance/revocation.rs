@@ -18,8 +18,8 @@ use crate::support::lambda::{gateway_events::Gateway, gateway_server};
 use crate::support::{server::ServerOptions, tools};
 
 const LIFETIME_MS: u64 = 10_000;
-/// A function trusts a token for a minute.
-const REVOKED_WITHIN: Duration = Duration::from_secs(120);
+/// Only ends a test that would hang.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn scripts() -> Vec<Command> {
     let node = |folder, transport| {
@@ -64,9 +64,7 @@ async fn run(root: &Client, script: Command) {
     let mut input = child.stdin.take().unwrap();
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut expect = async |expected: &str| {
-        let line = timeout(REVOKED_WITHIN, output.next_line())
-            .await
-            .expect(&name);
+        let line = timeout(TIMEOUT, output.next_line()).await.expect(&name);
         assert_eq!(line.unwrap().as_deref(), Some(expected), "{name}");
     };
     // The revocation comes first, so that the start of the script takes nothing from the lifetime of a token.
@@ -113,7 +111,7 @@ async fn followers_fail_on_a_server_and_on_a_function() {
         ("AWS_LAMBDA_MAX_CONCURRENCY", "16"),
     ])
     .await;
-    let gateway = gateway_server::open(&function.runtime, Gateway::Url, REVOKED_WITHIN * 2).await;
+    let gateway = gateway_server::open(&function.runtime, Gateway::Url, TIMEOUT * 2).await;
     tokio::join!(
         run_all(&server.url, for_server),
         run_all(&gateway, for_function)

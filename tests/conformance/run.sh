@@ -31,8 +31,6 @@ repeated=(
     unsafe_stores::
     # Yjs and LiveStore build on the clients that other tests check.
     programs::
-    # It waits for a minute, and tests/servers/followers checks the same responses.
-    revocation::
 )
 
 # Installs a package of Debian. Without apt-get, or outside of CI, the test that needs it fails.
