@@ -15,9 +15,14 @@
 //! | `basin_catalog` | adds missing entries to the list of basins |
 //! | `erasure_list` | the erased positions that a manifest remembers |
 //! | `erasures` | loads and saves the records of erasures |
+//! | `event_index` | the event index of a stream, and the ranges of its segments |
+//! | `feed_marking` | writes a stream's feed marker before the commit that names it |
+//! | `feed_role` | what the header of a document says about a feed |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `index_page` | loads index pages, and walks over them |
+//! | `lost_container` | the error for a basin or bucket whose record was lost |
 //! | `lost_stream` | recognises streams whose manifest was lost |
+//! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
 pub(crate) mod basin_catalog;

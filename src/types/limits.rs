@@ -1,6 +1,7 @@
 //! Limits of names, requests, streams and stored objects.
 //!
-//! `docs/limits.md` lists those that clients can reach.
+//! Other limits, such as those of feeds and subscriptions, stand beside the code that enforces them. `docs/limits.md`
+//! lists the limits that clients can reach.
 //!
 //! Decoders apply some of these limits too, such as those of names, so lowering one can make stored objects unreadable.
 

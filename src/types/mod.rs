@@ -8,7 +8,10 @@
 //! |---|---|
 //! | [`record`] | records, positions, and the requests and results of appends and reads |
 //! | [`event`], [`query`] | events, their conditions and reads; queries |
-//! | `event_json` | an event in JSON |
+//! | `event_json`, `event_version` | an event in JSON; the schema version of its data |
+//! | `due` | due times of timers, and the tags that store them |
+//! | [`feed`] | settings, events and filters of feeds |
+//! | `subscription` | names of subscriptions, and the patterns that select their streams |
 //! | `state`, `mark` | saved states and editions; marks of erasures |
 //! | [`erasure`] | requests to erase records |
 //! | [`name`] | names of basins, buckets and streams |
@@ -21,10 +24,13 @@
 //! | [`durable`] | what Durable Streams have in addition: content type, lifetime, producers |
 //! | [`id`] | identifiers and random numbers |
 //! | [`time`], `store_time` | clocks and deadlines; what responses say about the time of the store |
+//! | `machine` | lets the simulation replace the wall clock and the source of randomness |
 //! | [`usage`] | what is counted for metrics |
-//! | [`limits`], `capped` | limits of the product; lists whose parsers enforce them |
+//! | [`limits`], `capped` | limits of names, requests, streams and stored objects; lists whose parsers enforce them |
 //! | [`error`] | errors that several layers use, formatting of errors |
 //! | [`display`] | formatting of sizes and durations |
+//! | [`sample`] | an evenly spaced sample of a series, in bounded memory |
+//! | `same_json` | compares JSON texts without rounding their numbers |
 //! | `spelling`, `text` | misspelled names; byte order marks and encodings |
 
 pub mod access;
