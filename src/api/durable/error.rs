@@ -224,10 +224,10 @@ impl From<BodyError> for Error {
 
 impl From<HttpError> for Error {
     fn from(HttpError { code, message }: HttpError) -> Self {
-        let name = if code == Code::PermissionDenied {
-            "permission_denied"
-        } else {
-            "bad_request"
+        let name = match code {
+            Code::PermissionDenied => "permission_denied",
+            Code::Unavailable => "unavailable",
+            _ => "bad_request",
         };
         let status = if code == Code::Invalid {
             StatusCode::BAD_REQUEST
